@@ -58,6 +58,9 @@ fn the_pages_of_a_project_show_workers_that_leave_and_tasks_that_fail() {
         "{task}"
     );
     assert!(get(&address, "/tasks?state=failed").contains("/task?id=1"));
+    assert!(get(&address, "/tasks?words=w1+%3Ci%3Elost").contains("/task?id=1"));
+    let none = get(&address, "/tasks?words=%22%3E%3Cb%3E");
+    assert!(!none.contains("/task?id=1") && !none.contains("<b>"));
     worker.kill();
     until_true("the page says it before the link ends", SOON, || {
         get(&address, "/").contains("home/w1: no answer for ")
@@ -146,6 +149,15 @@ fn a_run_leaves_a_report_whose_attempts_add_up() {
     let events = fixture.run("events last", SOON).ended_with(0).json_lines();
     let is_worker = |event: &serde_json::Value| event["event"] == "slots_changed";
     assert!(events.iter().any(is_worker));
+    let scenario =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/first-steps/desktops.toml");
+    fixture
+        .run(
+            format!("report last -o p.html --predicted {}", scenario.display()),
+            LONG,
+        )
+        .ended_with(0);
+    assert!(fixture.read("p.html").contains("tasks done, predicted"));
     fixture.run("timeline last -o t.json", SOON).ended_with(0);
     assert!(fixture.read("t.json").contains("traceEvents"));
 }
@@ -206,12 +218,52 @@ fn a_site_knows_who_has_run_what() {
         .run("submit --wait --project p --array 1-5 -- true # {}", LONG)
         .ended_with(0);
     let dir = foreman.state_dir();
-    let line = format!("usage --by person,project,program --csv {}", dir.display());
+    let line = format!(
+        "usage --by site,person,project,program --csv {}",
+        dir.display()
+    );
     until_true("the log is written", SOON, || {
         let printed = fixture.run(line.as_str(), SOON).ended_with(0).stdout;
         printed
             .lines()
             .nth(1)
-            .is_some_and(|row| row.starts_with("owner,p,true,5,0,"))
+            .is_some_and(|row| row.starts_with("campus,owner,p,true,5,0,"))
+    });
+}
+
+#[test]
+fn a_master_knows_the_pools_of_its_sites() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "campus", &[master.address()]);
+    let mut worker = Daemon::worker(&fixture, "muster-gpu-00beef-1", &foreman.address(), 2);
+    until_true("the status has the pool", SOON, || {
+        let status = fixture.run("status --project p --json", SOON).json_lines();
+        let pool = &status[0]["pools"][0];
+        pool["site"] == "campus" && pool["name"] == "gpu" && pool["size"]["slots"] == 2
+    });
+    worker.leave();
+    until_true("the log says that its worker has left", SOON, || {
+        let events = fixture.run("events p", SOON).json_lines();
+        events
+            .iter()
+            .any(|event| event["pool"] == "gpu" && event["workers"] == 0)
+    });
+}
+
+#[test]
+fn events_are_followed_into_the_log_that_replaces_a_full_one() {
+    let fixture = Fixture::new();
+    fixture.write("log", "1\n2\n");
+    let mut events = fixture.muster("events --follow log");
+    events.stdout(fs::File::create(fixture.path("work/seen")).expect("a file"));
+    let _events = Running::with_its_streams(events);
+    until_true("it prints the log", SOON, || {
+        fixture.read("seen") == "1\n2\n"
+    });
+    fixture.write("new", "2\n3\n");
+    fs::rename(fixture.path("work/new"), fixture.path("work/log")).expect("a disk");
+    until_true("it prints each line once", SOON, || {
+        fixture.read("seen") == "1\n2\n3\n"
     });
 }

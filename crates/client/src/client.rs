@@ -20,8 +20,8 @@ use muster_proto::task_record::TaskRecord;
 use muster_proto::wire::{
     CancelTasks, CancelWaiting, Delivered, Demand, DrainChange, DrainWindow, Drains, Explain,
     ExplainSubject, Frame, FrameKind, Outcomes, OutputChunk, OutputSource, OutputUnavailable,
-    PoolCapacity, ReadOutput, RetryTasks, Status, StatusReply, StopTasks, Submit, SubmitRefusal,
-    allowed,
+    PoolCapacity, Pools, ReadOutput, RetryTasks, Status, StatusReply, StopTasks, Submit,
+    SubmitRefusal, allowed,
 };
 use muster_proto::{Digest, MasterId, Peer, Role, SourceUrl, TaskId};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -302,6 +302,15 @@ impl Client {
     pub async fn demand(&self, workers: u32) -> Result<Option<Demand>, ClientError> {
         self.request(PoolCapacity { workers }.into(), ReplySender::Demand)
             .await
+    }
+
+    /// Tells the master or foreman the time of the pools whose jobs the caller starts, for its status.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn report_pools(&self, pools: Pools) -> Result<(), ClientError> {
+        self.check_allowed(FrameKind::Pools)?;
+        self.send_request(SessionRequest::Pools(pools)).await
     }
 
     /// Returns the master's status.

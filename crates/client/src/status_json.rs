@@ -49,6 +49,7 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         "links": links,
         "cache": cache_json(&status.cache),
         "sites": status.sites.iter().map(site_json).collect::<Vec<_>>(),
+        "pools": status.details.pools,
         "notes": status.notes,
     })
 }

@@ -52,7 +52,7 @@ use muster_proto::wire::{CloseCode, ExplainSubject, Frame, MasterProcess};
 use muster_proto::{AttemptId, LinkId, Lsn, MasterId, Peer, Role, TaskKey, Time, WallStart};
 use muster_sched::{
     Admission, ArrivingResult, AwaitedInventories, Cache, ChildRegistry, DemandShares, Gates,
-    Linger, Outbox, RecallTimer, ResultFetches, Scheduler, UserQueries, send_now,
+    Linger, Outbox, PoolTable, RecallTimer, ResultFetches, Scheduler, UserQueries, send_now,
 };
 
 use crate::leases::LeaseMap;
@@ -123,6 +123,8 @@ pub struct Foreman {
     recall_timer: RecallTimer,
     queries: UserQueries,
     demand_shares: DemandShares,
+    /// None where nobody reads it, as in simulations.
+    pools: Option<Box<PoolTable>>,
     /// Whether the disk had no space for the last fetched file.
     is_disk_full: bool,
     admission: Admission<TaskKey>,
@@ -185,6 +187,7 @@ impl Foreman {
             recall_timer: RecallTimer::default(),
             queries: UserQueries::default(),
             demand_shares: DemandShares::default(),
+            pools: None,
             is_disk_full: false,
             admission: Admission::default(),
             is_draining: false,
@@ -233,6 +236,7 @@ impl Foreman {
             self.recall_tasks(now, out);
         }
         self.spool_complete(now, out);
+        self.send_pools(out);
         self.send_offers(out);
         let gates = Gates {
             recorded: self.lsn,
@@ -278,6 +282,7 @@ impl Foreman {
             }
             Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
             Frame::Demand(demand) => self.note_demand(link, demand),
+            Frame::Pools(frame) => self.set_reported_pools(link, frame),
             Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &self.children),
             Frame::Explain(explain) => match explain.subject {
@@ -341,6 +346,9 @@ impl Foreman {
     fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
         self.outbox.disconnect(link);
         self.queries.disconnect(link);
+        if let Some(pools) = &mut self.pools {
+            pools.disconnect(link);
+        }
         self.end_room(link, out);
         if let Some(peer) = self.parent_by_link.remove(&link) {
             self.disconnect_parent(link, &peer, out);

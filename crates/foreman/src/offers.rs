@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::limits::{SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
 use muster_proto::outcome::Loss;
-use muster_proto::wire::Offer;
+use muster_proto::wire::{Offer, Pools};
 use muster_proto::{Resources, Time};
 use muster_sched::{ChildId, send_now};
 
@@ -128,6 +128,19 @@ impl Foreman {
         }
         for key in self.sched.take_stranded() {
             self.lose_lease(key, Loss::Evicted);
+        }
+    }
+
+    /// Tells parents the pools of the site, if they do not know them.
+    pub(crate) fn send_pools(&mut self, out: &mut Vec<Effect>) {
+        if let Some(table) = &mut self.pools
+            && (table.take_changed() || self.has_new_parent)
+        {
+            let frame = Pools {
+                pools: table.summaries(),
+            };
+            let links = self.parent_by_link.keys();
+            out.extend(links.map(|link| send_now(*link, frame.clone())));
         }
     }
 

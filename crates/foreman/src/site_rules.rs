@@ -159,6 +159,9 @@ impl Foreman {
     fn set_offer(&mut self, child: ChildId, link: LinkId, offer: &Offer) {
         self.children.set_offer(link, offer, &mut self.sched);
         self.offers.set_offer(child, offer.clone());
+        if let Some(pools) = &mut self.pools {
+            pools.set_offer(link, offer, &self.children);
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{
-    Frame, OutputUnavailable, ReadOutput, StatusDetails, StatusReply, TaskCounts,
+    Frame, OutputUnavailable, Pools, ReadOutput, StatusDetails, StatusReply, TaskCounts,
 };
 use muster_proto::{LinkId, TaskKey, Time};
 use muster_sched::{SiteReplies, UserAnswer, parent_link_status};
@@ -22,6 +22,20 @@ pub struct SiteCapacity {
 }
 
 impl Foreman {
+    /// Makes it count workers by pool, for its status and its parents.
+    #[must_use]
+    pub fn with_pool_table(mut self) -> Self {
+        self.pools = Some(Box::default());
+        self
+    }
+
+    /// Notes what a peer reports about pools.
+    pub(crate) fn set_reported_pools(&mut self, link: LinkId, frame: Pools) {
+        if let Some(pools) = &mut self.pools {
+            pools.set_reported(link, frame, &self.children);
+        }
+    }
+
     /// The capacity of the site. Costs O(connected children).
     pub fn capacity(&self) -> SiteCapacity {
         let mut capacity = SiteCapacity {
@@ -107,7 +121,14 @@ impl Foreman {
             notes: notes.collect(),
             cache: Box::new(self.cache.status()),
             sites: below.sites,
-            details: StatusDetails::default(),
+            details: Box::new(StatusDetails {
+                pools: self
+                    .pools
+                    .iter()
+                    .flat_map(|pools| pools.summaries())
+                    .collect(),
+                ..StatusDetails::default()
+            }),
         }
         .cut()
     }

@@ -17,7 +17,7 @@ use crate::{DataRequest, Effect, Foreman};
 pub enum LocalRequest {
     /// Look for data that the site offers.
     Data(DataRequest),
-    /// Add a task to the site's log. The driver sets the time.
+    /// Add a task to the site's log. The driver sets the time and the site.
     Log(Box<SiteTask>),
 }
 
@@ -35,6 +35,7 @@ impl Foreman {
         let project = self.spool.masters.get(&attempt.key.master);
         out.push(Output::Local(LocalRequest::Log(Box::new(SiteTask {
             ended_ms: 0,
+            site: String::new(),
             person: submitter(&task.template).unwrap_or(OWNER).to_owned(),
             project: project.map_or_else(String::new, |peer: &Peer| peer.name.clone()),
             task: attempt.key.task,

@@ -1,7 +1,7 @@
 //! Links to children: reconciles their inventories, and gives up the leases of those that do not come back.
 
 use muster_proto::outcome::Loss;
-use muster_proto::wire::Inventory;
+use muster_proto::wire::{Inventory, Offer};
 use muster_proto::{AttemptId, Digest, LinkId, Role, Time};
 use muster_sched::ChildId;
 
@@ -9,6 +9,15 @@ use crate::leases::{LiveTask, TaskStage};
 use crate::{Effect, Master, MasterEvent};
 
 impl Master {
+    /// Takes over what a child offers.
+    pub(crate) fn accept_offer(&mut self, link: LinkId, offer: &Offer) {
+        self.children.set_offer(link, offer, &mut self.sched);
+        self.slots_changed.extend(self.children.child_at(link));
+        if let Some(pools) = &mut self.pools {
+            pools.set_offer(link, offer, &self.children);
+        }
+    }
+
     /// Handles a lost link, of a child or a user.
     pub(crate) fn disconnect(&mut self, now: Time, link: LinkId) {
         let child = self.children.disconnect(now, link, &mut self.sched);
@@ -21,6 +30,9 @@ impl Master {
         }
         self.watchers.remove(&link);
         self.queries.disconnect(link);
+        if let Some(pools) = &mut self.pools {
+            pools.disconnect(link);
+        }
         self.demand_shares.disconnect(link);
         self.outbox.disconnect(link);
     }

@@ -109,6 +109,7 @@ impl Master {
             batches.entry(child).or_default().push(assigned);
         }
         for (child, tasks) in batches {
+            self.log_started(child, &tasks, out);
             self.assign(child, tasks, out);
         }
     }

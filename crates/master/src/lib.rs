@@ -73,8 +73,8 @@ use muster_proto::{
     TemplateId, Time, WallStart,
 };
 use muster_sched::{
-    ChildId, ChildRegistry, ClassId, ClassSpec, DemandShares, Gates, Outbox, RecallTimer,
-    ResultFetches, Scheduler, SeqMap, TaskInputs, UserQueries, send_after, send_now,
+    ChildId, ChildRegistry, ClassId, ClassSpec, DemandShares, Gates, Outbox, PoolTable,
+    RecallTimer, ResultFetches, Scheduler, SeqMap, TaskInputs, UserQueries, send_after, send_now,
 };
 
 use crate::cancellation::{Cancellation, RunningTasks};
@@ -188,6 +188,8 @@ pub struct Master {
     arriving_count: u64,
     queries: UserQueries,
     demand_shares: DemandShares,
+    /// None where nobody reads it, as in simulations.
+    pools: Option<Box<PoolTable>>,
     data_requests: DataRequests,
     recall_timer: RecallTimer,
     variants: Variants,
@@ -272,6 +274,7 @@ impl Master {
             arriving_count: 0,
             queries: UserQueries::default(),
             demand_shares: DemandShares::default(),
+            pools: None,
             data_requests: DataRequests::default(),
             recall_timer: RecallTimer::default(),
             variants: Variants::default(),
@@ -310,6 +313,7 @@ impl Master {
     fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
         self.log_slots(out);
+        self.log_pools(out);
         self.expire_children(now, out);
         self.sched.advance_drains(now);
         self.sched.end_quarantines(now);
@@ -344,10 +348,7 @@ impl Master {
 
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
         match self.limit_to_own(now, link, frame) {
-            Frame::Offer(offer) => {
-                self.children.set_offer(link, &offer, &mut self.sched);
-                self.slots_changed.extend(self.children.child_at(link));
-            }
+            Frame::Offer(offer) => self.accept_offer(link, &offer),
             Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
             Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
             Frame::Started(started) => self.mark_started(now, link, &started),
@@ -370,6 +371,7 @@ impl Master {
                 .push_back(Cancellation::new(link, ranges, RunningTasks::Kept)),
             Frame::RetryTasks(frame) => self.retry_tasks(now, link, frame, out),
             Frame::Drains(drains) => self.change_drains(link, &drains, out),
+            Frame::Pools(frame) => self.set_reported_pools(link, frame),
             Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &self.children),
             Frame::Explain(explain) => match explain.subject {

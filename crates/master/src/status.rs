@@ -2,7 +2,7 @@
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{
-    Frame, OutputUnavailable, ReadOutput, StatusDetails, StatusReply, TaskCounts,
+    Frame, OutputUnavailable, Pools, ReadOutput, StatusDetails, StatusReply, TaskCounts,
 };
 use muster_proto::{LinkId, TaskId, Time};
 use muster_sched::{SiteReplies, UserAnswer};
@@ -12,6 +12,20 @@ use crate::recovery::Recovery;
 use crate::{Effect, Master};
 
 impl Master {
+    /// Makes it count workers by pool, for its status and its event log.
+    #[must_use]
+    pub fn with_pool_table(mut self) -> Self {
+        self.pools = Some(Box::default());
+        self
+    }
+
+    /// Notes what a peer reports about pools.
+    pub(crate) fn set_reported_pools(&mut self, link: LinkId, frame: Pools) {
+        if let Some(pools) = &mut self.pools {
+            pools.set_reported(link, frame, &self.children);
+        }
+    }
+
     /// Returns the number of one-core tasks that the connected children can run at once. Costs O(children).
     pub fn slots(&self) -> u64 {
         let children = self.children.connected();
@@ -91,10 +105,15 @@ impl Master {
             notes,
             cache: Box::default(),
             sites: below.sites,
-            details: StatusDetails {
+            details: Box::new(StatusDetails {
                 failed: self.state.failed.len() as u64,
                 master: self.state.master,
-            },
+                pools: self
+                    .pools
+                    .iter()
+                    .flat_map(|pools| pools.summaries())
+                    .collect(),
+            }),
         }
         .cut()
     }

@@ -5,10 +5,12 @@
 use std::sync::Arc;
 
 use muster_proto::machine::Output;
-use muster_proto::outcome::Outcome;
+use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Argv, InputFile, Template};
 use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::wire::{Assigned, PoolSummary};
 use muster_proto::{LinkId, Lsn, Peer, TaskId};
+use muster_sched::ChildId;
 
 use crate::leases::{LiveTask, TaskStage};
 use crate::state::OpenTask;
@@ -53,6 +55,15 @@ pub enum LogEvent {
         /// Their number.
         count: u64,
     },
+    /// Tasks were handed to a worker or foreman.
+    Started {
+        /// The worker or foreman.
+        peer: Peer,
+        /// The tasks.
+        tasks: Vec<TaskId>,
+    },
+    /// The pools may have changed; these are all of them.
+    Pools(Vec<PoolSummary>),
     /// Tasks have their outcomes.
     Ended(Vec<EndedTask>),
     /// Failed tasks run again under these numbers.
@@ -93,6 +104,8 @@ pub struct EndedTask {
     pub template: Arc<Template>,
     /// The inputs of its own, if it failed.
     pub inputs: Box<[InputFile]>,
+    /// The bytes of the inputs of its own.
+    pub input_bytes: u64,
 }
 
 impl EndedTask {
@@ -107,6 +120,7 @@ impl EndedTask {
             argv: state.argv(open),
             template: Arc::clone(&state.templates.get(&open.template)?.template),
             inputs,
+            input_bytes: bytes_of(&open.body.inputs),
         })
     }
 
@@ -115,6 +129,14 @@ impl EndedTask {
         let mut record = TaskRecord::ended(&self.outcome, &self.argv, ended_ms);
         record.category.clone_from(&self.template.category);
         record.cores_milli = self.template.resources.cores_milli;
+        record.fast_abort_percent = self.template.policy.fast_abort_percent;
+        if let OutcomeKind::Ran { ran, .. } = &self.outcome.kind {
+            record.input_bytes = bytes_of(&self.template.inputs).saturating_add(self.input_bytes);
+            record.output_bytes = ran
+                .files()
+                .map(|file| file.bytes)
+                .fold(0, u64::saturating_add);
+        }
         if record.state == TaskState::Failed {
             let inputs = self.template.inputs.iter().chain(&self.inputs);
             let names = inputs.map(|input| input.name.to_string());
@@ -133,6 +155,26 @@ impl Master {
                 event,
                 is_replayed: false,
             })));
+        }
+    }
+
+    /// Tells the log that tasks are handed to a child.
+    pub(crate) fn log_started(&self, child: ChildId, tasks: &[Assigned], out: &mut Vec<Effect>) {
+        if self.has_event_log
+            && let Some(peer) = self.children.peer_of(child).cloned()
+        {
+            let tasks = tasks.iter().map(|assigned| assigned.task).collect();
+            self.log(LogEvent::Started { peer, tasks }, out);
+        }
+    }
+
+    /// Tells the log the pools, if they have changed.
+    pub(crate) fn log_pools(&mut self, out: &mut Vec<Effect>) {
+        if let Some(table) = &mut self.pools
+            && table.take_changed()
+        {
+            let event = LogEvent::Pools(table.summaries());
+            self.log(event, out);
         }
     }
 
@@ -247,6 +289,11 @@ impl Master {
             ..record
         }
     }
+}
+
+fn bytes_of(inputs: &[InputFile]) -> u64 {
+    let bytes = inputs.iter().map(|input| input.file.bytes);
+    bytes.fold(0, u64::saturating_add)
 }
 
 /// Names of inputs in the record of a failed task.

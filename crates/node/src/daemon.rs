@@ -38,7 +38,7 @@ pub use master::{MasterOptions, run_embedded_master, run_master};
 pub use muster_foreman::{SiteRules, SiteState};
 pub use muster_transfer::host_share::ShareDir;
 pub use state::host_name;
-pub use task_log::{TASK_LOG, older_task_log};
+pub use task_log::task_log_files;
 pub use worker::{FileSource, ParentSource, WorkerOptions, lock_state_dir, run_worker};
 
 /// Options of every daemon.

@@ -116,7 +116,7 @@ impl Definition {
         format!("muster-{}-{}-", self.name, self.id)
     }
 
-    /// Returns the name of a job, which is also that of its worker.
+    /// Returns the name of a job, which is also that of its worker. `muster_proto::wire::pool_of_worker` reads it.
     pub fn job_name(&self, number: u64) -> String {
         format!("{}{number}", self.job_prefix())
     }

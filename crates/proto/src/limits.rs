@@ -144,6 +144,8 @@ pub const FAN_OUT_ROWS_MAX: usize = 4096;
 pub const FORWARDED_REQUESTS_MAX: usize = 1_024;
 /// Bytes of a task's output in one reply: little enough to delay no other frame.
 pub const OUTPUT_CHUNK_BYTES_MAX: usize = 64 << 10;
+/// Pools in one status or summary.
+pub const POOLS_MAX: usize = 256;
 /// Files of a cache that a status lists one by one.
 pub const BUSIEST_MAX: usize = 8;
 /// Notes of one foreman that are handed on to those above: what keeps it from working, not its log.

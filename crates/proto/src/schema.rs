@@ -30,6 +30,8 @@ pub const FOURTH: u16 = 4;
 pub const SIXTH: u16 = 6;
 /// The schema of payloads with a variant of schema 7, or with what it adds to measurements.
 pub const SEVENTH: u16 = 7;
+/// The schema of a status with pools.
+pub const EIGHTH: u16 = 8;
 
 /// Something that may hold variants of later schemas.
 pub trait Reduce {

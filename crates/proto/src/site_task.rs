@@ -11,6 +11,9 @@ use crate::time::Span;
 pub struct SiteTask {
     /// The time of its end in milliseconds since 1970.
     pub ended_ms: u64,
+    /// The site; empty in logs of earlier releases.
+    #[serde(default)]
+    pub site: String,
     /// Who submitted it; `owner` if that was nobody who was invited.
     pub person: String,
     /// The master or foreman that brought it.

@@ -42,6 +42,15 @@ pub struct TaskRecord {
     /// Cores that it asked for, in thousandths.
     #[serde(default)]
     pub cores_milli: u32,
+    /// The bytes of its inputs.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub input_bytes: u64,
+    /// The bytes of its outputs.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub output_bytes: u64,
+    /// The share of its category's mean run time from which it counts as a straggler, if it has asked for one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fast_abort_percent: Option<u32>,
     /// The number under which it runs again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<TaskId>,
@@ -123,6 +132,9 @@ impl TaskRecord {
             cpu: Span::ZERO,
             memory_bytes: 0,
             cores_milli: 0,
+            input_bytes: 0,
+            output_bytes: 0,
+            fast_abort_percent: None,
             attempts: 0,
             command: begin_of(argv),
             stderr: String::new(),
@@ -172,6 +184,10 @@ impl TaskRecord {
             (_, _) => None,
         }
     }
+}
+
+fn is_zero(bytes: &u64) -> bool {
+    *bytes == 0
 }
 
 /// Returns the first words of a command line.

@@ -18,6 +18,7 @@ mod drains;
 mod frames;
 mod later_fields;
 mod live_output;
+mod pools;
 mod site_data;
 
 pub use catalog::{
@@ -34,7 +35,7 @@ pub use frames::{
     Stop, StopTasks, Submit, SubmitRefusal, Submitted, TaskCounts, TimeLeft, Watch,
 };
 pub use live_output::{OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply};
-
+pub use pools::{PoolSize, PoolSummary, PoolTime, Pools, pool_of_worker};
 pub use site_data::{DataUnavailable, FindData, FoundData};
 
 use crate::peer::Role;
@@ -42,7 +43,7 @@ use crate::peer::Role;
 /// The versions of the protocol this release speaks, oldest and newest.
 ///
 /// Each version has the schema of its number, of the frames that carry tasks, results or a status.
-pub const VERSIONS: (u16, u16) = (1, 7);
+pub const VERSIONS: (u16, u16) = (1, 8);
 
 /// The reason why a link is closed; the numbers are a contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -97,7 +98,9 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => child,
         FrameKind::TimeLeft => role == Role::Worker,
         // Who runs a site starts its pools, and may only look otherwise.
-        FrameKind::PoolCapacity => matches!(role, Role::Foreman | Role::User | Role::Observer),
+        FrameKind::PoolCapacity | FrameKind::Pools => {
+            matches!(role, Role::Foreman | Role::User | Role::Observer)
+        }
         // Submitters only for their own tasks, as masters see to.
         FrameKind::Submit
         | FrameKind::Watch

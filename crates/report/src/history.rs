@@ -4,22 +4,25 @@
 //! - [`figures`], [`tables`] and [`page`] show it.
 
 mod buckets;
+mod event;
 pub mod figures;
 pub mod page;
+mod pools;
 mod run_times;
 pub mod tables;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::io::{self, BufRead};
 
 use muster_proto::task_record::{TaskRecord, TaskState};
-use serde::Deserialize;
 
 use crate::outcome::describe_failure;
 pub use buckets::{Buckets, Slots};
+pub use event::Event;
+pub use pools::{PoolSizes, pool_label};
 pub use run_times::RunTimes;
 
 /// The fold of an event log.
@@ -43,6 +46,8 @@ pub struct History {
     pub buckets: Buckets,
     /// Slots that came and left.
     pub slots: Slots,
+    /// The workers of each pool over time.
+    pub pools: PoolSizes,
     /// The work of each site.
     pub sites: BTreeMap<String, Work>,
     /// The work of each category.
@@ -68,6 +73,12 @@ pub struct Work {
     pub run_times: RunTimes,
     /// The most memory that one had, in bytes.
     pub memory_bytes: u64,
+    /// Bytes of their inputs, each counted for every task that had it.
+    pub input_bytes: u64,
+    /// Bytes of their outputs.
+    pub output_bytes: u64,
+    /// The share of the mean run time from which the latest of them counted as a straggler.
+    pub fast_abort_percent: Option<u32>,
     /// Workers that ran them, as many as are told apart.
     pub hosts: BTreeSet<String>,
 }
@@ -92,19 +103,6 @@ pub struct SlowTask {
     pub what: String,
 }
 
-/// A line of the log. It has those fields that its event needs.
-#[derive(Debug, Deserialize)]
-struct Event {
-    event: String,
-    count: Option<u64>,
-    submitted_ms: Option<u64>,
-    cause: Option<String>,
-    site: Option<String>,
-    name: Option<String>,
-    slots: Option<u32>,
-    at_ms: Option<u64>,
-}
-
 impl History {
     /// Reads a log. An incomplete last line is skipped.
     ///
@@ -120,38 +118,49 @@ impl History {
 
     /// Adds a line of the log.
     pub fn add_line(&mut self, line: &str) {
-        let Ok(event) = serde_json::from_str::<Event>(line) else {
-            self.unreadable += 1;
-            return;
-        };
-        match event.event.as_str() {
-            "task_ended" => match serde_json::from_str(line) {
-                Ok(record) => self.add_ended(&record),
-                Err(_) => self.unreadable += 1,
-            },
-            "tasks_submitted" => {
-                let count = event.count.unwrap_or(0);
+        match Event::parse(line) {
+            Some(event) => self.add(&event),
+            None => self.unreadable += 1,
+        }
+    }
+
+    /// Adds an event.
+    pub fn add(&mut self, event: &Event) {
+        match event {
+            Event::TaskEnded(record) => self.add_ended(record),
+            Event::TasksSubmitted {
+                count,
+                submitted_ms,
+            } => {
                 self.submitted += count;
-                if let Some(at_ms) = event.submitted_ms {
-                    self.buckets.add_submitted(at_ms, count);
+                if let Some(at_ms) = submitted_ms {
+                    self.buckets.add_submitted(*at_ms, *count);
                 }
             }
-            "attempt_repeated" => {
-                let cause = event.cause.unwrap_or_default();
-                *bounded(&mut self.repeated, cause, CAUSES_MAX) += 1;
+            Event::AttemptRepeated { cause, .. } => {
+                *bounded(&mut self.repeated, cause.clone(), CAUSES_MAX) += 1;
             }
-            "slots_changed" => {
-                let (site, name) = (
-                    event.site.unwrap_or_default(),
-                    event.name.unwrap_or_default(),
-                );
-                if let (Some(slots), Some(at_ms)) = (event.slots, event.at_ms) {
-                    self.buckets.begin(at_ms);
-                    self.slots.set(at_ms, (site, name), slots);
-                }
+            Event::SlotsChanged {
+                site,
+                name,
+                slots,
+                at_ms,
+                ..
+            } => {
+                self.buckets.begin(*at_ms);
+                self.slots.set(*at_ms, (site.clone(), name.clone()), *slots);
             }
-            // Of a later release, or not counted.
-            _ => {}
+            Event::PoolChanged {
+                site,
+                pool,
+                size,
+                at_ms,
+            } => {
+                self.buckets.begin(*at_ms);
+                self.pools.set(*at_ms, pool_label(site, pool), *size);
+            }
+            Event::TasksStarted { at_ms, .. } => self.buckets.begin(*at_ms),
+            Event::Other => {}
         }
     }
 
@@ -233,6 +242,15 @@ impl History {
         self.done + self.failed + self.cancelled
     }
 
+    /// The run times of all tasks that succeeded.
+    pub fn run_times(&self) -> RunTimes {
+        let mut all = RunTimes::default();
+        self.sites
+            .values()
+            .for_each(|site| all.merge(&site.run_times));
+        all
+    }
+
     /// The workers that have run tasks.
     pub fn hosts(&self) -> usize {
         self.sites.values().map(|site| site.hosts.len()).sum()
@@ -250,6 +268,9 @@ impl Work {
             TaskState::Cancelled | TaskState::Waiting | TaskState::Running => {}
         }
         self.core_s += core_s;
+        self.input_bytes = self.input_bytes.saturating_add(record.input_bytes);
+        self.output_bytes = self.output_bytes.saturating_add(record.output_bytes);
+        self.fast_abort_percent = record.fast_abort_percent;
         self.memory_bytes = self.memory_bytes.max(record.memory_bytes);
         if self.hosts.len() < HOSTS_MAX && !record.host.is_empty() {
             self.hosts.insert(record.host.clone());

@@ -2,12 +2,17 @@
 
 pub mod metrics;
 pub mod pages;
+pub mod replay;
+pub mod tables;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use muster_proto::wire::StatusReply;
+
+use crate::amounts::{number, seconds};
 
 /// The latest status of a master, and counts of those before.
 #[derive(Clone, Debug, Default)]
@@ -60,6 +65,17 @@ impl LiveProject {
         self.trouble = None;
     }
 
+    /// The time from one request for the status to the next. A request makes every link send a packet, so large projects get fewer.
+    pub fn status_interval(&self) -> Duration {
+        let below = self.status.sites.iter().map(|site| site.below);
+        let links = below.fold(self.status.links.len() as u64, u64::saturating_add);
+        Duration::from_millis(
+            links
+                .saturating_mul(INTERVAL_PER_LINK_MS)
+                .clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS),
+        )
+    }
+
     /// Tasks that end in a second, over the last minute.
     pub fn rate(&self) -> Option<f64> {
         let last = self.samples.back()?;
@@ -67,6 +83,15 @@ impl LiveProject {
         let first = recent.find(|sample| last.at_s - sample.at_s <= RATE_S)?;
         let seconds = last.at_s - first.at_s;
         (seconds > 0.0).then(|| last.ended.saturating_sub(first.ended) as f64 / seconds)
+    }
+
+    /// Says the rate and the expected end.
+    pub fn progress(&self) -> String {
+        let rate = self.rate().map_or_else(|| "-".to_owned(), number);
+        let end = self
+            .expected_s()
+            .map(|left| format!(", done in {}", seconds(left)));
+        format!("{rate} tasks a second{}", end.unwrap_or_default())
     }
 
     /// Seconds until all tasks have ended, if they go on ending as in the last minute.
@@ -79,6 +104,10 @@ impl LiveProject {
     }
 }
 
+/// A silent peer is noticed by the third request, which is within two seconds.
+const INTERVAL_MIN_MS: u64 = 400;
+const INTERVAL_PER_LINK_MS: u64 = 2;
+const INTERVAL_MAX_MS: u64 = 10_000;
 /// Samples that are kept: as many as a figure can show.
 const SAMPLES_MAX: usize = 600;
 /// The time over which the rate is measured.

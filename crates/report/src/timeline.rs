@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::task_record::TaskRecord;
 use serde_json::{Value, json};
+
+use crate::history::Event;
 
 /// The runs of tasks.
 #[derive(Debug, Default)]
@@ -22,14 +23,10 @@ struct Run {
 impl Timeline {
     /// Adds a line of an event log. All but the ends of tasks are skipped.
     pub fn add_line(&mut self, line: &str) {
-        if !line.contains("\"task_ended\"") {
+        let Some(Event::TaskEnded(record)) = Event::parse(line) else {
             return;
-        }
-        let record = serde_json::from_str::<TaskRecord>(line);
-        let Some((record, ended_ms)) = record.ok().and_then(|record| {
-            let ended_ms = record.ended_ms?;
-            Some((record, ended_ms))
-        }) else {
+        };
+        let Some(ended_ms) = record.ended_ms else {
             return;
         };
         let details = json!({

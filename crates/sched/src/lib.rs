@@ -18,6 +18,7 @@
 //! | spread a large file among workers | `broadcast_tree` | [`BroadcastTrees`] |
 //! | answer users' questions about the sites below | `user_queries`, `status` | [`UserQueries`] |
 //! | divide waiting tasks among the pools of sites | `demand_shares` | [`DemandShares`] |
+//! | count workers by site and pool | `pool_table` | [`PoolTable`] |
 //! | maps for consecutive and for few keys | `seq_map`, `small_map` | [`SeqMap`], [`SmallMap`] |
 
 mod admission;
@@ -32,6 +33,7 @@ mod forwarded_requests;
 mod inventory;
 mod linger;
 mod outbox;
+mod pool_table;
 mod recall_timer;
 mod scheduler;
 mod seq_map;
@@ -50,6 +52,7 @@ pub use demand_shares::DemandShares;
 pub use inventory::{AwaitedInventories, send_inventory, send_results};
 pub use linger::{LINGER_DEADLINE, Linger};
 pub use outbox::{Gates, Outbox, send_after, send_now};
+pub use pool_table::PoolTable;
 pub use recall_timer::RecallTimer;
 pub use scheduler::{
     ChildId, ChildKind, ClassId, ClassSpec, Counts, Placement, PlacementProgress, Quarantine,

@@ -206,6 +206,7 @@ impl Worker {
             | Frame::Inventory(_)
             | Frame::Started(_)
             | Frame::TimeLeft(_)
+            | Frame::Pools(_)
             | Frame::PoolCapacity(_)
             | Frame::Demand(_)
             | Frame::Submit(_)

@@ -8,7 +8,8 @@ use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{
     CloseCode, DataUnavailable, Delivered, Demand, DrainWindow, FoundData, Frame, Outcomes,
-    OutputChunk, OutputUnavailable, ReadOutputReply, StatusReply, SubmitRefusal, VERSIONS, Watch,
+    OutputChunk, OutputUnavailable, Pools, ReadOutputReply, StatusReply, SubmitRefusal, VERSIONS,
+    Watch,
 };
 use muster_proto::{TaskId, Time};
 use quinn::SendStream;
@@ -31,6 +32,8 @@ pub(super) enum SessionRequest {
     Watch(Vec<TaskRange>, mpsc::Sender<Outcomes>),
     /// Tell the master that the user has these outcomes.
     Delivered(Delivered),
+    /// Tell the master or foreman the time of pools. It is not repeated on a new connection.
+    Pools(Pools),
 }
 
 /// The receiver of the reply to a frame.
@@ -274,6 +277,8 @@ impl Session {
                     seen: TaskSet::default(),
                 });
             }
+            SessionRequest::Pools(_) if self.version < 8 => {}
+            SessionRequest::Pools(pools) => Frame::from(pools).encode(bytes),
             SessionRequest::Delivered(delivered) => {
                 for task in &delivered.tasks {
                     self.delivered.insert(*task);
@@ -364,6 +369,7 @@ impl Session {
             | Frame::Inventory(_)
             | Frame::Started(_)
             | Frame::TimeLeft(_)
+            | Frame::Pools(_)
             | Frame::PoolCapacity(_)
             | Frame::RetireTemplates(_)
             | Frame::RetainFiles(_)

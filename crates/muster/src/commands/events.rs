@@ -1,7 +1,8 @@
 //! `muster events`: prints the events of a project's tasks and workers. The file also finds the log for other commands.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -48,14 +49,15 @@ pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
     let file = File::open(&path).map_err(|source| FileError::new(&path, source))?;
     let mut reader = BufReader::new(file);
     let mut out = BufWriter::new(io::stdout().lock());
-    let mut line = Vec::new();
+    let (mut line, mut last_line) = (Vec::new(), Vec::new());
     let runtime = runtime()?;
+    let mut is_replaced = false;
     loop {
         let read = reader.read_until(b'\n', &mut line);
         let read = read.map_err(|source| FileError::new(&path, source))?;
         if line.ends_with(b"\n") {
             let written = out.write_all(&line);
-            line.clear();
+            last_line = std::mem::take(&mut line);
             if let Some(exit) = ended_by(written)? {
                 return Ok(exit);
             }
@@ -66,9 +68,32 @@ pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
             if !args.follow {
                 return Ok(ExitCode::Success);
             }
-            runtime.block_on(sleep(FOLLOW_INTERVAL));
+            // The old file is read to its end once more before the new one.
+            if is_replaced {
+                reader = open_after(&path, &last_line)
+                    .map_err(|source| FileError::new(&path, source))?;
+                line.clear();
+            }
+            runtime.block_on(async { sleep(FOLLOW_INTERVAL).await });
+            let inodes = [path.metadata(), reader.get_ref().metadata()]
+                .map(|file| file.map(|file| file.ino()));
+            is_replaced = matches!(inodes, [Ok(named), Ok(open)] if named != open);
         }
     }
+}
+
+/// Opens a log that has replaced a full one, behind the line that was read last; at its beginning if it lacks that line.
+fn open_after(path: &Path, last_line: &[u8]) -> io::Result<BufReader<File>> {
+    let mut reader = BufReader::new(File::open(path)?);
+    let mut line = Vec::new();
+    while line != last_line {
+        line.clear();
+        if reader.read_until(b'\n', &mut line)? == 0 {
+            reader.rewind()?;
+            break;
+        }
+    }
+    Ok(reader)
 }
 
 /// Returns how the command ends if what it writes is not read any more.
@@ -84,6 +109,14 @@ impl EventSource {
     /// The events of a running master.
     pub fn of(master: MasterAddressArgs) -> EventSource {
         EventSource { of: None, master }
+    }
+
+    /// The events of a project, of `last`, or in a directory or file.
+    pub fn named(name: String, master: MasterAddressArgs) -> EventSource {
+        EventSource {
+            of: Some(name),
+            master,
+        }
     }
 
     /// Returns the name of the project or run, and its event log if that is on this host.

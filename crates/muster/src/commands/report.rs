@@ -7,12 +7,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use muster_client::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_report::escape::escape_lines;
 use muster_report::history::page::report_page;
 use muster_report::history::{History, figures, tables};
 use muster_report::table::Table;
 use muster_report::timeline::Timeline;
 
 use crate::commands::events::EventSource;
+use crate::commands::sim::predict;
 use crate::output::print;
 
 /// Report a project or the last run: workers and tasks over time, run times, lost attempts, failures that look alike
@@ -29,6 +31,9 @@ pub struct ReportArgs {
     /// Write the figures as .svg into this directory
     #[arg(long, value_name = "DIR")]
     svg: Option<PathBuf>,
+    /// Simulate this scenario, and show its curves and figures beside the real ones
+    #[arg(long, value_name = "SCENARIO")]
+    predicted: Option<String>,
 }
 
 /// Write the runs of all tasks as a timeline, for ui.perfetto.dev or chrome://tracing
@@ -44,12 +49,16 @@ pub struct TimelineArgs {
 /// Writes a report.
 pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
     let (name, history) = args.source.history()?;
+    let prediction = args.predicted.as_deref().map(predict).transpose()?;
+    let prediction = prediction.as_ref();
     let tables = [
+        ("totals", tables::totals(&history, prediction)),
         ("categories", tables::summary(&history)),
         ("sites", tables::sites(&history)),
         ("attempts", tables::attempts(&history)),
         ("failures", tables::failures(&history)),
         ("slowest", tables::slowest(&history)),
+        ("files", tables::files(&history)),
     ];
     if let Some(dir) = &args.csv {
         create(dir)?;
@@ -60,20 +69,20 @@ pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
     }
     if let Some(dir) = &args.svg {
         create(dir)?;
-        let over_time = figures::over_time(&history).draw("over-time");
+        let over_time = figures::over_time(&history, prediction).draw("over-time");
         write(&dir.join("over-time.svg"), &over_time.svg_file())?;
         let run_times = figures::run_times(&history).draw("run-times");
         write(&dir.join("run-times.svg"), &run_times.svg_file())?;
     }
     if let Some(path) = &args.output {
-        write_page(path, &name, &history)?;
+        write(path, &report_page(&name, &history, prediction))?;
     }
     if args.output.is_some() || args.csv.is_some() || args.svg.is_some() {
         return Ok(ExitCode::Success);
     }
     let full = tables.iter().filter(|(_, table)| !table.rows.is_empty());
     let text: Vec<String> = full.map(|(_, table)| Table::plain(table)).collect();
-    print(&text.join("\n"))
+    print(&escape_lines(&text.join("\n")))
 }
 
 /// Writes the page of a history.
@@ -81,7 +90,7 @@ pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
 /// # Errors
 /// The file cannot be written.
 pub fn write_page(path: &Path, name: &str, history: &History) -> Result<(), FileError> {
-    write(path, &report_page(name, history))
+    write(path, &report_page(name, history, None))
 }
 
 /// Writes a timeline.

@@ -58,3 +58,19 @@ pub fn run(command: &Sim) -> Result<ExitCode, CommandError> {
         Sim::Chaos(args) => chaos::run(args),
     }
 }
+
+/// Simulates a scenario, given by its name or path, with the seed 0.
+///
+/// # Errors
+/// There is no such scenario, or it is invalid.
+pub fn predict(scenario: &str) -> Result<muster_sim::run::RunReport, CommandError> {
+    let source = scenario_source::ScenarioSource::find(scenario)?;
+    let scenario = source.scenario(&[])?;
+    Ok(simulate::simulate_scenario(
+        &source.name,
+        &scenario,
+        0,
+        &[],
+        false,
+    ))
+}

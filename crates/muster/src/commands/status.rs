@@ -10,8 +10,10 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::{LinkStatus, SiteStatus, StatusReply};
 use muster_report::amounts::binary_bytes;
 use muster_report::escape::escape_control;
+use muster_report::live::LiveProject;
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
+use muster_transport::clock::Clock;
 use tokio::time::sleep;
 
 use crate::args::MasterAddressArgs;
@@ -51,8 +53,13 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     let project = master.name()?;
     let format = |status: &StatusReply| format_status(args, &master, &project, status);
     master.with_client(async |client| {
+        let (clock, mut live) = (Clock::start(), LiveProject::default());
         loop {
-            let text = format(&client.status().await?);
+            live.add(clock.now().0 as f64 / 1e6, client.status().await?);
+            let mut text = format(&live.status);
+            if !args.json && live.rate().is_some() {
+                text += &format!("rate   {}\n", live.progress());
+            }
             if !args.watch {
                 return print(&text);
             }

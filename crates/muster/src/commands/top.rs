@@ -1,12 +1,13 @@
 //! `muster top`: shows a running project in a terminal of 80 columns, as `top` shows a host.
 
+mod player;
 mod view;
 
 use std::io;
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::Client;
+use muster_client::{Client, FileError};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_record::{TaskRecord, TaskState};
@@ -18,9 +19,11 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT};
+use crate::commands::events::EventSource;
 use crate::error::SystemError;
 use crate::runtime::runtime;
 
+use player::Player;
 use view::{Page, View};
 
 /// Show a running project in the terminal: its tasks, workers and sites, and what failed
@@ -28,21 +31,39 @@ use view::{Page, View};
 pub struct TopArgs {
     #[command(flatten)]
     master: MasterAddressArgs,
+    /// Play the event log of a project, of the last run, or of a state directory instead
+    #[arg(long, value_name = "PROJECT|last|DIR", num_args = 0..=1, default_missing_value = "last")]
+    replay: Option<String>,
 }
 
 /// Shows the project until the user leaves.
 pub fn top(args: &TopArgs) -> Result<ExitCode, CommandError> {
+    if let Some(name) = &args.replay {
+        let log = EventSource::named(name.clone(), args.master.clone()).log()?;
+        let player = Player::open(&log).map_err(|source| FileError::new(&log, source))?;
+        return runtime()?.block_on(with_terminal(async |terminal| {
+            player.show(terminal, name).await
+        }));
+    }
     let master = args.master.with_runs();
     let name = master.name()?;
     runtime()?.block_on(async {
         let client = master.connect(RECONNECT_TIMEOUT).await?;
-        let mut terminal = ratatui::try_init().map_err(SystemError)?;
-        let shown = show(&mut terminal, &client, name).await;
-        ratatui::restore();
-        shown.map_err(SystemError)?;
+        let shown = with_terminal(async |terminal| show(terminal, &client, name).await).await;
         client.close().await;
-        Ok(ExitCode::Success)
+        shown
     })
+}
+
+/// Takes over the terminal while `show` runs.
+async fn with_terminal(
+    show: impl AsyncFnOnce(&mut ratatui::DefaultTerminal) -> io::Result<()>,
+) -> Result<ExitCode, CommandError> {
+    let mut terminal = ratatui::try_init().map_err(SystemError)?;
+    let shown = show(&mut terminal).await;
+    ratatui::restore();
+    shown.map_err(SystemError)?;
+    Ok(ExitCode::Success)
 }
 
 async fn show(
@@ -57,6 +78,7 @@ async fn show(
         ..LiveProject::default()
     });
     loop {
+        let next_status = sleep(view.project.status_interval());
         match timeout(STATUS_TIMEOUT, client.status()).await {
             Ok(Ok(status)) => view.project.add(clock.now().0 as f64 / 1e6, status),
             Ok(Err(error)) => view.project.trouble = Some(error.to_string()),
@@ -65,7 +87,6 @@ async fn show(
         if view.page == Page::Failed {
             view.failed = failed_tasks(client, view.project.status.tasks.submitted).await;
         }
-        let next_status = sleep(STATUS_INTERVAL);
         tokio::pin!(next_status);
         loop {
             terminal.draw(|frame| view.draw(frame))?;
@@ -113,7 +134,7 @@ async fn failed_tasks(client: &Client, submitted: u64) -> Vec<TaskRecord> {
     failed
 }
 
-/// Reads keys on a thread of its own, because reading blocks. It ends with the process.
+/// Reads keys on a thread of its own, because reading blocks. Ctrl-C closes the channel.
 fn read_keys() -> mpsc::Receiver<KeyCode> {
     let (sender, keys) = mpsc::channel(KEYS_WAITING_MAX);
     std::thread::spawn(move || {
@@ -124,7 +145,7 @@ fn read_keys() -> mpsc::Receiver<KeyCode> {
                     if key.modifiers.contains(KeyModifiers::CONTROL)
                         && key.code == KeyCode::Char('c') =>
                 {
-                    KeyCode::Char('q')
+                    return;
                 }
                 Event::Key(key) => key.code,
                 // Drawn anew in the new size.
@@ -141,7 +162,6 @@ fn read_keys() -> mpsc::Receiver<KeyCode> {
     keys
 }
 
-const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const KEYS_WAITING_MAX: usize = 16;
 /// Failed tasks that are shown.

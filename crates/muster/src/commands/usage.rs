@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use muster_client::{FileError, dirs};
-use muster_node::daemon::{TASK_LOG, older_task_log};
+use muster_node::daemon::task_log_files;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::site_task::SiteTask;
@@ -68,8 +68,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
             .unwrap_or_default()
             .to_string_lossy()
             .into_owned();
-        let log = dir.join(TASK_LOG);
-        for path in [older_task_log(&log), log] {
+        for path in task_log_files(&dir).map_err(|source| FileError::new(&dir, source))? {
             let add = |task: &SiteTask| {
                 if task.ended_ms >= since_ms {
                     let key = args.by.iter().map(|column| column.of(&site, task));
@@ -104,7 +103,10 @@ impl UsageArgs {
         }
         let foremen = dirs::state()?.join("foremen");
         let entries = fs::read_dir(foremen).into_iter().flatten().flatten();
-        Ok(entries.map(|entry| entry.path()).collect())
+        Ok(entries
+            .map(|entry| entry.path())
+            .filter(|path| path.is_dir())
+            .collect())
     }
 }
 
@@ -123,7 +125,8 @@ impl Column {
         match self {
             Column::Person => task.person.clone(),
             Column::Project => task.project.clone(),
-            Column::Site => site.to_owned(),
+            Column::Site if task.site.is_empty() => site.to_owned(),
+            Column::Site => task.site.clone(),
             Column::Host => task.host.clone(),
             Column::Program => task.command.first().cloned().unwrap_or_default(),
         }

@@ -120,12 +120,13 @@ pub fn keep_pools(parent: &PoolParent, is_over: impl Fn() -> bool) {
 /// Asks the foreman for its tasks and workers.
 async fn update(parent: &PoolParent, site_state: &SharedSite, client: &mut Option<Client>) {
     let room = lock(site_state).room(wall_ms());
+    let pools = lock(site_state).summaries(&parent.site);
     let connected = match client.take() {
         Some(client) => Ok(client),
         None => connect(parent.near_address(), parent.role, &parent.keys).await,
     };
     let answer = match &connected {
-        Ok(client) => ask(client, room).await,
+        Ok(client) => ask(client, room, pools).await,
         Err(error) => return tracing::debug!(%error, "pools do not reach the foreman"),
     };
     match answer {

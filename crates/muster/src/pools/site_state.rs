@@ -10,7 +10,8 @@ use muster_client::{Client, ClientOptions, ShareDir, user_credentials};
 use muster_pool::{Definition, Desired, Plan, Pool, WallMs, WorkerUse};
 use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::wire::WaitingTasks;
+use muster_proto::limits::POOLS_MAX;
+use muster_proto::wire::{PoolSummary, PoolTime, Pools, WaitingTasks};
 
 /// The tasks and workers of a site, and its pools.
 #[derive(Debug, Default)]
@@ -76,6 +77,29 @@ impl SiteState {
         self.pools.values().map(room).fold(0, u32::saturating_add)
     }
 
+    /// Returns the queued jobs and the time of each pool.
+    pub fn summaries(&self, site: &str) -> Pools {
+        let pools = self.pools.iter().take(POOLS_MAX).map(|(name, (_, pool))| {
+            let time = pool.time();
+            let queued = pool.jobs.values().filter(|job| job.is_queued());
+            PoolSummary {
+                site: site.to_owned(),
+                name: name.clone(),
+                queued_jobs: queued.count().try_into().unwrap_or(u32::MAX),
+                time: PoolTime {
+                    queued_s: time.queued / 1_000,
+                    used_s: time.used / 1_000,
+                    idle_s: time.idle / 1_000,
+                    lost_s: time.lost / 1_000,
+                },
+                ..PoolSummary::default()
+            }
+        });
+        Pools {
+            pools: pools.collect(),
+        }
+    }
+
     /// Notes what the foreman has answered.
     pub fn update(&mut self, now: WallMs, answer: SiteAnswer) {
         self.seen_ms = now;
@@ -106,8 +130,9 @@ pub async fn connect(address: SocketAddr, role: Role, keys: &Path) -> Result<Cli
     Ok(Client::connect(options).await?)
 }
 
-/// Asks for the workers, and then for the waiting tasks: what a worker has taken by then does not wait.
-pub async fn ask(client: &Client, room: u32) -> Result<SiteAnswer, CommandError> {
+/// Reports the pools. Asks for the workers, and then for the waiting tasks: what a worker has taken by then does not wait.
+pub async fn ask(client: &Client, room: u32, pools: Pools) -> Result<SiteAnswer, CommandError> {
+    client.report_pools(pools).await?;
     let status = client.status().await?;
     let links = status.links.into_iter().filter(|link| link.is_below);
     let workers = links.map(|link| {

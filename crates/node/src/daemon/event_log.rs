@@ -17,6 +17,7 @@ use std::thread::{self, JoinHandle};
 use muster_master::{LISTED_MAX, ListedTasks, LogEntry, LogEvent, LogRequest};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::task_record::TaskRecord;
+use muster_proto::wire::{PoolSize, PoolSummary};
 use muster_proto::{Lsn, TaskId};
 use muster_transport::clock::wall_ms;
 use serde::{Deserialize, Serialize};
@@ -43,6 +44,19 @@ enum Details<'a> {
         first: TaskId,
         count: u64,
         submitted_ms: Option<u64>,
+    },
+    Started {
+        site: &'a str,
+        name: &'a str,
+        ids: &'a [TaskId],
+        at_ms: Option<u64>,
+    },
+    Pool {
+        site: &'a str,
+        pool: &'a str,
+        #[serde(flatten)]
+        size: PoolSize,
+        at_ms: Option<u64>,
     },
     Ended(&'a TaskRecord),
     Retried {
@@ -104,6 +118,8 @@ pub(super) struct EventLog {
     logged: Lsn,
     /// The ended tasks of that record.
     logged_tasks: BTreeSet<TaskId>,
+    /// The sizes of pools as they were last logged, by site and name.
+    pools: BTreeMap<(String, String), PoolSize>,
 }
 
 impl EventLog {
@@ -122,6 +138,7 @@ impl EventLog {
             unwritten: Vec::new(),
             logged: Lsn(0),
             logged_tasks: BTreeSet::new(),
+            pools: BTreeMap::new(),
         };
         let oldest = wall_ms().saturating_sub(AGE_MAX_MS);
         if log.read_index()?.is_some_and(|first| first < oldest) {
@@ -191,6 +208,16 @@ impl EventLog {
                 };
                 self.append(TASKS_SUBMITTED, lsn, details);
             }
+            LogEvent::Started { peer, tasks } => {
+                let details = Details::Started {
+                    site: &peer.site,
+                    name: &peer.name,
+                    ids: tasks,
+                    at_ms: now_ms,
+                };
+                self.append(TASKS_STARTED, lsn, details);
+            }
+            LogEvent::Pools(pools) => self.append_pools(lsn, pools, now_ms),
             LogEvent::Ended(tasks) => {
                 for ended in tasks {
                     let task = ended.outcome.task;
@@ -227,6 +254,31 @@ impl EventLog {
             }
         }
         self.write()
+    }
+
+    /// Adds a line for each pool whose size has changed.
+    fn append_pools(&mut self, lsn: u64, pools: &[PoolSummary], at_ms: Option<u64>) {
+        let before = std::mem::take(&mut self.pools);
+        let sizes = pools
+            .iter()
+            .map(|pool| ((pool.site.clone(), pool.name.clone()), pool.size));
+        let sizes: BTreeMap<_, _> = sizes.collect();
+        for key @ (site, pool) in before.keys().chain(sizes.keys()).collect::<BTreeSet<_>>() {
+            let size = sizes.get(key).copied().unwrap_or_default();
+            if before.get(key).copied().unwrap_or_default() != size {
+                self.append(
+                    POOL_CHANGED,
+                    lsn,
+                    Details::Pool {
+                        site,
+                        pool,
+                        size,
+                        at_ms,
+                    },
+                );
+            }
+        }
+        self.pools = sizes;
     }
 
     /// Adds a line to those that are written next. Returns the place that it will have.
@@ -421,6 +473,10 @@ const TASK_ENDED: &str = "task_ended";
 const TASKS_SUBMITTED: &str = "tasks_submitted";
 /// The event of a worker or site that has come or left, or has more or fewer slots.
 const SLOTS_CHANGED: &str = "slots_changed";
+/// The event of tasks that were handed to a worker or foreman.
+const TASKS_STARTED: &str = "tasks_started";
+/// The event of a pool with more or fewer workers.
+const POOL_CHANGED: &str = "pool_changed";
 /// The event of an attempt that is followed by another.
 const ATTEMPT_REPEATED: &str = "attempt_repeated";
 /// The event of failed tasks that run again.
@@ -466,6 +522,7 @@ mod tests {
                 argv,
                 template: Arc::new(template),
                 inputs: Box::default(),
+                input_bytes: 0,
             }
         });
         LogEntry {

@@ -166,7 +166,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         wall: clock.wall_start(),
         has_task_log: options.keeps_task_log,
     };
-    let foreman = Foreman::new(clock.now(), config, files, spool.events);
+    let foreman = Foreman::new(clock.now(), config, files, spool.events).with_pool_table();
     runtime()?.block_on(async {
         let acceptor = open_acceptor(common, &credentials, &RELATIONS)?;
         let shutdown = listen_for_shutdown().map_err(DaemonError::System)?;
@@ -187,7 +187,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let project_rules = follow_rules(rules, weights, &mut tasks, inputs.clone());
         let log = options
             .keeps_task_log
-            .then(|| TaskLog::start(&common.state_dir));
+            .then(|| TaskLog::start(&common.state_dir, options.site.clone()));
         let effects = ForemanEffects {
             data: OfferedData::new(options.data.clone(), &store, inputs),
             log: log.transpose().map_err(DaemonError::System)?,

@@ -146,7 +146,7 @@ fn run(
         wall: clock.wall_start(),
         takes_over: options.takes_over,
     };
-    let master = Master::new(clock.now(), config, files, known.events);
+    let master = Master::new(clock.now(), config, files, known.events).with_pool_table();
     runtime()?.block_on(async {
         let acceptor = open_acceptor(common, &credentials, &RELATIONS)?;
         let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);

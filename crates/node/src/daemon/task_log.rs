@@ -1,8 +1,8 @@
-//! The log of a foreman: who ran what at the site, and when. Two files of JSON lines; the older one is replaced when the newer one is
-//! full.
+//! The log of a foreman: who ran what at the site, and when. Files of JSON lines; a full one is renamed and kept for 90 days.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
@@ -15,29 +15,65 @@ use muster_transport::clock::wall_ms;
 pub(super) struct TaskLog {
     /// Without a bound: tasks end no faster than the journal, on the same disk, takes their results.
     tasks: Sender<SiteTask>,
+    site: String,
 }
 
 impl TaskLog {
     /// Starts the thread for the log in a state directory. It ends when the log is dropped.
-    pub(super) fn start(dir: &Path) -> io::Result<TaskLog> {
+    pub(super) fn start(dir: &Path, site: String) -> io::Result<TaskLog> {
         let (tasks, receiver) = mpsc::channel();
         let path = dir.join(TASK_LOG);
         let thread = thread::Builder::new().name("task log".to_owned());
         thread.spawn(move || write_all(&path, &receiver))?;
-        Ok(TaskLog { tasks })
+        Ok(TaskLog { tasks, site })
     }
 
     /// Adds a task that has just ended.
     pub(super) fn add(&self, task: SiteTask) {
-        let ended_ms = wall_ms();
+        let (ended_ms, site) = (wall_ms(), self.site.clone());
         // The thread ends only after this.
-        self.tasks.send(SiteTask { ended_ms, ..task }).ok();
+        self.tasks
+            .send(SiteTask {
+                ended_ms,
+                site,
+                ..task
+            })
+            .ok();
     }
 }
 
-/// The older file of a log.
-pub fn older_task_log(path: &Path) -> PathBuf {
-    path.with_extension("older.jsonl")
+/// Returns the files of the log in a state directory.
+///
+/// # Errors
+/// The directory cannot be read.
+pub fn task_log_files(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        if name
+            .to_str()
+            .is_some_and(|name| name.starts_with("tasks.") && name.ends_with(".jsonl"))
+        {
+            files.push(dir.join(name));
+        }
+    }
+    Ok(files)
+}
+
+/// Renames the full file at `path`. Removes files whose last line is too old, and the oldest if there are too many.
+fn rotate(path: &Path, now_ms: u64) -> io::Result<()> {
+    fs::rename(path, path.with_extension(format!("{now_ms}.jsonl")))?;
+    let mut files = Vec::new();
+    for file in task_log_files(path.parent().unwrap_or(path))? {
+        files.push((u64::try_from(file.metadata()?.mtime()).unwrap_or(0), file));
+    }
+    files.sort();
+    for (newer, (written_s, file)) in files.iter().rev().enumerate() {
+        if newer >= FULL_FILES_MAX || written_s + AGE_MAX_S < now_ms / 1_000 {
+            fs::remove_file(file)?;
+        }
+    }
+    Ok(())
 }
 
 fn write_all(path: &Path, tasks: &Receiver<SiteTask>) {
@@ -62,15 +98,36 @@ fn write_all(path: &Path, tasks: &Receiver<SiteTask>) {
 fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
     let mut file = File::options().create(true).append(true).open(path)?;
     if file.metadata()?.len() > BYTES_MAX {
-        fs::rename(path, older_task_log(path))?;
+        rotate(path, wall_ms())?;
         file = File::options().create(true).append(true).open(path)?;
     }
     file.write_all(lines)
 }
 
 /// The name of the log in a foreman's state directory.
-pub const TASK_LOG: &str = "tasks.jsonl";
-/// The size of a file: a million tasks.
-const BYTES_MAX: u64 = 256 << 20;
+const TASK_LOG: &str = "tasks.jsonl";
+/// The size of a file: a quarter of a million tasks.
+const BYTES_MAX: u64 = 64 << 20;
+/// Full files that are kept: 4 GiB.
+const FULL_FILES_MAX: usize = 64;
+/// The time for which a full file is kept.
+const AGE_MAX_S: u64 = 90 * 24 * 60 * 60;
 /// Tasks that are written at once.
 const BATCH_MAX: usize = 1_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_files_are_kept_for_ninety_days() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join(TASK_LOG);
+        let files_after = |days: u64| {
+            append(&path, b"{}\n").expect("a disk");
+            rotate(&path, wall_ms() + days * 86_400_000).expect("a disk");
+            task_log_files(dir.path()).expect("a directory").len()
+        };
+        assert_eq!([0, 1, 89, 91].map(files_after), [1, 2, 3, 0]);
+    }
+}

@@ -14,6 +14,7 @@ use crate::outcome::{
 use crate::peer::{Peer, is_name};
 use crate::task::{InPlace, InputFile, OutputFile, TaskBody, Template};
 use crate::wire::frames::{ExplainSubject, Frame, Hello, Offer, StatusReply, Submit};
+use crate::wire::pools;
 
 /// Something a peer sent that has limits.
 pub(super) trait Bounded {
@@ -55,6 +56,7 @@ impl Bounded for Frame {
             Frame::Retried(frame) => all(&frame.tasks),
             Frame::Drains(frame) => frame.is_within(),
             Frame::FindData(frame) => is_name(&frame.site),
+            Frame::Pools(frame) => pools::are_within(&frame.pools),
             Frame::Demand(frame) => frame.is_within(),
             Frame::CancelTasks(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::StopTasks(frame) => frame.ranges.len() <= RANGES_MAX,
@@ -109,6 +111,7 @@ impl Bounded for StatusReply {
         let mut caches = below.chain([&*self.cache]);
         // A foreman may serve more links than a batch has elements; the frame's length bounds them.
         links
+            && pools::are_within(&self.details.pools)
             && caches.all(|cache| cache.busiest.len() <= BUSIEST_MAX)
             && texts.into_iter().all(|text| is_line(text, TEXT_BYTES_MAX))
     }

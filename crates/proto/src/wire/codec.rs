@@ -96,7 +96,7 @@ impl FrameKind {
             _ if has_seventh => schema::SEVENTH,
             _ if self == FrameKind::Demand => schema::SIXTH,
             _ if has_fourth => schema::FOURTH,
-            (true, _) => schema::THIRD,
+            (true, _) => schema::EIGHTH,
             (_, true) => schema::SECOND,
             (false, false) => schema::FIRST,
         }
@@ -121,9 +121,10 @@ impl Reduce for Frame {
                 ExplainSubject::Task(_) | ExplainSubject::File(_) => schema::FIRST,
             }
         } else if let Frame::StatusReply(status) = self {
-            match status.details == StatusDetails::default() {
+            match *status.details == StatusDetails::default() {
                 true => schema::FIRST,
-                false => schema::THIRD,
+                false if status.details.pools.is_empty() => schema::THIRD,
+                false => schema::EIGHTH,
             }
         } else if let Frame::Offer(offer) = self {
             match offer.processor_level {
@@ -157,7 +158,10 @@ impl Reduce for Frame {
         } else if let Frame::Outcomes(frame) = self {
             frame.outcomes.reduce(schema);
         } else if let Frame::StatusReply(status) = self {
-            status.details = StatusDetails::default();
+            status.details.pools.clear();
+            if schema < schema::THIRD {
+                *status.details = StatusDetails::default();
+            }
         } else if let Frame::Offer(offer) = self {
             offer.processor_level = 0;
         } else if let Frame::Demand(demand) = self {
@@ -185,7 +189,9 @@ impl Frame {
             let (master, attempts) = (*master, attempts.clone());
             return Cow::Owned(Frame::from(Cancel { master, attempts }));
         }
-        if let Frame::CancelWaiting(CancelWaiting { ranges }) = self {
+        if let Frame::CancelWaiting(CancelWaiting { ranges }) = self
+            && version < 3
+        {
             let ranges = ranges.clone();
             let stop = Frame::from(StopTasks { ranges });
             return Cow::Owned(stop.for_version(version).into_owned());
@@ -203,8 +209,8 @@ impl Frame {
             let (master, attempts) = (*master, Vec::new());
             return Cow::Owned(Frame::from(Cancel { master, attempts }));
         }
-        if let Frame::TimeLeft(_) | Frame::PoolCapacity(_) = self
-            && version < 3
+        if matches!(self, Frame::TimeLeft(_) | Frame::PoolCapacity(_)) && version < 3
+            || matches!(self, Frame::Pools(_)) && version < 8
         {
             // Such a parent gets a frame that does nothing.
             let (master, attempts) = (MasterId(0), Vec::new());

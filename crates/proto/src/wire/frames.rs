@@ -20,6 +20,7 @@ use crate::wire::catalog::{
 use crate::wire::demand::{Demand, PoolCapacity};
 use crate::wire::drains::Drains;
 use crate::wire::live_output::{ReadOutput, ReadOutputReply};
+use crate::wire::pools::{PoolSummary, Pools};
 use crate::wire::site_data::{FindData, FoundData};
 
 /// Lists the frames once: their numbers, their enum, their codec.
@@ -118,6 +119,8 @@ frames! {
     MasterProcess = 16,
     /// Attempts to return if they have not begun. Since version 6.
     Recall = 17,
+    /// The workers and the time of pools. Since version 8.
+    Pools = 18,
     /// New tasks from a user.
     Submit = 32,
     /// The reply to [`Frame::Submit`]: the tasks are durable, or refused.
@@ -467,7 +470,7 @@ pub struct StatusReply {
     pub sites: Vec<SiteStatus>,
     /// The fields of later schemas.
     #[serde(skip)]
-    pub details: StatusDetails,
+    pub details: Box<StatusDetails>,
 }
 
 /// The fields that schema 3 adds to the status of a master or foreman. Their bytes follow those of schema 1.
@@ -477,6 +480,9 @@ pub struct StatusDetails {
     pub failed: u64,
     /// A master's id, which its tasks have in `MUSTER_MASTER`.
     pub master: MasterId,
+    /// The workers by site and pool, those of foremen included. Since schema 8, which has them behind the rest.
+    #[serde(skip)]
+    pub pools: Vec<PoolSummary>,
 }
 
 impl StatusReply {
@@ -503,7 +509,10 @@ impl StatusReply {
     /// Keeps as many sites and links as one frame has room for, and says so if some are not listed.
     #[must_use]
     pub fn cut(mut self) -> StatusReply {
-        let mut bytes = 0;
+        let pools = self.details.pools.iter();
+        let mut bytes: usize = pools
+            .map(|pool| pool.site.len() + pool.name.len() + 64)
+            .sum();
         let mut weigh = |site: &SiteStatus| {
             bytes += site.peer.site.len() + site.peer.name.len() + 192;
             bytes += 64 * site.cache.busiest.len();

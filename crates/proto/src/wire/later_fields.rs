@@ -11,9 +11,13 @@ impl Frame {
     /// Appends the fields that `schema` adds to the frame.
     pub(super) fn encode_later_fields(&self, schema: u16, bytes: Vec<u8>) -> Vec<u8> {
         if let Frame::StatusReply(status) = self
-            && schema == schema::THIRD
+            && schema >= schema::THIRD
         {
-            return append(&status.details, bytes);
+            let bytes = append(&status.details, bytes);
+            if schema < schema::EIGHTH {
+                return bytes;
+            }
+            return append(&status.details.pools, bytes);
         }
         if let Frame::Demand(demand) = self
             && schema >= schema::FOURTH
@@ -44,10 +48,13 @@ impl Frame {
     /// over; none if they are malformed.
     pub(super) fn decode_later_fields(&mut self, schema: u16, rest: &[u8]) -> Option<usize> {
         if let Frame::StatusReply(status) = self
-            && schema == schema::THIRD
+            && schema >= schema::THIRD
         {
-            let left;
+            let mut left;
             (status.details, left) = take(rest).ok()?;
+            if schema >= schema::EIGHTH {
+                (status.details.pools, left) = take(&rest[rest.len() - left..]).ok()?;
+            }
             return Some(left);
         }
         if let Frame::Demand(demand) = self

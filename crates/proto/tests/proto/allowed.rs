@@ -20,6 +20,7 @@ fn senders(kind: FrameKind) -> &'static str {
         FrameKind::Started => " fw    ",
         FrameKind::TimeLeft => "  w    ",
         FrameKind::PoolCapacity => " f  u o",
+        FrameKind::Pools => " f  u o",
         FrameKind::Demand => "mf     ",
         FrameKind::Trust => "mfwcuso",
         FrameKind::MasterProcess => "mf     ",

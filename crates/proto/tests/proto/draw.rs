@@ -502,10 +502,11 @@ impl Draw {
             notes: self.many(4, |draw| draw.text(200)),
             cache: Box::new(self.cache()),
             sites: self.many(50, Self::site),
-            details: StatusDetails {
+            details: Box::new(StatusDetails {
                 failed: self.number(),
+                pools: Vec::new(),
                 master: MasterId(self.number()),
-            },
+            }),
         }
     }
 
@@ -714,6 +715,7 @@ impl Draw {
             // Their words are drawn by the tests of the catalog.
             FrameKind::Trust
             | FrameKind::MasterProcess
+            | FrameKind::Pools
             | FrameKind::FindData
             | FrameKind::FoundData
             | FrameKind::CatalogRequest

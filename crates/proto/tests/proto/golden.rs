@@ -11,7 +11,7 @@ use muster_proto::wire::bulk::{
 };
 use muster_proto::wire::{CloseCode, Frame, FrameKind, HEADER_BYTES, Header, VERSIONS};
 
-use crate::later_samples::{seventh_samples, sixth_samples};
+use crate::later_samples::{eighth_samples, seventh_samples, sixth_samples};
 use crate::samples::{digest, fourth_samples, samples, second_samples, third_samples};
 
 /// A sample's bytes, as they cross the wire.
@@ -73,6 +73,7 @@ fn later_schemas_have_the_bytes_they_had() {
         (4, fourth_samples()),
         (6, sixth_samples()),
         (7, seventh_samples()),
+        (8, eighth_samples()),
     ] {
         for frame in samples {
             let (kind, bytes) = (frame.kind(), encoded(&frame));
@@ -93,9 +94,9 @@ fn later_schemas_have_the_bytes_they_had() {
 fn a_peer_of_an_earlier_version_gets_its_schema() {
     let frames = second_samples().into_iter().chain(third_samples());
     let frames = frames.chain(fourth_samples()).chain(sixth_samples());
-    for frame in frames.chain(seventh_samples()) {
+    for frame in frames.chain(seventh_samples()).chain(eighth_samples()) {
         let schema = encoded(&frame)[6].into();
-        for version in 1..=7 {
+        for version in 1..=VERSIONS.1 {
             let old = frame.for_version(version);
             let bytes = encoded(&old);
             assert!(u16::from(bytes[6]) <= version, "{old:?}");
@@ -115,6 +116,7 @@ fn a_peer_of_an_earlier_version_gets_its_schema() {
                 | FrameKind::MasterProcess
                 | FrameKind::FindData
                 | FrameKind::Recall
+                | FrameKind::Pools
         );
         for frame in samples(kind) {
             assert_eq!(*frame.for_version(1) != frame, is_new, "{kind:?}");
@@ -130,11 +132,19 @@ fn a_child_of_version_5_gets_no_recall() {
 }
 
 #[test]
+fn a_master_that_knows_how_to_cancel_waiting_tasks_is_not_told_to_stop_running_ones() {
+    let cancel = &samples(FrameKind::CancelWaiting)[0];
+    assert_eq!(cancel.for_version(2).kind(), FrameKind::StopTasks);
+    assert_eq!(&*cancel.for_version(3), cancel);
+}
+
+#[test]
 fn no_golden_file_is_without_its_kind() {
     let kinds = FrameKind::ALL
         .iter()
         .map(|kind| format!("{:03}-{kind:?}.1.hex", *kind as u16));
     let others = [
+        "040-StatusReply.8.hex",
         "bulk.2.hex",
         "origins.2.hex",
         "proofs.2.hex",
@@ -289,7 +299,7 @@ fn proofs_are_asked_for_in_the_bytes_they_were() {
 
 #[test]
 fn numbers_that_are_contracts_stay() {
-    assert_eq!(VERSIONS, (1, 7));
+    assert_eq!(VERSIONS, (1, 8));
     assert_eq!((ABSENT, REQUEST_BYTES_MAX), (u64::MAX, 32_784));
     let codes = [
         (CloseCode::Done, 0),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use muster_proto::outcome::{
     AttemptEnd, AttemptReport, MoreMeasured, Outcome, OutcomeKind, Resource,
 };
-use muster_proto::wire::{Frame, Offer, Outcomes, Reports};
+use muster_proto::wire::{
+    Frame, Offer, Outcomes, PoolSize, PoolSummary, PoolTime, Pools, Reports, StatusReply,
+};
 use muster_proto::{AttemptNo, Epoch, MasterId, Resources, TaskId};
 
 use crate::samples::{demand, exhausted, ran};
@@ -68,4 +70,31 @@ pub fn seventh_samples() -> Vec<Frame> {
         processor_level: 4,
     };
     vec![reports.into(), outcomes.into(), offer.into()]
+}
+
+/// Frames with what schema 8 has added.
+pub fn eighth_samples() -> Vec<Frame> {
+    let mut status = StatusReply::default();
+    (status.details.failed, status.details.pools) = (3, pools().pools);
+    vec![status.into()]
+}
+
+pub fn pools() -> Pools {
+    let pool = PoolSummary {
+        site: "campus".to_owned(),
+        name: "gpu".to_owned(),
+        size: PoolSize {
+            workers: 300,
+            hosts: 20,
+            slots: 2_400,
+        },
+        queued_jobs: 7,
+        time: PoolTime {
+            queued_s: 1,
+            used_s: 1 << 40,
+            idle_s: 3,
+            lost_s: 4,
+        },
+    };
+    Pools { pools: vec![pool] }
 }

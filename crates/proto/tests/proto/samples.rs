@@ -107,6 +107,7 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
             tasks: vec![(TaskId(1), None), (TaskId(300), Some(TaskId(u64::MAX)))],
         })],
         FrameKind::Drains => drains(),
+        FrameKind::Pools => vec![crate::later_samples::pools().into()],
         FrameKind::TimeLeft => time_left(),
         FrameKind::PoolCapacity => vec![Frame::from(PoolCapacity { workers: 300 })],
         FrameKind::Demand => vec![demand(&[], "")],
@@ -258,10 +259,11 @@ pub fn third_samples() -> Vec<Frame> {
         ..template
     });
     let status = StatusReply {
-        details: StatusDetails {
+        details: Box::new(StatusDetails {
             failed: 300,
+            pools: Vec::new(),
             master: MASTER,
-        },
+        }),
         ..StatusReply::default()
     };
     vec![

@@ -4,7 +4,7 @@ use muster_proto::certificates::{RevokedKey, Successor, Trust, TrustList};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{
     CacheStatus, DataUnavailable, FileUse, FindData, FoundData, Frame, FrameKind, LinkStatus,
-    MasterProcess, SiteStatus, StatusDetails, StatusReply, TaskCounts,
+    MasterProcess, SiteStatus, StatusReply, TaskCounts,
 };
 use muster_proto::{Digest, Epoch, MasterId, Peer, Role};
 
@@ -142,6 +142,6 @@ pub fn status_reply() -> Frame {
             rss_bytes: 1 << 27,
             cache: CacheStatus::default(),
         }],
-        details: StatusDetails::default(),
+        details: Box::default(),
     })
 }

@@ -4,7 +4,9 @@ use super::axes::Axes;
 use super::figure::Figure;
 use super::scale::Scale;
 use super::style;
+use crate::amounts::number;
 use crate::markup::{Markup, all, tag};
+use crate::table::Table;
 
 /// Means with error bars, joined by a line.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -57,6 +59,7 @@ impl ErrorBarPlot {
         Figure {
             id,
             title: self.title.clone(),
+            values: self.values(),
             description: self.description.clone(),
             width: 510.0,
             height: axes.bottom() + 54.0,
@@ -67,6 +70,14 @@ impl ErrorBarPlot {
                 all(self.points.iter().map(|point| error_bar(&axes, point))),
             ],
         }
+    }
+
+    fn values(&self) -> Table {
+        let mut table = Table::new(&self.title, [&self.x_title, &self.y_title, "deviation"]);
+        for point in &self.points {
+            table.push([point.x, point.mean, point.deviation].map(number));
+        }
+        table
     }
 }
 

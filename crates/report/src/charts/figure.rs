@@ -1,6 +1,7 @@
 //! A figure: an SVG drawing with a title and a description, for a page or for a file of its own.
 
 use crate::markup::{Markup, px, tag, text};
+use crate::table::Table;
 
 /// A drawing with its title and description.
 #[derive(Clone, Debug, PartialEq)]
@@ -17,6 +18,8 @@ pub struct Figure {
     pub height: f64,
     /// The SVG elements, from back to front.
     pub elements: Vec<Markup>,
+    /// The numbers that it shows, for readers who cannot see it.
+    pub values: Table,
 }
 
 impl Figure {
@@ -34,7 +37,9 @@ impl Figure {
         } else {
             frame.with("class", "drawing")
         };
-        tag("figure").holding([frame.holding([self.svg([])]), caption])
+        let values =
+            tag("details").holding([tag("summary").text("As a table"), self.values.html()]);
+        tag("figure").holding([frame.holding([self.svg([])]), values, caption])
     }
 
     /// Returns the figure as the text of an SVG file.
@@ -87,6 +92,7 @@ mod tests {
             description: "what & how".to_owned(),
             width: 10.0,
             height: 20.0,
+            values: Table::default(),
             elements: vec![tag("text").holding([text("x < y")])],
         };
         let svg = figure.svg_file();

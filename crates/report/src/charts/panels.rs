@@ -7,7 +7,12 @@ use super::event_marks::{self, EventMark};
 use super::figure::Figure;
 use super::scale::{Scale, Ticks};
 use super::style::{self, LegendEntry, SeriesStyle};
+use crate::amounts::number;
 use crate::markup::{Markup, all};
+use crate::table::Table;
+
+/// Rows of the table that stands for the chart.
+const TABLE_ROWS_MAX: usize = 24;
 
 /// Panels with one bottom axis, from top to bottom.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -86,11 +91,34 @@ impl Panels {
         Figure {
             id,
             title: self.title.clone(),
+            values: self.values(),
             description: self.description.clone(),
             width: LEFT_PX + WIDTH_PX + RIGHT_PX,
             height: bottom + 56.0,
             elements,
         }
+    }
+
+    /// Returns the value of each series at some of the positions.
+    fn values(&self) -> Table {
+        let series = || self.panels.iter().flat_map(|panel| &panel.series);
+        let names = series().map(|series| &series.name);
+        let mut table = Table::new(&self.title, [&self.x_title].into_iter().chain(names));
+        let mut positions: Vec<f64> = series()
+            .flat_map(|series| &series.points)
+            .map(|point| point.0)
+            .collect();
+        positions.sort_by(f64::total_cmp);
+        positions.dedup();
+        let every = positions.len().div_ceil(TABLE_ROWS_MAX).max(1);
+        for &at in positions.iter().rev().step_by(every).rev() {
+            let cells = series().map(|series| {
+                let before = series.points.iter().rfind(|point| point.0 <= at);
+                before.map_or_else(String::new, |point| number(point.1))
+            });
+            table.push([number(at)].into_iter().chain(cells));
+        }
+        table
     }
 
     fn all_axes(&self, top: f64) -> Vec<Axes> {

@@ -4,7 +4,9 @@ use super::axes::Axes;
 use super::figure::Figure;
 use super::scale::Scale;
 use super::style;
+use crate::amounts::number;
 use crate::markup::{Markup, all, tag};
+use crate::table::Table;
 
 /// A row of markers for each distribution, on a logarithmic scale.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -19,6 +21,8 @@ pub struct PercentileChart {
     pub names: Vec<String>,
     /// From top to bottom.
     pub rows: Vec<Row>,
+    /// Values at which a dashed line crosses all rows. The description says what they mean.
+    pub limits: Vec<f64>,
 }
 
 /// The percentiles of one distribution.
@@ -55,20 +59,38 @@ impl PercentileChart {
             elements: vec![
                 self.legend(left),
                 powers(&axes),
+                all(self.limits.iter().map(|limit| limit_line(&axes, *limit))),
                 all(rows),
                 axes.bottom_axis(&no_ticks, &self.x_title),
             ],
             id,
             title: self.title.clone(),
+            values: self.values(),
             description: self.description.clone(),
             width: FULL_PX,
             height: axes.bottom() + 54.0,
         }
     }
 
+    fn values(&self) -> Table {
+        let mut table = Table::new(&self.title, [&self.x_title].into_iter().chain(&self.names));
+        for row in &self.rows {
+            table.push(
+                [row.name.clone()]
+                    .into_iter()
+                    .chain(row.values.iter().copied().map(number)),
+            );
+        }
+        table
+    }
+
     /// Returns the range of the values' exponents of ten.
     fn exponents(&self) -> Scale {
-        let values = self.rows.iter().flat_map(|row| &row.values);
+        let values = self
+            .rows
+            .iter()
+            .flat_map(|row| &row.values)
+            .chain(&self.limits);
         let exponents = values
             .filter(|value| value.is_finite() && **value > 0.0)
             .map(|value| value.log10().clamp(-EXPONENT_MAX, EXPONENT_MAX));
@@ -87,6 +109,12 @@ impl PercentileChart {
             piece
         }))
     }
+}
+
+fn limit_line(axes: &Axes, limit: f64) -> Markup {
+    let x = axes.x_at(limit.log10().max(axes.x.low).min(axes.x.high));
+    let line = tag("line").with("class", "event").at("x1", x).at("x2", x);
+    line.at("y1", axes.top).at("y2", axes.bottom()).empty()
 }
 
 /// Draws a line and a label at each power of ten.
@@ -147,6 +175,7 @@ mod tests {
     #[test]
     fn each_power_of_ten_has_its_label_and_zero_stands_at_the_edge() {
         let chart = PercentileChart {
+            limits: Vec::new(),
             names: ["half", "nine of ten"].map(str::to_owned).to_vec(),
             rows: vec![Row {
                 name: "lease <to> start".to_owned(),

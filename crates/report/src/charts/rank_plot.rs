@@ -5,6 +5,7 @@ use super::figure::Figure;
 use super::scale::Scale;
 use super::style::{self, LegendEntry, SeriesStyle};
 use crate::markup::{Markup, all, px, tag};
+use crate::table::Table;
 
 /// Replicas on ranks, one on each rank in every round.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -44,6 +45,7 @@ impl RankPlot {
         Figure {
             id,
             title: self.title.clone(),
+            values: self.values(),
             description: self.description.clone(),
             width: LEFT_PX + WIDTH_PX + 44.0,
             height: axes.bottom() + 68.0,
@@ -56,6 +58,24 @@ impl RankPlot {
                     .map(|replica| self.path(&axes, replica))),
             ],
         }
+    }
+
+    fn values(&self) -> Table {
+        let mut table = Table::new(&self.title, ["first", "lowest", "highest", "last"]);
+        for path in &self.paths {
+            let ranks = [
+                path.first(),
+                path.iter().min(),
+                path.iter().max(),
+                path.last(),
+            ];
+            table.push(ranks.map(|rank| {
+                rank.and_then(|rank| self.ranks.get(*rank))
+                    .cloned()
+                    .unwrap_or_default()
+            }));
+        }
+        table
     }
 
     /// Returns the replicas that are emphasized.

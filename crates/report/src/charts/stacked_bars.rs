@@ -4,7 +4,9 @@ use super::axes::Axes;
 use super::figure::Figure;
 use super::scale::Scale;
 use super::style::{self, LegendEntry, SeriesStyle};
+use crate::amounts::number;
 use crate::markup::{Markup, all, tag};
+use crate::table::Table;
 
 /// Stacked horizontal bars on one scale.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -64,11 +66,27 @@ impl StackedBarChart {
         Figure {
             id,
             title: self.title.clone(),
+            values: self.values(),
             description: self.description.clone(),
             width: FULL_PX,
             height: axes.bottom() + 54.0,
             elements,
         }
+    }
+
+    fn values(&self) -> Table {
+        let mut table = Table::new(
+            &self.title,
+            [&self.x_title].into_iter().chain(&self.segments),
+        );
+        for row in &self.rows {
+            table.push(
+                [row.name.clone()]
+                    .into_iter()
+                    .chain(row.lengths.iter().copied().map(number)),
+            );
+        }
+        table
     }
 
     fn longest(&self, words: fn(&Row) -> &str) -> f64 {

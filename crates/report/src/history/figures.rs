@@ -2,63 +2,66 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_sim::run::{Point, RunReport};
+
 use super::History;
 use super::buckets::SlotChange;
+use super::tables::cut;
 use crate::amounts;
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
 use crate::charts::percentiles::{PercentileChart, Row};
 use crate::charts::{EventMark, letter};
 
-/// Draws workers by site, running tasks, and the tasks that have ended, over time.
-pub fn over_time(history: &History) -> Panels {
+/// Draws workers by pool, running tasks, and the tasks that are done, over time. A prediction begins at the first submit.
+pub fn over_time(history: &History, prediction: Option<&RunReport>) -> Panels {
     let buckets = &history.buckets;
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
-    let (unit_s, unit) = time_unit(total_s);
+    let (unit_s, unit) = amounts::time_unit(total_s);
     let time = |at_ms: u64| at_ms.saturating_sub(buckets.begin_ms) as f64 / 1e3 / unit_s;
-    let span_s = buckets.span_ms as f64 / 1e3;
-    let ends = (0..).map(|number| f64::from(number) * span_s / unit_s);
-    let steps = ends.zip(&buckets.spans);
-    let running: Vec<(f64, f64)> = steps
+    let span = buckets.span_ms as f64 / 1e3 / unit_s;
+    let steps = (0..)
+        .map(|number| f64::from(number) * span)
+        .zip(&buckets.spans);
+    let running = steps
         .clone()
-        .map(|(at, bucket)| (at, bucket.running_ms as f64 / buckets.span_ms.max(1) as f64))
-        .collect();
-    let mut ended = 0;
-    let ended: Vec<(f64, f64)> = steps
-        .map(|(at, bucket)| {
-            ended += bucket.done;
-            (at + span_s / unit_s, ended as f64)
-        })
-        .collect();
-    let mut panels = vec![
+        .map(|(at, bucket)| (at, bucket.running_ms as f64 / buckets.span_ms.max(1) as f64));
+    let done = steps.clone().scan(0, |done, (at, bucket)| {
+        *done += bucket.done;
+        Some((at + span, *done as f64))
+    });
+    let first_submit = steps
+        .clone()
+        .find(|(_, bucket)| bucket.submitted > 0)
+        .map_or(0.0, |(at, _)| at);
+    let panel = |name: &str, points, predicted: fn(&Point) -> u64| {
+        let place = |point: &Point| {
+            (
+                first_submit + point.at_s as f64 / unit_s,
+                predicted(point) as f64,
+            )
+        };
+        let predicted = prediction.map(|report| Series {
+            name: format!("{name}, predicted"),
+            points: report.timeline.iter().map(place).collect(),
+        });
+        let real = Series {
+            name: name.to_owned(),
+            points,
+        };
         Panel {
-            y_title: "running tasks".to_owned(),
+            y_title: name.to_owned(),
             style: PanelStyle::Lines,
-            series: vec![Series {
-                name: "running tasks".to_owned(),
-                points: running,
-            }],
-        },
-        Panel {
-            y_title: "tasks done".to_owned(),
-            style: PanelStyle::Lines,
-            series: vec![Series {
-                name: "tasks done".to_owned(),
-                points: [(0.0, 0.0)].into_iter().chain(ended).collect(),
-            }],
-        },
+            series: [real].into_iter().chain(predicted).collect(),
+        }
+    };
+    let tasks = [
+        panel("running tasks", running.collect(), |point| point.running),
+        panel(
+            "tasks done",
+            [(0.0, 0.0)].into_iter().chain(done).collect(),
+            |point| point.received,
+        ),
     ];
-    let series = slot_series(&history.slots.changes, time(buckets.end_ms), time);
-    if !series.is_empty() {
-        let (y_title, style) = ("slots of workers".to_owned(), PanelStyle::StackedAreas);
-        panels.insert(
-            0,
-            Panel {
-                y_title,
-                style,
-                series,
-            },
-        );
-    }
     let events = events(&history.slots.changes, buckets.begin_ms, unit_s);
     let letters = match events.is_empty() {
         true => "",
@@ -72,9 +75,51 @@ pub fn over_time(history: &History) -> Panels {
             amounts::seconds(total_s)
         ),
         x_title: format!("{unit} since the first event"),
-        panels,
+        panels: workers_panel(history, time)
+            .into_iter()
+            .chain(tasks)
+            .collect(),
         events,
     }
+}
+
+/// Draws the workers of each pool; the slots of each site if one has named no pools, as earlier releases do not.
+fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> {
+    let (pools, changes) = (&history.pools, &history.slots.changes);
+    let end = time(history.buckets.end_ms);
+    let sites: BTreeSet<&str> = pools
+        .pools
+        .iter()
+        .filter_map(|(label, _)| label.split('/').next())
+        .collect();
+    let of_pools = pools
+        .pools
+        .iter()
+        .enumerate()
+        .map(|(number, (label, size))| {
+            let steps = pools.steps.iter().map(|(at_ms, workers)| {
+                (
+                    time(*at_ms),
+                    workers.get(number).copied().unwrap_or(0).into(),
+                )
+            });
+            Series {
+                name: label.clone(),
+                points: steps.chain([(end, size.workers.into())]).collect(),
+            }
+        });
+    let (y_title, series) = match changes
+        .iter()
+        .all(|change| sites.contains(change.site.as_str()))
+    {
+        true => ("workers", of_pools.collect()),
+        false => ("slots of workers", slot_series(changes, end, &time)),
+    };
+    (!series.is_empty()).then(|| Panel {
+        y_title: y_title.to_owned(),
+        style: PanelStyle::StackedAreas,
+        series,
+    })
 }
 
 /// Returns the slots of each site as a step function, all with the same steps.
@@ -110,7 +155,9 @@ pub fn events(changes: &[SlotChange], begin_ms: u64, unit_s: f64) -> Vec<EventMa
     let mut groups: Vec<Vec<&SlotChange>> = Vec::new();
     for change in changes.iter().filter(|change| change.own.0 != change.own.1) {
         match groups.last_mut() {
-            Some(group) if change.at_ms - group[0].at_ms <= apart_ms => group.push(change),
+            Some(group) if change.at_ms.saturating_sub(group[0].at_ms) <= apart_ms => {
+                group.push(change)
+            }
             Some(_) | None => groups.push(vec![change]),
         }
     }
@@ -168,27 +215,45 @@ pub fn run_times(history: &History) -> PercentileChart {
             .map(|(share, _)| site.run_times.percentile(*share))
             .collect(),
     });
+    let (limits, notes) = straggler_limits(history);
     PercentileChart {
+        limits,
         title: "Run times by site.".to_owned(),
         description:
             "Half of the tasks took no longer than the first mark, all no longer than the last."
-                .to_owned(),
+                .to_owned()
+                + &notes.concat(),
         x_title: "seconds".to_owned(),
         names: SHARES.iter().map(|(_, name)| (*name).to_owned()).collect(),
         rows: rows.collect(),
     }
 }
 
-/// Returns the unit in which a time is shown: its seconds, and its name.
-fn time_unit(total_s: f64) -> (f64, &'static str) {
-    match total_s {
-        short if short < 180.0 => (1.0, "seconds"),
-        medium if medium < 10_800.0 => (60.0, "minutes"),
-        long if long < 259_200.0 => (3_600.0, "hours"),
-        _longer => (86_400.0, "days"),
-    }
+/// Returns for the largest categories the run time from which a task is a straggler, and words for it.
+fn straggler_limits(history: &History) -> (Vec<f64>, Vec<String>) {
+    let mut categories: Vec<_> = history
+        .categories
+        .iter()
+        .filter(|(_, work)| work.done > 0)
+        .collect();
+    categories.sort_by_key(|(_, work)| std::cmp::Reverse(work.done));
+    let limits = categories.into_iter().take(LIMITS_MAX).map(|(name, work)| {
+        let factor = f64::from(work.fast_abort_percent.unwrap_or(STRAGGLER_PERCENT)) / 100.0;
+        let limit = factor * work.run_times.mean();
+        let of = if name.is_empty() { "" } else { " of " };
+        let (time, name) = (amounts::seconds(limit), cut(name));
+        (
+            limit,
+            format!(" A dashed line marks stragglers{of}{name}: {time}, {factor} times the mean."),
+        )
+    });
+    limits.unzip()
 }
 
+/// The share of the mean run time from which a task is shown as a straggler, unless it has one of its own.
+const STRAGGLER_PERCENT: u32 = 300;
+/// Categories whose stragglers are marked.
+const LIMITS_MAX: usize = 3;
 /// The shares of tasks whose longest run times are shown.
 pub const SHARES: [(f64, &str); 4] = [(0.5, "50 %"), (0.9, "90 %"), (0.99, "99 %"), (1.0, "all")];
 /// Steps of the slots that a figure shows.

@@ -1,5 +1,7 @@
 //! The report of a project or run: one page that needs nothing else.
 
+use muster_sim::run::RunReport;
+
 use super::{History, figures, tables};
 use crate::amounts::{count, percent, seconds, share};
 use crate::charts::list_events;
@@ -7,8 +9,8 @@ use crate::markup::{Markup, tag};
 use crate::page::{Headline, headlines, page, section};
 use crate::table::Table;
 
-/// Returns the page.
-pub fn report_page(title: &str, history: &History) -> String {
+/// Returns the page, with the curves and figures of a simulated run if there is one.
+pub fn report_page(title: &str, history: &History, prediction: Option<&RunReport>) -> String {
     let buckets = &history.buckets;
     let total_s = (buckets.end_ms - buckets.begin_ms) as f64 / 1e3;
     let lead = match history.ended() {
@@ -33,7 +35,7 @@ pub fn report_page(title: &str, history: &History) -> String {
         headline("attempts with a result", percent(useful)),
         headline("workers", count(history.hosts() as u64)),
     ];
-    let over_time = figures::over_time(history);
+    let over_time = figures::over_time(history, prediction);
     let key = match over_time.events.as_slice() {
         [] => Markup::default(),
         events => list_events(events),
@@ -42,11 +44,19 @@ pub fn report_page(title: &str, history: &History) -> String {
     let sections = [
         headlines(&numbers),
         section("Over time", [over_time.draw("over-time").html(), key]),
-        tables_or_note("Work", &[tables::summary(history), tables::sites(history)]),
+        tables_or_note(
+            "Work",
+            &[
+                tables::totals(history, prediction),
+                tables::summary(history),
+                tables::sites(history),
+            ],
+        ),
         section("Run times", [run_times.draw("run-times").html()]),
         section("Attempts", [tables::attempts(history).html()]),
         tables_or_note("Failures", &[tables::failures(history)]),
         tables_or_note("Longest runs", &[tables::slowest(history)]),
+        tables_or_note("Files", &[tables::files(history)]),
     ];
     page(title, &lead, sections)
 }

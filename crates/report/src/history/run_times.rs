@@ -24,6 +24,17 @@ impl RunTimes {
         self.longest = self.longest.max(seconds);
     }
 
+    /// Adds all run times of `other`.
+    pub fn merge(&mut self, other: &RunTimes) {
+        for (step, count) in &other.counts {
+            *self.counts.entry(*step).or_default() += count;
+        }
+        self.count += other.count;
+        self.sum += other.sum;
+        self.squares += other.squares;
+        self.longest = self.longest.max(other.longest);
+    }
+
     /// The mean; 0 without any.
     pub fn mean(&self) -> f64 {
         self.sum / self.count.max(1) as f64

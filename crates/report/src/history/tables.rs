@@ -2,10 +2,70 @@
 
 use std::collections::BTreeMap;
 
+use muster_sim::run::RunReport;
+
 use super::{History, Work};
 use crate::amounts::{self, count, number, percent, seconds, share};
 use crate::csv;
 use crate::table::Table;
+
+/// The figures of the whole project, beside those of a prediction.
+pub fn totals(history: &History, prediction: Option<&RunReport>) -> Table {
+    let columns = ["figure", "measured"]
+        .into_iter()
+        .chain(prediction.map(|_| "predicted"));
+    let mut table = Table::new("In all", columns);
+    let mut row = |name: &str, measured: String, predicted: fn(&RunReport) -> String| {
+        table.push(
+            [name.to_owned(), measured]
+                .into_iter()
+                .chain(prediction.map(predicted)),
+        );
+    };
+    let times = history.run_times();
+    row("tasks assigned", count(history.attempts), |run| {
+        count(run.assigned)
+    });
+    row("results received", count(history.done), |run| {
+        count(run.received)
+    });
+    let goodput = share(history.done as f64, history.attempts as f64);
+    row("goodput, by attempts", percent(goodput), |run| {
+        percent(share(run.received as f64, run.assigned as f64))
+    });
+    row("mean run", seconds(times.mean()), |run| {
+        seconds(60.0 * run.execution_minutes.mean)
+    });
+    row("deviation", seconds(times.deviation()), |run| {
+        seconds(60.0 * run.execution_minutes.sd)
+    });
+    row("workers", count(history.hosts() as u64), |_| String::new());
+    if history.pools.hosts_max > 0 {
+        row("machines at once", count(history.pools.hosts_max), |_| {
+            String::new()
+        });
+    }
+    row("CPU days", number(history.core_s / 86_400.0), |_| {
+        String::new()
+    });
+    table
+}
+
+/// The bytes that the tasks of each site have read and returned.
+pub fn files(history: &History) -> Table {
+    let mut table = Table::new(
+        "Files of tasks; a shared input counts for each task",
+        ["site", "inputs", "outputs"],
+    );
+    for (site, work) in &history.sites {
+        if work.input_bytes > 0 || work.output_bytes > 0 {
+            let [inputs, outputs] =
+                [work.input_bytes, work.output_bytes].map(|bytes| amounts::bytes(bytes as f64));
+            table.push([site.clone(), inputs, outputs]);
+        }
+    }
+    table
+}
 
 /// The work of each category.
 pub fn summary(history: &History) -> Table {
@@ -40,7 +100,7 @@ fn work_table(title: &str, first: &str, groups: &BTreeMap<String, Work>) -> Tabl
 fn work_cells(name: &str, work: &Work) -> Vec<String> {
     let times = &work.run_times;
     vec![
-        name.to_owned(),
+        cut(name),
         count(work.done),
         count(work.failed),
         seconds(times.mean()),
@@ -173,7 +233,7 @@ pub fn buckets_csv(history: &History) -> String {
 }
 
 /// Shortens a text for a cell, which has one line.
-fn cut(text: &str) -> String {
+pub(crate) fn cut(text: &str) -> String {
     let text = text.lines().collect::<Vec<&str>>().join(" ");
     match text.char_indices().nth(CELL_MAX) {
         Some((end, _)) => format!("{}\u{2026}", &text[..end]),

@@ -3,7 +3,7 @@
 use super::page::report_page;
 use super::*;
 
-fn log() -> String {
+pub(crate) fn log() -> String {
     let mut lines = vec![
         r#"{"event":"slots_changed","lsn":1,"site":"a","name":"w1","role":"worker","slots":4,"at_ms":1000000}"#.to_owned(),
         r#"{"event":"tasks_submitted","lsn":2,"first":1,"count":10,"submitted_ms":1001000}"#.to_owned(),
@@ -63,11 +63,11 @@ fn the_rows_of_attempts_sum_to_those_assigned() {
 #[test]
 fn the_page_shows_when_workers_came_and_left_and_text_stays_text() {
     let history = History::read(log().as_bytes()).expect("memory can be read");
-    let page = report_page("<p>", &history);
+    let page = report_page("<p>", &history, None);
     assert!(page.contains("a/w1 came with 4 slots") && page.contains("a/w1 left with 4 slots"));
     assert!(!page.contains("<b>\"") && !page.contains("fit <b>") && page.contains("fit &lt;b&gt;"));
     assert!(!page.contains("NaN") && page.len() < 200_000);
-    let empty = report_page("p", &History::default());
+    let empty = report_page("p", &History::default(), None);
     assert!(empty.contains("No task has ended yet.") && !empty.contains("NaN"));
 }
 
@@ -82,4 +82,27 @@ fn a_month_and_a_second_have_as_many_spans_as_a_figure_needs() {
         buckets.spans.iter().map(|span| span.done).sum::<u64>(),
         45_000
     );
+}
+
+#[test]
+fn workers_are_drawn_by_pool_in_a_bounded_number_of_steps() {
+    let mut history = History::default();
+    for workers in 1..=5_000 {
+        let (pool, at_ms) = (["", "gpu"][workers % 2], 60_000 * workers);
+        history.add_line(&format!(
+            r#"{{"event":"pool_changed","site":"a","pool":"{pool}","workers":{workers},"hosts":3,"slots":9,"at_ms":{at_ms}}}"#
+        ));
+    }
+    let chart = figures::over_time(&history, None);
+    assert!(chart.panels[0].series[0].points.len() <= 801);
+    let values = chart.draw("id").values;
+    assert_eq!(values.columns[1..3], ["a/gpu", "a"]);
+    assert_eq!(values.rows.last().expect("rows")[1..3], ["4999", "5000"]);
+    assert_eq!(history.pools.hosts_max, 6);
+}
+
+#[test]
+fn stragglers_begin_at_three_times_the_mean() {
+    let history = History::read(log().as_bytes()).expect("memory can be read");
+    assert_eq!(figures::run_times(&history).limits, [30.0]);
 }

@@ -1,11 +1,13 @@
 //! The pages of a running project. They are drawn anew each time, and need no script to be read.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use muster_proto::task_record::{TaskRecord, TaskState};
-use muster_proto::wire::{CacheStatus, LinkStatus};
+use muster_proto::wire::LinkStatus;
 
 use super::LiveProject;
+use super::tables::{hit_rate, pools, site};
 use crate::amounts::{bytes, count, number, percent, seconds, share};
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
 use crate::history::{History, tables};
@@ -67,13 +69,17 @@ pub fn overview(project: &LiveProject, waiting: &[String]) -> Markup {
         true => Markup::default(),
         false => section("Lost attempts", [losses.html()]),
     };
+    let pools = Some(pools(status, None)).filter(|pools| !pools.rows.is_empty());
     all([
         trouble,
         headlines(&numbers),
         all(notes),
         why,
         section("The last minutes", [over_time(project)]),
-        section("Workers and sites", [links(project)]),
+        section(
+            "Workers and sites",
+            pools.iter().map(Table::html).chain([links(project)]),
+        ),
         losses,
     ])
 }
@@ -171,43 +177,24 @@ fn losses(project: &LiveProject) -> Table {
 
 /// The sites with their workers, files and links.
 pub fn sites(project: &LiveProject) -> Markup {
-    let sites = &project.status.sites;
-    if sites.is_empty() {
-        return all([
-            tag("p").text("No foreman is connected. Workers work directly for the master."),
-            links(project),
-        ]);
+    let status = &project.status;
+    let foremen = status.sites.iter().map(|site| &site.peer.site);
+    let names: BTreeSet<&String> = status
+        .details
+        .pools
+        .iter()
+        .map(|pool| &pool.site)
+        .chain(foremen)
+        .collect();
+    if names.is_empty() {
+        return links(project);
     }
-    let parts = sites.iter().take(ROWS_MAX).map(|site| {
-        let mut table = Table::new("", ["", "now"]);
-        let cache = &site.cache;
-        let rows = [
-            ("workers", count(site.below)),
-            ("slots", count(site.slots)),
-            ("tasks held", count(site.leased)),
-            ("results on their way", count(site.results)),
-            (
-                "files cached",
-                format!("{} in {}", bytes(cache.bytes as f64), count(cache.files)),
-            ),
-            ("requests served from the cache", hit_rate(cache)),
-            ("sent to workers", bytes(site.sent_bytes as f64)),
-            ("received from workers", bytes(site.received_bytes as f64)),
-            ("memory of the foreman", bytes(site.rss_bytes as f64)),
-        ];
-        rows.into_iter()
-            .for_each(|(name, value)| table.push([name.to_owned(), value]));
-        let heading = format!("{} ({})", site.peer.site, site.peer.name);
-        section(&heading, [table.html()])
-    });
-    beside(parts)
-}
-
-fn hit_rate(cache: &CacheStatus) -> String {
-    match cache.wanted {
-        0 => "\u{2013}".to_owned(),
-        wanted => percent((cache.hits + cache.joined) as f64 / wanted as f64),
-    }
+    beside(
+        names
+            .into_iter()
+            .take(ROWS_MAX)
+            .map(|name| section(name, site(status, name).iter().map(Table::html))),
+    )
 }
 
 /// The files: what crossed each link, and which were wanted most.
@@ -219,6 +206,7 @@ pub fn files(project: &LiveProject) -> Markup {
             "cached",
             "wanted",
             "from the cache",
+            "transfers",
             "fetched",
             "removed",
             "damaged",
@@ -235,6 +223,7 @@ pub fn files(project: &LiveProject) -> Markup {
             bytes(cache.bytes as f64),
             count(cache.wanted),
             hit_rate(cache),
+            count(cache.fetches),
             bytes(cache.fetched_bytes as f64),
             count(cache.evicted),
             count(cache.spoiled),
@@ -250,15 +239,10 @@ pub fn files(project: &LiveProject) -> Markup {
             ]);
         }
     }
-    match table.rows.is_empty() {
-        true => tag("p").text(
-            "No site has files. Workers that work directly for the master get theirs from it.",
-        ),
-        false => all([
-            section("Sites", [table.html()]),
-            section("Busiest files", [busiest.html()]),
-        ]),
-    }
+    let tables = [("Sites", table), ("Busiest files", busiest)].into_iter();
+    let tables = tables.filter(|(_, table)| !table.rows.is_empty());
+    let sections = tables.map(|(heading, table)| section(heading, [table.html()]));
+    all(sections.chain([section("Bytes by link", [links(project)])]))
 }
 
 /// The choice of tasks on their page.
@@ -268,23 +252,72 @@ pub struct TaskChoice {
     pub state: Option<TaskState>,
     /// The first task to look at.
     pub from: u64,
+    /// Only those with each of these words in their site, host, category, command or standard error.
+    pub words: String,
+}
+
+impl TaskChoice {
+    /// Whether a task is among the chosen ones.
+    pub fn includes(&self, record: &TaskRecord) -> bool {
+        let texts = || {
+            [&record.site, &record.host, &record.category, &record.stderr]
+                .into_iter()
+                .chain(&record.command)
+        };
+        self.state.is_none_or(|state| record.state == state)
+            && self
+                .words
+                .split_whitespace()
+                .all(|word| texts().any(|text| text.contains(word)))
+    }
+
+    /// Returns the address of a page with the same words.
+    fn address(&self, state: Option<TaskState>, from: u64) -> String {
+        let words: String = form_urlencoded::byte_serialize(self.words.as_bytes()).collect();
+        format!(
+            "/tasks?state={}&from={from}&words={words}",
+            state_name(state)
+        )
+    }
+
+    /// Returns the links and the form that change the choice.
+    fn controls(&self) -> Markup {
+        let states = [None].into_iter().chain(TaskState::ALL.map(Some));
+        let links = states.map(|state| {
+            let link = tag("a").with("href", self.address(state, 1));
+            match state == self.state {
+                true => link.with("aria-current", "page").text(state_name(state)),
+                false => link.text(state_name(state)),
+            }
+        });
+        let field = |kind, name, value: &str| {
+            tag("input")
+                .with("type", kind)
+                .with("name", name)
+                .with("value", value)
+                .empty()
+        };
+        let form = tag("form")
+            .with("action", "/tasks")
+            .with("role", "search")
+            .holding([
+                field("hidden", "state", state_name(self.state)),
+                tag("label").holding([
+                    text("Site, host, category, command or error "),
+                    field("search", "words", &self.words),
+                ]),
+                tag("button").text("Filter"),
+            ]);
+        all([tag("nav").with("aria-label", "States").holding(links), form])
+    }
+}
+
+fn state_name(state: Option<TaskState>) -> &'static str {
+    state.map_or("all", TaskState::as_str)
 }
 
 /// A part of the tasks. `next` is the first task of the next part, if there is one.
 pub fn tasks(choice: &TaskChoice, records: &[TaskRecord], next: Option<u64>) -> Markup {
-    let states = [None].into_iter().chain(TaskState::ALL.map(Some));
-    let links = states.map(|state| {
-        let name = state.map_or("all", TaskState::as_str);
-        let link = tag("a").with("href", format!("/tasks?state={name}"));
-        match state == choice.state {
-            true => link.with("aria-current", "page").text(name),
-            false => link.text(name),
-        }
-    });
-    let filter = tag("nav")
-        .with("aria-label", "States")
-        .with("class", "filter")
-        .holding(links);
     let head = ["task", "state", "where", "run time", "attempts", "command"];
     let head = head.map(|name| {
         let cell = tag("th").with("scope", "col");
@@ -307,7 +340,7 @@ pub fn tasks(choice: &TaskChoice, records: &[TaskRecord], next: Option<u64>) -> 
             tag("td").text(record.attempts),
             tag("td")
                 .with("class", "words")
-                .text(shortened(&record.command.join(" "))),
+                .text(tables::cut(&record.command.join(" "))),
         ])
     });
     let table = tag("table").holding([
@@ -324,15 +357,14 @@ pub fn tasks(choice: &TaskChoice, records: &[TaskRecord], next: Option<u64>) -> 
         Some(_) | None => Markup::default(),
     };
     let more = next.map(|next| {
-        let name = choice.state.map_or("all", TaskState::as_str);
-        let link = tag("a").with("href", format!("/tasks?state={name}&from={next}"));
+        let link = tag("a").with("href", choice.address(choice.state, next));
         tag("p").holding([link.text("next tasks")])
     });
     let table = tag("div")
         .with("class", "table")
         .with("tabindex", "0")
         .holding([table]);
-    all([filter, alike, table, more.unwrap_or_default()])
+    all([choice.controls(), alike, table, more.unwrap_or_default()])
 }
 
 /// Groups the failures that have the same cause.
@@ -383,14 +415,6 @@ pub fn task(record: Option<&TaskRecord>, history: &[String]) -> Markup {
     ])
 }
 
-/// Shortens a command line for a row.
-fn shortened(command: &str) -> String {
-    match command.char_indices().nth(COMMAND_MAX) {
-        Some((end, _)) => format!("{}\u{2026}", &command[..end]),
-        None => command.to_owned(),
-    }
-}
-
 /// The links between the pages.
 pub fn navigation(current: &str) -> Markup {
     let links = PAGES.map(|(path, name)| {
@@ -414,5 +438,3 @@ const PAGES: [(&str, &str); 4] = [
 const SAMPLES_MIN: usize = 4;
 /// Workers or sites on a page.
 const ROWS_MAX: usize = 100;
-/// Letters of a command line in a row.
-const COMMAND_MAX: usize = 160;

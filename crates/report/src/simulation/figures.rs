@@ -263,6 +263,7 @@ pub fn latency(report: &RunReport) -> PercentileChart {
     });
     let names = ["median", "9 of 10 within", "99 of 100 within"];
     PercentileChart {
+limits: Vec::new(),
         title: "Latency by hop.".to_owned(),
         description: "From one moment of an attempt to the next. Each line across is ten times the one to its left."
             .to_owned(),

@@ -5,9 +5,9 @@ use std::cmp::Reverse;
 use muster_proto::TaskId;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::wire::LinkStatus;
-use muster_report::amounts::{bytes, count, number, seconds};
+use muster_report::amounts::{bytes, count};
 use muster_report::escape::escape_control;
-use muster_report::live::LiveProject;
+use muster_report::live::{LiveProject, tables};
 use muster_report::outcome::describe_failure;
 use ratatui::Frame;
 use ratatui::crossterm::event::KeyCode;
@@ -33,7 +33,11 @@ pub struct View {
     /// Rows that do not contain this text are left out.
     filter: String,
     /// Whether keys are letters of the filter.
-    is_typing: bool,
+    pub is_typing: bool,
+    /// The keys that the last line names.
+    pub keys: &'static str,
+    /// The site that was chosen last.
+    site: String,
     row: TableState,
 }
 
@@ -42,6 +46,8 @@ pub struct View {
 pub enum Page {
     /// Workers and sites.
     Links,
+    /// The pools and foremen of one site.
+    Site,
     /// Tasks that have failed.
     Failed,
     /// The history of one of them.
@@ -72,6 +78,8 @@ impl View {
             sort: Sort::Slots,
             filter: String::new(),
             is_typing: false,
+            keys: "q leave  w workers  Enter site  f failed tasks  s sort  / filter  ? keys",
+            site: String::new(),
             row: TableState::default().with_selected(0),
         }
     }
@@ -90,7 +98,7 @@ impl View {
         let before = self.page;
         self.page = match before {
             Page::Task | Page::Log => Page::Failed,
-            Page::Links | Page::Failed | Page::Help => Page::Links,
+            Page::Links | Page::Site | Page::Failed | Page::Help => Page::Links,
         };
         before != self.page
     }
@@ -125,6 +133,10 @@ impl View {
             self.row.scroll_down_by(PAGE_ROWS);
         } else if key == KeyCode::PageUp {
             self.row.scroll_up_by(PAGE_ROWS);
+        } else if key == KeyCode::Enter && self.page == Page::Links {
+            if let Some(link) = self.links().get(self.row.selected().unwrap_or(0)) {
+                (self.site, self.page) = (link.peer.site.clone(), Page::Site);
+            }
         } else if key == KeyCode::Enter && self.page == Page::Failed {
             self.wanted_task = self.chosen_task().map(|record| record.task);
             if self.wanted_task.is_some() {
@@ -175,15 +187,25 @@ impl View {
         frame.render_widget(Sparkline::default().data(&running[skipped..]), trend);
         match self.page {
             Page::Links => self.draw_links(frame, body),
+            Page::Site => {
+                let tables = tables::site(&self.project.status, &self.site);
+                let text: String = tables.iter().map(|table| table.plain()).collect();
+                let rows = text.lines().map(|line| Row::new([escape_control(line)]));
+                self.draw_table(
+                    frame,
+                    body,
+                    Table::new(rows, [Constraint::Fill(1)]),
+                    ["site"],
+                );
+            }
             Page::Failed => self.draw_failed(frame, body),
             Page::Task => draw_lines(frame, body, &self.explained),
             Page::Log => draw_lines(frame, body, &self.last_lines()),
             Page::Help => draw_lines(frame, body, &HELP.map(str::to_owned)),
         }
-        let keys = "q leave  w workers  f failed tasks  s sort  / filter  Esc back  ? keys";
         let foot_text = match self.is_typing || !self.filter.is_empty() {
             true => format!("only what contains: {}", escape_control(&self.filter)),
-            false => keys.to_owned(),
+            false => self.keys.to_owned(),
         };
         frame.render_widget(
             Paragraph::new(foot_text).style(Style::new().add_modifier(Modifier::REVERSED)),
@@ -209,18 +231,13 @@ impl View {
             ..
         } = &self.project;
         let tasks = &status.tasks;
-        let rate = self.project.rate().map_or_else(|| "-".to_owned(), number);
-        let end = self
-            .project
-            .expected_s()
-            .map_or_else(String::new, |left| format!(", done in {}", seconds(left)));
         let first = match trouble {
             Some(trouble) => format!(
                 "{}: no answer: {}",
                 escape_control(name),
                 escape_control(trouble)
             ),
-            None => format!("{}: {rate} tasks a second{end}", escape_control(name)),
+            None => format!("{}: {}", escape_control(name), self.project.progress()),
         };
         let second = format!(
             "{} waiting, {} running, {} ended, {} failed",
@@ -247,7 +264,8 @@ impl View {
         Text::from(lines)
     }
 
-    fn draw_links(&mut self, frame: &mut Frame<'_>, area: Rect) {
+    /// The workers and sites that pass the filter, in the chosen order.
+    fn links(&self) -> Vec<&LinkStatus> {
         let mut links: Vec<&LinkStatus> = self
             .project
             .status
@@ -260,7 +278,11 @@ impl View {
             Sort::Used => links.sort_by_key(|link| (Reverse(link.leased), &link.peer)),
             Sort::Name => links.sort_by_key(|link| &link.peer),
         }
-        let rows = links.into_iter().map(|link| {
+        links
+    }
+
+    fn draw_links(&mut self, frame: &mut Frame<'_>, area: Rect) {
+        let rows = self.links().into_iter().map(|link| {
             Row::new([
                 escape_control(&name_of(link)),
                 link.peer.role.to_string(),
@@ -356,7 +378,7 @@ fn draw_lines(frame: &mut Frame<'_>, area: Rect, lines: &[String]) {
 const HELP: [&str; 9] = [
     "w          workers and sites",
     "f          the latest failed tasks",
-    "Enter      the history of the chosen task",
+    "Enter      the pools of the chosen site, or the history of the chosen task",
     "l          what the chosen task wrote at last",
     "/          show only sites and hosts whose names contain a text; Esc shows all again",
     "s          sort workers by slots, by what is used, or by name",

@@ -41,6 +41,8 @@ pub struct Server {
     readers: Cell<usize>,
     /// Told when somebody begins to read.
     has_reader: Notify,
+    /// Told when the status is new.
+    has_status: Notify,
 }
 
 /// A response without its headers.
@@ -64,6 +66,7 @@ impl Server {
             waiting: RefCell::default(),
             readers: Cell::new(0),
             has_reader: Notify::new(),
+            has_status: Notify::new(),
         })
     }
 
@@ -94,9 +97,10 @@ impl Server {
         }
     }
 
-    /// Keeps the status up to date: each second while somebody reads, and seldom otherwise.
+    /// Keeps the status up to date: often while somebody reads, and seldom otherwise.
     async fn follow(self: Rc<Self>) {
         loop {
+            let next_status = sleep(self.project.borrow().status_interval());
             match timeout(STATUS_TIMEOUT, self.client.status()).await {
                 Ok(Ok(status)) => {
                     let at_s = self.clock.now().0 as f64 / 1e6;
@@ -120,7 +124,8 @@ impl Server {
                         Some("no answer within some seconds".to_owned())
                 }
             }
-            sleep(STATUS_INTERVAL).await;
+            self.has_status.notify_waiters();
+            next_status.await;
             if self.readers.get() == 0 {
                 timeout(IDLE_INTERVAL, self.has_reader.notified())
                     .await
@@ -229,7 +234,7 @@ impl Server {
                 sections.as_str().clone_into(&mut before);
             }
             tokio::select! {
-                () = sleep(STATUS_INTERVAL) => {}
+                () = self.has_status.notified() => {}
                 () = events.closed() => return,
             }
         }
@@ -255,10 +260,12 @@ impl Server {
 
     /// Looks for as many tasks as a page shows, but not for longer than a reader waits.
     async fn tasks(&self, query: &str) -> Markup {
-        let state = value_of(query, "state").and_then(TaskState::named);
+        let state = value_of(query, "state").and_then(|name| TaskState::named(&name));
         let from = value_of(query, "from")
             .and_then(|from| from.parse().ok())
             .unwrap_or(1);
+        let words = value_of(query, "words").unwrap_or_default();
+        let choice = TaskChoice { state, from, words };
         let last = self.project.borrow().status.tasks.submitted;
         let (mut found, mut next): (Vec<TaskRecord>, u64) = (Vec::new(), from);
         for _ in 0..LISTS_MAX {
@@ -276,7 +283,7 @@ impl Server {
             };
             next = end + 1;
             for record in records {
-                if state.is_none_or(|state| record.state == state) {
+                if choice.includes(&record) {
                     if found.len() == TASKS_MAX {
                         next = record.task.0;
                         break;
@@ -285,7 +292,6 @@ impl Server {
                 }
             }
         }
-        let choice = TaskChoice { state, from };
         pages::tasks(&choice, &found, (next <= last).then_some(next))
     }
 }
@@ -296,11 +302,11 @@ fn says_why(line: &str) -> bool {
 }
 
 /// Returns the value of a query's field.
-fn value_of<'a>(query: &'a str, name: &str) -> Option<&'a str> {
-    let mut fields = query.split('&').filter_map(|field| field.split_once('='));
+fn value_of(query: &str, name: &str) -> Option<String> {
+    let mut fields = form_urlencoded::parse(query.as_bytes());
     fields
-        .find(|(field, _)| *field == name)
-        .map(|(_, value)| value)
+        .find(|(field, _)| field == name)
+        .map(|(_, value)| value.into_owned())
 }
 
 fn whole(kind: &'static str, text: String) -> Reply {
@@ -321,7 +327,7 @@ fn text(status: StatusCode, why: &'static str) -> Reply {
 
 const SCRIPT: &str = include_str!("live.js");
 /// Pages load their own style, script and events, and nothing else.
-const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+const POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'";
 /// Tasks on a page.
 const TASKS_MAX: usize = 100;
 /// Lists that are asked for to fill it.
@@ -331,7 +337,6 @@ const READERS_MAX: usize = 100;
 /// Events that wait for a browser.
 const EVENTS_WAITING_MAX: usize = 2;
 const REQUEST_BYTES_MAX: usize = 16 << 10;
-const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);

@@ -1,0 +1,121 @@
+//! Plays an event log on the screen of `muster top`.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_proto::TaskId;
+use muster_report::amounts::seconds;
+use muster_report::history::Event;
+use muster_report::live::LiveProject;
+use muster_report::live::replay::Replay;
+use ratatui::crossterm::event::KeyCode;
+use tokio::time::timeout;
+
+use super::read_keys;
+use super::view::View;
+
+/// An event log, and the time that it covers.
+#[derive(Debug)]
+pub struct Player {
+    path: PathBuf,
+    begin_ms: u64,
+    length_ms: u64,
+}
+
+impl Player {
+    /// Reads a log once, for its times.
+    pub fn open(path: &Path) -> io::Result<Player> {
+        let mut times = read_events(path)?.filter_map(|event| event.at_ms());
+        let begin_ms = times.next().unwrap_or(0);
+        Ok(Player {
+            path: path.to_owned(),
+            begin_ms,
+            length_ms: times.max().unwrap_or(0).saturating_sub(begin_ms),
+        })
+    }
+
+    /// Plays the log until the user leaves: in real time, or faster if that would take more than a minute.
+    pub async fn show(
+        &self,
+        terminal: &mut ratatui::DefaultTerminal,
+        name: &str,
+    ) -> io::Result<()> {
+        let mut keys = read_keys();
+        let mut events = read_events(&self.path)?.peekable();
+        let (mut replay, mut view) = (Replay::default(), View::new(LiveProject::default()));
+        view.keys = "q leave  Space pause  + - speed  w workers  f failed tasks  ? keys";
+        let mut speed = self.length_ms.div_ceil(PLAY_MS).max(1);
+        let (mut at_ms, mut shown_ms, mut is_paused) = (0, None, false);
+        loop {
+            if shown_ms.replace(at_ms) != Some(at_ms) {
+                while let Some(event) =
+                    events.next_if(|event| event.at_ms() <= Some(self.begin_ms + at_ms))
+                {
+                    replay.add(event);
+                }
+                view.project.add(at_ms as f64 / 1e3, replay.status());
+                view.failed = replay.failed.iter().cloned().collect();
+            }
+            let [at, length] = [at_ms, self.length_ms].map(|ms| seconds(ms as f64 / 1e3));
+            view.project.name = format!("{name} at {at} of {length} ({speed}x)");
+            terminal.draw(|frame| view.draw(frame))?;
+            match timeout(Duration::from_millis(FRAME_MS), keys.recv()).await {
+                Err(_) if is_paused => {}
+                Err(_) => {
+                    at_ms = at_ms
+                        .saturating_add(FRAME_MS.saturating_mul(speed))
+                        .min(self.length_ms)
+                }
+                Ok(None) => return Ok(()),
+                Ok(Some(key)) if view.is_end(key) => return Ok(()),
+                Ok(Some(key)) if view.is_typing => view.press(key),
+                Ok(Some(KeyCode::Char(' '))) => is_paused = !is_paused,
+                Ok(Some(KeyCode::Char('+'))) => speed = speed.saturating_mul(2),
+                Ok(Some(KeyCode::Char('-'))) => speed = speed.div_ceil(2),
+                Ok(Some(key)) => view.press(key),
+            }
+            if let Some(task) = view.wanted_task.take() {
+                view.explained = self.history_of(task)?;
+            }
+        }
+    }
+
+    /// Returns a line for each event of a task.
+    fn history_of(&self, wanted: TaskId) -> io::Result<Vec<String>> {
+        let lines = read_events(&self.path)?.filter_map(|event| {
+            let after = seconds(event.at_ms()?.saturating_sub(self.begin_ms) as f64 / 1e3);
+            let what = match event {
+                Event::TasksStarted {
+                    site, name, ids, ..
+                } => ids
+                    .contains(&wanted)
+                    .then(|| format!("handed to {site}/{name}")),
+                Event::AttemptRepeated { task, cause, .. } => {
+                    (task == wanted).then(|| format!("repeated: {cause}"))
+                }
+                Event::TaskEnded(record) => (record.task == wanted)
+                    .then(|| format!("{}: {}", record.state.as_str(), record.command.join(" "))),
+                Event::TasksSubmitted { .. }
+                | Event::SlotsChanged { .. }
+                | Event::PoolChanged { .. }
+                | Event::Other => None,
+            };
+            Some(format!("after {after}: {}", what?))
+        });
+        Ok(lines.collect())
+    }
+}
+
+fn read_events(path: &Path) -> io::Result<impl Iterator<Item = Event> + use<>> {
+    let lines = BufReader::new(File::open(path)?)
+        .lines()
+        .map_while(Result::ok);
+    Ok(lines.filter_map(|line| Event::parse(&line)))
+}
+
+/// The time between two screens.
+const FRAME_MS: u64 = 200;
+/// The time in which a long log is played.
+const PLAY_MS: u64 = 60_000;

@@ -1,0 +1,84 @@
+//! The summaries of pools, which foremen send to their parents.
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::POOLS_MAX;
+use crate::peer::is_name;
+
+/// The pools that the sender knows. Replaces its previous frame.
+///
+/// A foreman sends all pools of its site. The process that starts the jobs of pools sends their times, without workers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pools {
+    /// At most [`POOLS_MAX`].
+    pub pools: Vec<PoolSummary>,
+}
+
+/// The workers of a pool, and the time that its jobs took.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolSummary {
+    /// The site.
+    pub site: String,
+    /// The pool; empty for the workers that no pool has started.
+    pub name: String,
+    /// Its workers now.
+    pub size: PoolSize,
+    /// Jobs that wait in the batch system.
+    pub queued_jobs: u32,
+    /// The time of all its jobs so far.
+    pub time: PoolTime,
+}
+
+/// The connected workers of a pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolSize {
+    /// Their number.
+    pub workers: u32,
+    /// The hosts on which they run.
+    pub hosts: u32,
+    /// One-core tasks that they can run at once.
+    pub slots: u32,
+}
+
+/// The seconds of a pool's jobs, by what became of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolTime {
+    /// In the queue of the batch system.
+    pub queued_s: u64,
+    /// With tasks.
+    pub used_s: u64,
+    /// With a worker, and without tasks.
+    pub idle_s: u64,
+    /// Started, and without a worker.
+    pub lost_s: u64,
+}
+
+impl PoolSummary {
+    /// Adds the numbers of another summary of the same pool.
+    pub fn merge(&mut self, other: &PoolSummary) {
+        let (size, time) = (&mut self.size, &mut self.time);
+        size.workers = size.workers.saturating_add(other.size.workers);
+        size.hosts = size.hosts.saturating_add(other.size.hosts);
+        size.slots = size.slots.saturating_add(other.size.slots);
+        self.queued_jobs = self.queued_jobs.saturating_add(other.queued_jobs);
+        time.queued_s = time.queued_s.saturating_add(other.time.queued_s);
+        time.used_s = time.used_s.saturating_add(other.time.used_s);
+        time.idle_s = time.idle_s.saturating_add(other.time.idle_s);
+        time.lost_s = time.lost_s.saturating_add(other.time.lost_s);
+    }
+}
+
+/// Returns the pool that has started a worker. Pools name their workers `muster-POOL-ID-NUMBER`.
+pub fn pool_of_worker(name: &str) -> Option<&str> {
+    let mut parts = name.strip_prefix("muster-")?.rsplitn(3, '-');
+    parts.next()?.parse::<u64>().ok()?;
+    u64::from_str_radix(parts.next()?, 16).ok()?;
+    parts.next().filter(|pool| is_name(pool))
+}
+
+/// Whether a peer's summaries are within their limits.
+pub(super) fn are_within(pools: &[PoolSummary]) -> bool {
+    let is_named =
+        |pool: &PoolSummary| is_name(&pool.site) && (pool.name.is_empty() || is_name(&pool.name));
+    pools.len() <= POOLS_MAX && pools.iter().all(is_named)
+}

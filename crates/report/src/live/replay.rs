@@ -1,0 +1,155 @@
+//! The status that a master had, computed from its event log.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::wire::{LinkStatus, PoolSummary, StatusReply};
+use muster_proto::{Peer, Role, TaskId};
+
+use crate::history::{Event, History};
+
+/// A project after the events so far.
+#[derive(Debug, Default)]
+pub struct Replay {
+    history: History,
+    /// Roles and slots of workers and foremen.
+    children: BTreeMap<ChildName, (Role, u32)>,
+    running: BTreeMap<TaskId, ChildName>,
+    /// The latest failed tasks, the last one first.
+    pub failed: VecDeque<TaskRecord>,
+}
+
+/// A site, and a worker or foreman there.
+type ChildName = (String, String);
+
+impl Replay {
+    /// Adds the next event.
+    pub fn add(&mut self, event: Event) {
+        self.history.add(&event);
+        match event {
+            Event::TasksStarted {
+                site, name, ids, ..
+            } => {
+                let child = (site, name);
+                self.running
+                    .extend(ids.into_iter().map(|task| (task, child.clone())));
+            }
+            Event::TaskEnded(record) => {
+                self.running.remove(&record.task);
+                if record.state == TaskState::Failed {
+                    self.failed.push_front(*record);
+                    self.failed.truncate(FAILED_MAX);
+                }
+            }
+            Event::AttemptRepeated { task, .. } => drop(self.running.remove(&task)),
+            Event::SlotsChanged {
+                site,
+                name,
+                slots: 0,
+                ..
+            } => {
+                self.children.remove(&(site, name));
+            }
+            Event::SlotsChanged {
+                site,
+                name,
+                role,
+                slots,
+                ..
+            } => {
+                let role = if role == Role::Foreman.as_str() {
+                    Role::Foreman
+                } else {
+                    Role::Worker
+                };
+                self.children.insert((site, name), (role, slots));
+            }
+            Event::TasksSubmitted { .. } | Event::PoolChanged { .. } | Event::Other => {}
+        }
+    }
+
+    /// Returns the status. The log has no bytes and delays of links.
+    pub fn status(&self) -> StatusReply {
+        let history = &self.history;
+        let mut leased: BTreeMap<&ChildName, u32> = BTreeMap::new();
+        for child in self.running.values() {
+            *leased.entry(child).or_default() += 1;
+        }
+        let links = self.children.iter().map(|(child, &(role, slots))| {
+            let (site, name) = child.clone();
+            LinkStatus {
+                peer: Peer { role, site, name },
+                is_below: true,
+                slots,
+                leased: leased.get(child).copied().unwrap_or(0),
+                sent_bytes: 0,
+                received_bytes: 0,
+                rtt_us: 0,
+            }
+        });
+        let pools = history.pools.pools.iter().map(|(label, size)| {
+            let (site, name) = label.split_once('/').unwrap_or((label, ""));
+            PoolSummary {
+                site: site.to_owned(),
+                name: name.to_owned(),
+                size: *size,
+                ..PoolSummary::default()
+            }
+        });
+        let mut status = StatusReply {
+            links: links.collect(),
+            losses: history.repeated.clone().into_iter().collect(),
+            ..StatusReply::default()
+        };
+        (status.details.failed, status.details.pools) = (history.failed, pools.collect());
+        let tasks = &mut status.tasks;
+        (tasks.submitted, tasks.accounted) = (history.submitted, history.ended());
+        tasks.leased = self.running.len() as u64;
+        tasks.waiting = tasks
+            .submitted
+            .saturating_sub(tasks.accounted + tasks.leased);
+        status
+    }
+}
+
+/// Failed tasks that are kept.
+const FAILED_MAX: usize = 100;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_run_from_their_start_until_they_end_or_are_lost() {
+        let log = crate::history::tests::log();
+        let mut lines: Vec<&str> = log.lines().collect();
+        lines.insert(
+            2,
+            r#"{"event":"tasks_started","site":"a","name":"w1","ids":[1,2,10],"at_ms":1001000}"#,
+        );
+        let mut events = lines.into_iter().filter_map(Event::parse);
+        let mut replay = Replay::default();
+        let counts = [3, 1, 9, 9].map(|more| {
+            events
+                .by_ref()
+                .take(more)
+                .for_each(|event| replay.add(event));
+            let StatusReply { tasks, links, .. } = replay.status();
+            (
+                tasks.waiting,
+                tasks.accounted,
+                links.first().map(|link| link.leased),
+            )
+        });
+        assert_eq!(
+            counts,
+            [
+                (7, 0, Some(3)),
+                (7, 1, Some(2)),
+                (1, 9, Some(0)),
+                (0, 10, None)
+            ]
+        );
+        assert_eq!(replay.failed[0].task, TaskId(10));
+    }
+}

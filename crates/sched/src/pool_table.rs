@@ -1,0 +1,178 @@
+//! Counts the workers below a master or foreman by site and pool.
+
+use std::collections::BTreeMap;
+
+use muster_proto::limits::POOLS_MAX;
+use muster_proto::wire::{Offer, PoolSize, PoolSummary, Pools, pool_of_worker};
+use muster_proto::{LinkId, Role};
+
+use crate::ChildRegistry;
+
+/// The connected workers by pool, and what foremen have reported. A worker that comes or leaves costs O(log n).
+#[derive(Debug, Default)]
+pub struct PoolTable {
+    workers: BTreeMap<LinkId, Worker>,
+    pools: BTreeMap<PoolKey, PoolWorkers>,
+    reported: BTreeMap<LinkId, Vec<PoolSummary>>,
+    has_changed: bool,
+}
+
+/// A site and a pool.
+type PoolKey = (String, String);
+
+#[derive(Debug)]
+struct Worker {
+    pool: PoolKey,
+    host: String,
+    slots: u32,
+}
+
+#[derive(Debug, Default)]
+struct PoolWorkers {
+    count: u32,
+    slots: u64,
+    by_host: BTreeMap<String, u32>,
+}
+
+impl PoolTable {
+    /// Counts the child at `link` with its offer, if it is a worker.
+    pub fn set_offer(&mut self, link: LinkId, offer: &Offer, children: &ChildRegistry) {
+        let peer = children
+            .child_at(link)
+            .and_then(|child| children.peer_of(child));
+        let Some(peer) = peer.filter(|peer| peer.role == Role::Worker) else {
+            return;
+        };
+        self.disconnect(link);
+        let slots = offer
+            .shapes
+            .iter()
+            .map(|(shape, count)| (shape.cores_milli / 1_000).saturating_mul(*count));
+        let name = pool_of_worker(&peer.name).unwrap_or_default();
+        let worker = Worker {
+            pool: (peer.site.clone(), name.to_owned()),
+            host: offer.host.clone(),
+            slots: slots.fold(0, u32::saturating_add),
+        };
+        let pool = self.pools.entry(worker.pool.clone()).or_default();
+        pool.count += 1;
+        pool.slots += u64::from(worker.slots);
+        *pool.by_host.entry(worker.host.clone()).or_default() += 1;
+        self.workers.insert(link, worker);
+        self.has_changed = true;
+    }
+
+    /// Replaces what the peer at `link` has reported. A foreman speaks for its own site only, and a user for no workers.
+    pub fn set_reported(&mut self, link: LinkId, mut frame: Pools, children: &ChildRegistry) {
+        let foreman = children
+            .child_at(link)
+            .and_then(|child| children.peer_of(child));
+        for pool in &mut frame.pools {
+            match foreman {
+                Some(foreman) => pool.site.clone_from(&foreman.site),
+                None => pool.size = PoolSize::default(),
+            }
+        }
+        self.has_changed |= self.reported.get(&link) != Some(&frame.pools);
+        self.reported.insert(link, frame.pools);
+    }
+
+    /// Forgets the peer of a lost link.
+    pub fn disconnect(&mut self, link: LinkId) {
+        self.has_changed |= self.reported.remove(&link).is_some();
+        let Some(worker) = self.workers.remove(&link) else {
+            return;
+        };
+        self.has_changed = true;
+        let pool = self
+            .pools
+            .get_mut(&worker.pool)
+            .expect("each worker is counted");
+        pool.count -= 1;
+        pool.slots -= u64::from(worker.slots);
+        if let Some(count @ 2..) = pool.by_host.remove(&worker.host) {
+            pool.by_host.insert(worker.host, count - 1);
+        }
+        if pool.count == 0 {
+            self.pools.remove(&worker.pool);
+        }
+    }
+
+    /// Returns whether anything has changed since the last call.
+    pub fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// Returns the first [`POOLS_MAX`] pools by site and name.
+    pub fn summaries(&self) -> Vec<PoolSummary> {
+        let own = self.pools.iter().map(|((site, name), pool)| PoolSummary {
+            site: site.clone(),
+            name: name.clone(),
+            size: PoolSize {
+                workers: pool.count,
+                hosts: pool.by_host.len().try_into().unwrap_or(u32::MAX),
+                slots: pool.slots.try_into().unwrap_or(u32::MAX),
+            },
+            ..PoolSummary::default()
+        });
+        let mut merged: BTreeMap<PoolKey, PoolSummary> = BTreeMap::new();
+        for pool in own.chain(self.reported.values().flatten().cloned()) {
+            let entry = merged.entry((pool.site.clone(), pool.name.clone()));
+            entry.and_modify(|known| known.merge(&pool)).or_insert(pool);
+        }
+        merged.into_values().take(POOLS_MAX).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::{Peer, Resources};
+
+    use super::*;
+    use crate::Scheduler;
+
+    #[test]
+    fn workers_are_counted_by_pool_and_a_foreman_reports_its_own_site_only() {
+        let (mut children, mut sched) = (ChildRegistry::default(), Scheduler::new(0));
+        let mut table = PoolTable::default();
+        let offer = Offer {
+            host: "node".to_owned(),
+            shapes: vec![(Resources::cores(4), 1)],
+            processor_level: 0,
+        };
+        let peers = [
+            (Role::Worker, "muster-big-gpu-0a12ff-1"),
+            (Role::Worker, "muster-big-gpu-0a12ff-2"),
+            (Role::Worker, "desk"),
+            (Role::Foreman, "head"),
+        ];
+        for (link, (role, name)) in (1..).map(LinkId).zip(peers) {
+            let (site, name) = ("a".to_owned(), name.to_owned());
+            children.connect(link, Peer { role, site, name }, &mut sched);
+            table.set_offer(link, &offer, &children);
+        }
+        let sizes = |table: &PoolTable| -> Vec<String> {
+            let pools = table.summaries().into_iter();
+            pools
+                .map(
+                    |PoolSummary {
+                         site, name, size, ..
+                     }| {
+                        format!(
+                            "{site}/{name} {} {} {}",
+                            size.workers, size.hosts, size.slots
+                        )
+                    },
+                )
+                .collect()
+        };
+        assert_eq!(sizes(&table), ["a/ 1 1 4", "a/big-gpu 2 1 8"]);
+
+        let mut pools = table.summaries().split_off(1);
+        pools[0].site = "another".to_owned();
+        table.set_reported(LinkId(4), Pools { pools }, &children);
+        table.disconnect(LinkId(1));
+        table.disconnect(LinkId(3));
+        assert_eq!(sizes(&table), ["a/big-gpu 3 2 12"]);
+    }
+}
