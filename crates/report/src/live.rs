@@ -34,9 +34,9 @@ pub struct Sample {
     pub at_s: f64,
     /// Tasks that ended.
     pub ended: u64,
-    /// Tasks that children hold.
-    pub leased: u64,
-    /// Tasks that wait.
+    /// Tasks that children hold, as far as they have slots.
+    pub running: u64,
+    /// Tasks that wait, at the master or below.
     pub waiting: u64,
     /// Slots of all children.
     pub slots: u64,
@@ -46,11 +46,15 @@ impl LiveProject {
     /// Adds a status that came at this time.
     pub fn add(&mut self, at_s: f64, status: StatusReply) {
         let slots = status.links.iter().filter(|link| link.is_below);
+        let ahead = slots
+            .clone()
+            .map(|link| u64::from(link.leased.saturating_sub(link.slots)));
+        let ahead = ahead.sum::<u64>().min(status.tasks.leased);
         self.samples.push_back(Sample {
             at_s,
             ended: status.tasks.accounted,
-            leased: status.tasks.leased,
-            waiting: status.tasks.waiting,
+            running: status.tasks.leased - ahead,
+            waiting: status.tasks.waiting + ahead,
             slots: slots.map(|link| u64::from(link.slots)).sum(),
         });
         if self.samples.len() > SAMPLES_MAX {
@@ -63,6 +67,11 @@ impl LiveProject {
         }
         self.status = status;
         self.trouble = None;
+    }
+
+    /// The latest counts.
+    pub fn latest(&self) -> Sample {
+        self.samples.back().copied().unwrap_or_default()
     }
 
     /// The time from one request for the status to the next. A request makes every link send a packet, so large projects get fewer.

@@ -29,8 +29,8 @@ pub fn overview(project: &LiveProject, waiting: &[String]) -> Markup {
     };
     let rate = project.rate();
     let numbers = [
-        headline("waiting", count(tasks.waiting)),
-        headline("running", count(tasks.leased)),
+        headline("waiting", count(project.latest().waiting)),
+        headline("running", count(project.latest().running)),
         headline("ended", count(tasks.accounted)),
         headline("failed", count(status.details.failed)),
         headline("slots", count(slots)),
@@ -117,7 +117,7 @@ fn over_time(project: &LiveProject) -> Markup {
             panel(
                 "now",
                 vec![
-                    ("running", points(|sample| sample.leased)),
+                    ("running", points(|sample| sample.running)),
                     ("slots", points(|sample| sample.slots)),
                 ],
             ),
@@ -134,8 +134,8 @@ fn links(project: &LiveProject) -> Markup {
         "site and name",
         "role",
         "slots",
-        "used",
-        "",
+        "held",
+        "busy",
         "sent",
         "received",
         "round trip",

@@ -93,3 +93,14 @@ fn the_dashboard_asks_for_metrics_that_exist() {
         assert!(text.contains(&format!("\n{name}{{")), "{name}");
     }
 }
+
+#[test]
+fn tasks_that_a_site_holds_beyond_its_slots_wait() {
+    let (mut project, mut status) = (LiveProject::default(), status(1, "a"));
+    (status.tasks.leased, status.links[0].leased) = (100, 100);
+    project.add(0.0, status);
+    assert_eq!(
+        (project.latest().running, project.latest().waiting),
+        (8, 500_092)
+    );
+}

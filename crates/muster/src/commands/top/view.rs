@@ -181,7 +181,7 @@ impl View {
             .project
             .samples
             .iter()
-            .map(|sample| sample.leased)
+            .map(|sample| sample.running)
             .collect();
         let skipped = running.len().saturating_sub(trend.width.into());
         frame.render_widget(Sparkline::default().data(&running[skipped..]), trend);
@@ -241,8 +241,8 @@ impl View {
         };
         let second = format!(
             "{} waiting, {} running, {} ended, {} failed",
-            count(tasks.waiting),
-            count(tasks.leased),
+            count(self.project.latest().waiting),
+            count(self.project.latest().running),
             count(tasks.accounted),
             count(status.details.failed)
         );
@@ -306,7 +306,7 @@ impl View {
             "site/name",
             "role",
             "slots",
-            "used",
+            "held",
             "sent",
             "received",
             "delay",
