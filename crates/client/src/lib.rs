@@ -1,4 +1,4 @@
-//! A user's side of Muster, shared by the command line and the Python packages.
+//! A user's side of Muster, shared by the command line, the Python packages and the C library.
 //!
 //! | job | start at |
 //! |---|---|
@@ -7,7 +7,7 @@
 //! | create tasks from a command line, and submit them | [`ensemble`], [`submit_ensemble`](mod@submit_ensemble) |
 //! | download the outputs and streams of tasks | [`download`] |
 //! | find a project's master | [`find_master`] |
-//! | results and passwords of Work Queue | [`work_queue`] |
+//! | the rules of Work Queue | [`work_queue`] |
 //! | run masters, foremen and workers on this host | [`embedded`], [`EmbeddedMaster`], [`local_sites`] |
 
 pub mod address;

@@ -178,8 +178,16 @@ fn start_process(plan: &LocalSitesPlan, control: &Control) -> io::Result<Child> 
     if let Some(bytes) = plan.memory_bytes_per_worker {
         command.arg(format!("--memory-bytes={bytes}"));
     }
-    // Ctrl-C at the terminal goes to Python only, which stops the sites.
+    // Ctrl-C at the terminal goes to the program only, which stops the sites.
     command.process_group(0);
+    // A library in C starts its threads with signals blocked, and a child would keep that.
+    // SAFETY: zeros are the empty set, and the call is safe between fork and exec.
+    unsafe {
+        command.pre_exec(|| {
+            libc::sigprocmask(libc::SIG_SETMASK, &std::mem::zeroed(), std::ptr::null_mut());
+            Ok(())
+        })
+    };
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.stderr(log).spawn()?;
     let mut state = control.lock();

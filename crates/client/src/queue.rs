@@ -1,17 +1,22 @@
-//! A queue of tasks for programs without an async runtime, such as Python.
+//! A queue of tasks for programs without an async runtime, such as those in Python and C. [`Queue`] is what they hold.
 //!
 //! [`QueueConnection`] runs a [`Client`](crate::Client) on its own thread. Callers exchange requests and ended tasks
 //! with it through [`QueueState`]. An outcome is acknowledged to the master when the program has accepted it, and not
 //! before: a program that is killed receives it again.
 
 mod awaited;
+mod call_error;
 mod download;
+mod handle;
 mod inputs;
 mod live_output;
+mod new_task;
 mod outcome;
+mod own_master;
 mod session;
 mod state;
 mod submission_log;
+mod task_inputs;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,9 +29,16 @@ use muster_proto::TaskId;
 use crate::url_inputs::UrlInputs;
 use crate::{Client, ClientError, ClientOptions, MasterUse};
 
+pub use call_error::CallError;
+pub use handle::{LocalWorkers, Queue};
 pub use inputs::{QueueInput, QueueInputs};
 pub use live_output::{OutputReceiver, WatchedOutput, WrittenPart};
+pub use new_task::{
+    InputSource, NewInput, NewOutput, NewTask, check_template, cores_milli, default_template,
+    parse_command, parse_name, plain_words, shell_words,
+};
 pub use outcome::{EndedTask, OutputDestination};
+pub use own_master::{MasterSettings, catalog_addresses, queues_dir};
 pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};
 
 use session::{QueueSession, SubmitPosition};

@@ -1,5 +1,6 @@
 //! The status of a master or foreman as JSON, by the contract `muster.status/1`.
 
+use muster_proto::Role;
 use muster_proto::wire::{CacheStatus, FileUse, SiteStatus, StatusReply};
 use serde_json::{Map, Value, json};
 
@@ -102,6 +103,22 @@ fn file_json(file: &FileUse) -> Value {
 pub fn hit_rate(cache: &CacheStatus) -> Option<f64> {
     let served = cache.hits.saturating_add(cache.joined);
     (cache.wanted > 0).then(|| served as f64 / cache.wanted as f64)
+}
+
+/// Returns the number of workers below a master or foreman, at any depth.
+pub fn worker_count(status: &StatusReply) -> u64 {
+    let links = || status.links.iter().filter(|link| link.is_below);
+    // Each foreman is a child of the sender or of another foreman.
+    let foremen = links()
+        .filter(|link| link.peer.role == Role::Foreman)
+        .count()
+        .max(status.sites.len());
+    let children = status
+        .sites
+        .iter()
+        .map(|site| site.below)
+        .fold(links().count() as u64, u64::saturating_add);
+    children.saturating_sub(foremen as u64)
 }
 
 #[cfg(test)]

@@ -1,7 +1,31 @@
-//! What programs and commands of Work Queue share here: results of tasks, and keys from passwords.
+//! The rules of Work Queue, for its programs in C, Perl and Python. The bindings only convert values.
+//!
+//! | job | start at |
+//! |---|---|
+//! | submit, wait, cancel | [`Manager`] |
+//! | what a task and its files become | [`TaskSpec`] |
+//! | resources and policies of categories | [`Settings`] |
+//! | result codes and measurements | [`TaskReport`] |
+//! | statistics, and their log | [`Stats`] |
+//! | calls that have no effect here | [`limitation`] |
 
+mod limitations;
+mod listener;
+mod logs;
+mod manager;
 mod password;
 mod result;
+mod settings;
+mod stats;
+mod status;
+mod task_spec;
+mod task_table;
 
+pub use limitations::limitation;
+pub use listener::{ListenerChange, project_name};
+pub use manager::{Manager, SharedManager, Waited};
 pub use password::{InvalidPassword, keys_of_password};
-pub use result::{WorkQueueResult, result_of};
+pub use result::{TaskReport, result_name};
+pub use settings::{Amounts, Bound, Settings};
+pub use stats::{Stats, StatsScope};
+pub use task_spec::{FileSpec, ServerCall, TaskFile, TaskSpec, remote_name};

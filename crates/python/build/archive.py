@@ -1,4 +1,4 @@
-"""Packs the program for hosts without Rust and Python: ``cargo xtask package``."""
+"""Packs the program and the C libraries for hosts without Rust and Python: ``cargo xtask package``."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+import libraries
+
 ROOT = Path(__file__).resolve().parents[3]
 #: Where each shell looks for completions below a prefix such as ``/usr/local``.
 COMPLETIONS = {
@@ -18,8 +20,8 @@ COMPLETIONS = {
 }
 
 
-def pack(program: Path, processor: str, target: Path) -> Path:
-    """Writes an archive with the program, its manual pages and completions; returns where it is."""
+def pack(program: Path, processor: str, target: Path, compiler: list[str]) -> Path:
+    """Writes an archive with the program, its manual pages and completions, and the libraries beside it; returns where it is."""
     package = subprocess.run(["cargo", "pkgid", "--package", "muster"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
     version = re.split("[#@]", package.strip())[-1]
     name = f"muster-{version}-{processor}-linux"
@@ -28,6 +30,10 @@ def pack(program: Path, processor: str, target: Path) -> Path:
     with tempfile.TemporaryDirectory() as temporary:
         place = Path(temporary)
         describe(program, processor, place)
+        libraries.lay_out(program.parent, place, version, compiler)
+        (place / "bin").mkdir()
+        for command in ["work_queue_worker", "work_queue_status", "work_queue_factory"]:
+            (place / "bin" / command).symlink_to("muster")
         archive = packages / f"{name}.tar.gz"
         with tarfile.open(archive, "w:gz") as packed:
             packed.add(program, f"{name}/bin/muster", filter=of_root)

@@ -1,8 +1,8 @@
 """Builds packages for other hosts: ``python crates/python/build/wheels.py [--program] [PROCESSOR...]``, by default wheels for x86_64
-and aarch64. With ``--program``, archives of the program alone.
+and aarch64. With ``--program``, archives of the program and the C libraries.
 
 They run on every Linux with glibc 2.28 or newer (manylinux 2.28). Zig links them against that glibc, whatever this host has; it is
-installed from PyPI into an environment below the target directory, as is maturin. rustup adds the standard library of another processor.
+installed from PyPI into an environment below the target directory, as are maturin and SWIG. rustup adds the standard library of another processor.
 The wheels are in ``target/wheels``, the archives in ``target/packages``, and beside them the debug information of what they carry.
 """
 
@@ -16,7 +16,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 GLIBC = "2.28"
-TOOLS = ["maturin>=1.9,<2", "ziglang>=0.13", "cargo-zigbuild>=0.20"]
+TOOLS = ["maturin>=1.9,<2", "ziglang>=0.13", "cargo-zigbuild>=0.20", "swig>=4.1,<5"]
 
 
 def main() -> None:
@@ -40,9 +40,10 @@ def package_program(processor: str, target: Path) -> Path:
     """Builds the program for a processor and packs it; returns where the archive is."""
     import archive
 
-    built = build(processor, target, ["muster"])
-    packed = archive.pack(built / "muster", processor, target)
-    move_debug_information(built, ["muster"], packed.parent, processor)
+    built = build(processor, target, ["muster", "muster-capi"])
+    compiler = [sys.executable, "-m", "ziglang", "cc", "-target", f"{processor}-linux-gnu.{GLIBC}"]
+    packed = archive.pack(built / "muster", processor, target, compiler)
+    move_debug_information(built, ["muster", "libmuster.so"], packed.parent, processor)
     return packed
 
 

@@ -7,16 +7,20 @@
 use pyo3::prelude::*;
 
 mod core;
+mod errors;
 mod inputs;
 mod outcome;
 mod pattern;
 mod spec;
+mod work_queue;
 
 /// The low-level interface of the package `muster`.
 #[pymodule]
 mod _core {
     #[pymodule_export]
-    use super::core::{Core, MusterError, find_project, keys_of_password};
+    use super::core::{Core, find_project};
+    #[pymodule_export]
+    use super::errors::MusterError;
     #[pymodule_export]
     use super::inputs::goes_along;
     #[pymodule_export]
@@ -25,4 +29,8 @@ mod _core {
     use super::pattern::Pattern;
     #[pymodule_export]
     use super::spec::Template;
+    #[pymodule_export]
+    use super::work_queue::{
+        Manager, TaskReport, empty_stats, limitation, remote_name, result_name,
+    };
 }

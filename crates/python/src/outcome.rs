@@ -4,7 +4,6 @@ use std::path::PathBuf;
 
 use muster_client::StreamContents;
 use muster_client::queue::{EndedTask, WrittenPart};
-use muster_client::work_queue::result_of;
 use muster_proto::wire::OutputSource;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -94,13 +93,6 @@ impl Outcome {
     #[getter]
     fn detail(&self) -> &str {
         &self.0.detail
-    }
-
-    /// The result and the return status by the numbers of Work Queue.
-    #[getter]
-    fn work_queue_result(&self) -> (i32, i32) {
-        let numbers = result_of(&self.0);
-        (numbers.result, numbers.return_status)
     }
 
     /// The worker that ran it.

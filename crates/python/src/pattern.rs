@@ -5,7 +5,7 @@ use muster_client::arguments::{
 };
 use pyo3::prelude::*;
 
-use crate::spec::value_error;
+use crate::errors::value_error;
 
 /// A command with placeholders for named parameters.
 #[pyclass(frozen, module = "muster._core")]

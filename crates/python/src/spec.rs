@@ -4,18 +4,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_client::queue::OutputDestination;
-use muster_client::sandbox_path::{is_pattern, parse_sandbox_path};
-use muster_proto::limits::{
-    BODY_BYTES_MAX, ENVIRONMENT_MAX, FILES_PER_TASK_MAX, PREFERRED_MAX, TEXT_BYTES_MAX,
-};
+use muster_client::queue::{NewOutput, check_template, parse_command};
 use muster_proto::task::{
-    self, Algorithm, Argv, Command, ExtendedProgram, GRACE_DEFAULT, InPlace, OutputFile,
-    OutputLocation, OutputNeed, Policy, ProgramOption, ProgramSettings, ReturnWhen,
+    self, Algorithm, Command, ExtendedProgram, GRACE_DEFAULT, InPlace, OutputLocation, OutputNeed,
+    Policy, ProgramOption, ProgramSettings, ReturnWhen,
 };
-use muster_proto::{RelPath, Resources, Span};
-use pyo3::exceptions::PyValueError;
+use muster_proto::{Resources, Span};
 use pyo3::prelude::*;
+
+use crate::errors::{to_python, value_error};
 
 /// The common part of many tasks. Equal templates should be one object: tasks are sent in groups of one template.
 #[pyclass(frozen, module = "muster._core")]
@@ -61,9 +58,8 @@ impl Template {
             let names = Algorithm::ALL.map(|(_, name)| name).join(", ");
             return Err(value_error(format!("algorithm is one of {names}")));
         };
-        check_limits(&fields)?;
         // Each task has its own command line.
-        let program = || parse_command(&["/bin/true".to_owned()]);
+        let program = || parse_command(&["/bin/true".to_owned()]).map_err(to_python);
         let settings = || {
             Ok::<_, PyErr>(ProgramSettings {
                 argv: program()?,
@@ -75,7 +71,7 @@ impl Template {
         };
         let is_plain = fields.grace_us.is_none() && !fields.in_place;
         let command = match (&fields.server, fields.checkpoint) {
-            (Some(server), _) => Command::Call(parse_command(server)?),
+            (Some(server), _) => Command::Call(parse_command(server).map_err(to_python)?),
             (None, true) => Command::Extended(Box::new(ExtendedProgram {
                 settings: settings()?,
                 options: vec![ProgramOption::Checkpoint],
@@ -104,12 +100,8 @@ impl Template {
             },
             category: fields.category,
         };
+        check_template(&inner).map_err(to_python)?;
         let inner = Arc::new(inner);
-        if inner.weight() > BODY_BYTES_MAX / 2 {
-            return Err(value_error(
-                "the environment is too large; give it as a file",
-            ));
-        }
         Ok(Template { inner })
     }
 }
@@ -121,106 +113,36 @@ fn mark_directory() -> PyResult<InPlace> {
     Ok(place)
 }
 
-/// Checks the limits for which a master would close the connection.
-fn check_limits(fields: &TemplateFields) -> PyResult<()> {
-    let pairs = fields.environment.iter();
-    let is_long = |text: &String| text.len() > TEXT_BYTES_MAX;
-    if fields.environment.len() > ENVIRONMENT_MAX || fields.preferred.len() > PREFERRED_MAX {
-        return Err(value_error(format!(
-            "a task has at most {ENVIRONMENT_MAX} variables and {PREFERRED_MAX} preferred hosts"
-        )));
-    }
-    if pairs
-        .clone()
-        .any(|(name, value)| is_long(name) || is_long(value))
-        || is_long(&fields.category)
-    {
-        return Err(value_error(format!(
-            "a variable or category has at most {TEXT_BYTES_MAX} bytes; give longer texts as files"
-        )));
-    }
-    for (name, value) in pairs {
-        if name.is_empty() || name.contains(['=', '\0']) || value.contains('\0') {
-            return Err(value_error(format!(
-                "{name:?} cannot be set: a variable's name has no '=' and no part of it a NUL"
-            )));
-        }
-    }
-    Ok(())
-}
-
 /// An output: its name in the sandbox, its path here (`None`: it is not downloaded), whether it must exist, and when it
 /// is returned (`always`, `success`, `failure`), that it may be there already (`present`), or that it stays at its `site`.
 pub type Output = (String, Option<PathBuf>, bool, String);
 
-/// Parses a name in the sandbox.
+/// Converts an output.
 ///
 /// # Errors
-/// The name is invalid.
-pub fn parse_name(text: &str) -> PyResult<RelPath> {
-    parse_sandbox_path(text)
-        .map_err(|why| value_error(format!("{text:?} cannot be a name in a sandbox: {why}")))
-}
-
-/// Parses a command line.
-///
-/// # Errors
-/// The command is empty or too long.
-pub fn parse_command(list: &[String]) -> PyResult<Argv> {
-    if list.first().is_none_or(String::is_empty) {
-        return Err(value_error("a task needs a command"));
-    }
-    Argv::new(list).map_err(|why| value_error(format!("{why}; give it a file instead")))
-}
-
-/// Returns the outputs of a task, and where they go.
-///
-/// # Errors
-/// A name is invalid, or there are too many outputs.
-pub fn parse_outputs(list: Vec<Output>) -> PyResult<(Box<[OutputFile]>, Vec<OutputDestination>)> {
-    if list.len() > FILES_PER_TASK_MAX {
-        return Err(value_error(format!(
-            "a task has at most {FILES_PER_TASK_MAX} outputs; name a directory"
-        )));
-    }
-    let mut files = Vec::with_capacity(list.len());
-    let mut destinations = Vec::with_capacity(list.len());
-    for (text, path, required, when) in list {
-        let may_be_there = when == "present";
-        let name = parse_name(&text)?;
-        let (when, location) = match when.as_str() {
-            "always" | "present" => (ReturnWhen::Always, OutputLocation::Master),
-            "success" => (ReturnWhen::Success, OutputLocation::Master),
-            "failure" => (ReturnWhen::Failure, OutputLocation::Master),
-            "site" => (ReturnWhen::Success, OutputLocation::Site),
-            _ => {
-                return Err(value_error(format!(
-                    "{when:?} is not always, present, success, failure or site"
-                )));
-            }
-        };
-        let required = required && when != ReturnWhen::Failure && !is_pattern(&text);
-        destinations.push(OutputDestination {
-            name: name.as_str().to_owned(),
-            path,
-            required: required && when == ReturnWhen::Always,
-        });
-        let need = match (required, may_be_there) {
-            (true, true) => OutputNeed::Present,
-            (true, false) => OutputNeed::Required,
-            (false, _) => OutputNeed::Optional,
-        };
-        files.push(OutputFile {
-            name,
-            need,
-            when,
-            location,
-        });
-    }
-    Ok((files.into(), destinations))
-}
-
-/// Returns Python's `ValueError`.
-pub fn value_error(text: impl Into<String>) -> PyErr {
-    PyValueError::new_err(text.into())
+/// Its last word is unknown.
+pub fn parse_output((name, path, is_required, when): Output) -> PyResult<NewOutput> {
+    let need = match (is_required, when == "present") {
+        (true, true) => OutputNeed::Present,
+        (true, false) => OutputNeed::Required,
+        (false, _) => OutputNeed::Optional,
+    };
+    let (when, location) = match when.as_str() {
+        "always" | "present" => (ReturnWhen::Always, OutputLocation::Master),
+        "success" => (ReturnWhen::Success, OutputLocation::Master),
+        "failure" => (ReturnWhen::Failure, OutputLocation::Master),
+        "site" => (ReturnWhen::Success, OutputLocation::Site),
+        _ => {
+            return Err(value_error(format!(
+                "{when:?} is not always, present, success, failure or site"
+            )));
+        }
+    };
+    Ok(NewOutput {
+        name,
+        path,
+        need,
+        when,
+        location,
+    })
 }

@@ -334,8 +334,7 @@ def test_tasks_of_a_category_get_what_others_have_used(working: WorkQueue) -> No
 def test_how_tasks_are_scheduled(working: WorkQueue) -> None:
     working.specify_algorithm(wq.WORK_QUEUE_SCHEDULE_FILES)
     assert working.activate_fast_abort(3) == 0 and working.activate_fast_abort_category("slow", 0) == 0
-    assert working._muster_abort("any") == 3 and working._muster_abort("slow") is None
-    assert working.tune("fast-abort-multiplier", 2) == 0 and working._muster_abort("any") == 2
+    assert working.tune("fast-abort-multiplier", 2) == 0
     assert working.tune("no-such-thing", 1) == -1
     working.specify_task_order(wq.WORK_QUEUE_TASK_ORDER_FIFO)
     assert ran(working, Task("true")).result == 0
@@ -650,7 +649,6 @@ def test_the_commands_that_launchers_call(queue: WorkQueue, tmp_path: Path) -> N
 
 
 def test_eras_and_other_names(home: Path) -> None:
-    assert wq.Task("true")._muster_inputs == []
     wq.compat("talk")
     try:
         from work_queue._task import default_cache
@@ -736,7 +734,7 @@ def test_the_last_submitted_goes_first_if_asked(queue: WorkQueue) -> None:
         task.specify_priority(number == 0)
         queue.submit(task)
     # All are there before the first is chosen.
-    queue._muster_queue.flush()
+    queue._muster_rules.core().flush()
     factory = Factory(manager=queue)
     factory.min_workers = factory.max_workers = factory.cores = 1
     with factory:

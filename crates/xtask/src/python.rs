@@ -12,7 +12,9 @@ use crate::steps::{Report, Steps, Stop};
 const PACKAGES: [&str; 2] = ["crates/python", "crates/python/compat"];
 
 /// The packages that their tests need, and then those that pip would install for each build.
-const TOOLS: [&str; 6] = [
+const TOOLS: [&str; 8] = [
+    "ruff==0.14.*",
+    "swig>=4.1,<5",
     "pytest>=8",
     "pytest-xdist>=3.5",
     "mypy>=1.11",
@@ -36,6 +38,19 @@ pub fn test(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
             .env("MUSTER_BIN", &artifacts.muster)
             .env("MUSTER_EXTENSION", &artifacts.extension),
     )?;
+    steps.run(
+        "python: linter",
+        python(&venv).args([
+            "-m",
+            "ruff",
+            "check",
+            "--quiet",
+            "--config",
+            "crates/python/pyproject.toml",
+            "--exclude",
+            "programs",
+        ]),
+    )?;
     let here = cargo::root().join(PACKAGES[0]);
     steps.run(
         "python: types",
@@ -51,11 +66,31 @@ pub fn test(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
             .env("MUSTER_BIN", &artifacts.muster),
         Report::Stdout,
     )?;
-    let last = lines.iter().rev().find(|line| !line.trim().is_empty());
-    Ok(format!(
-        "python: {}",
-        last.map_or("pytest printed nothing", |line| line.trim())
+    Ok(summary("python", &lines))
+}
+
+/// Installs the C libraries from what cargo has built, and runs programs in C, Perl and Lua against them.
+pub fn test_libraries(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
+    let venv = environment("test")?;
+    steps.run("libraries: tools", pip_install(&venv).args(TOOLS))?;
+    let mut pytest = python(&venv);
+    pytest
+        .args(["-m", "pytest", "-q", "crates/capi/tests"])
+        .env("MUSTER_BIN", &artifacts.muster);
+    add_tools(&mut pytest, &venv);
+    Ok(summary(
+        "libraries",
+        &steps.read("libraries: tests", &mut pytest, Report::Stdout)?,
     ))
+}
+
+/// Returns the line in which pytest sums up its run.
+fn summary(name: &str, lines: &[String]) -> String {
+    let last = lines.iter().rev().find(|line| !line.trim().is_empty());
+    format!(
+        "{name}: {}",
+        last.map_or("pytest printed nothing", |line| line.trim())
+    )
 }
 
 /// Builds archives of the program for hosts without Rust, for each of these processors.
@@ -127,13 +162,17 @@ fn pip_install(venv: &Path) -> Command {
         .args(["install", "--quiet", "--disable-pip-version-check"])
         .current_dir(cargo::root());
     cargo::plain(&mut command);
-    // Builds start the tools by name.
+    add_tools(&mut command, venv);
+    command
+}
+
+/// Lets a command start the tools of an environment by name.
+fn add_tools(command: &mut Command, venv: &Path) {
     let others = std::env::var_os("PATH").unwrap_or_default();
     let tools = std::iter::once(venv.join("bin"));
     if let Ok(path) = std::env::join_paths(tools.chain(std::env::split_paths(&others))) {
         command.env("PATH", path);
     }
-    command
 }
 
 fn package_paths() -> [String; 2] {
@@ -141,5 +180,7 @@ fn package_paths() -> [String; 2] {
 }
 
 fn python(venv: &Path) -> Command {
-    Command::new(venv.join("bin/python"))
+    let mut command = Command::new(venv.join("bin/python"));
+    command.current_dir(cargo::root());
+    command
 }

@@ -19,6 +19,8 @@ const QUICK_PROCESS_TESTS: &str = "topologies::";
 /// The package of the extension, which has no tests in Rust. Selected beside another package, it gives the dependencies of both the
 /// features that they have in a build of the whole workspace, so that cargo does not build them a second time.
 const EXTENSION: &str = "muster-python";
+/// The package of the C libraries.
+const LIBRARIES: &str = "muster-capi";
 
 /// Runs all steps, or those for the one crate that is named, and ends with a summary of the tests.
 pub fn run(names: &[&str]) -> Result<ExitCode> {
@@ -112,6 +114,7 @@ fn test_workspace(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, St
         }
     }
     summaries.insert(0, python::test(steps, artifacts)?);
+    summaries.insert(0, python::test_libraries(steps, artifacts)?);
     Ok(summaries.join("\n"))
 }
 
@@ -124,11 +127,15 @@ fn test_crate(steps: &mut Steps, artifacts: &Artifacts, name: &str) -> Result<St
     steps.run("fmt", &mut cargo::command(&words))?;
     let selection = ["--package", package, "--package", EXTENSION];
     run_clippy(steps, &selection)?;
-    if package == EXTENSION {
+    if package == EXTENSION || package == LIBRARIES {
         build_binary(steps)?;
         let words = ["build", "--workspace", "--lib", "--examples"];
         steps.run("build: extension", &mut cargo::command(&words))?;
-        return python::test(steps, artifacts);
+        if package == EXTENSION {
+            return python::test(steps, artifacts);
+        }
+        run_tests(steps, &selection, artifacts, Faults::Short)?;
+        return python::test_libraries(steps, artifacts);
     }
     if package == PROCESS_TESTS {
         build_binary(steps)?;

@@ -21,7 +21,7 @@ use super::{
     PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, ReplySender,
 };
 use crate::url_inputs::UrlInputs;
-use crate::{Client, ClientError, MasterUse, OutcomeStream, status_json, to_ranges};
+use crate::{Client, ClientError, MasterUse, OutcomeStream, to_ranges};
 
 /// A connected queue.
 pub(super) struct QueueSession<'a> {
@@ -93,8 +93,8 @@ impl QueueSession<'_> {
                         reply.send(()).ok();
                     }
                     QueueRequest::Status(reply) => {
-                        let status = status_json::status(None, &self.client.status().await?);
-                        reply.send(status.to_string()).ok();
+                        self.submit(&mut pending, &mut position).await?;
+                        reply.send(self.client.status().await?).ok();
                     }
                     QueueRequest::Explain(number, reply) => {
                         self.submit(&mut pending, &mut position).await?;

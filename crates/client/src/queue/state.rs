@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::PathBuf;
-use std::sync::mpsc::SyncSender;
+use std::sync::mpsc::{Sender, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_proto::task::{TaskBody, Template};
-use muster_proto::wire::{DrainChange, DrainWindow};
+use muster_proto::wire::{DrainChange, DrainWindow, StatusReply};
 use muster_proto::{Digest, TaskId};
 use muster_transport::clock::wall_ms;
 use tokio::sync::Notify;
@@ -44,8 +44,8 @@ pub enum QueueRequest {
     Cancel(Vec<u64>, ReplySender<u64>),
     /// Reply when all earlier tasks are durable at the master.
     Flush(ReplySender<()>),
-    /// Reply with the master's status as JSON.
-    Status(ReplySender<String>),
+    /// Reply with the master's status.
+    Status(ReplySender<StatusReply>),
     /// Reply with a task's history.
     Explain(u64, ReplySender<Vec<String>>),
     /// Reply with those of these tasks that a worker or foreman has.
@@ -100,6 +100,10 @@ struct StateFields {
     /// Parts of them for the program.
     written: Vec<WrittenPart>,
     ready: VecDeque<EndedTask>,
+    /// Open tasks whose outcomes go to a channel instead.
+    redirected: BTreeMap<u64, Sender<EndedTask>>,
+    /// The number of outcomes that went to channels.
+    redirected_count: u64,
     accepted: Vec<TaskId>,
     failure: Option<String>,
     last_number: u64,
@@ -126,6 +130,8 @@ impl Default for StateFields {
             watched: BTreeMap::new(),
             written: Vec::new(),
             ready: VecDeque::new(),
+            redirected: BTreeMap::new(),
+            redirected_count: 0,
             accepted: Vec::new(),
             failure: None,
             last_number: 0,
@@ -399,19 +405,54 @@ impl QueueState {
             finished_ms: wall_ms(),
             note: open_task.note,
         };
-        state
-            .ready
-            .push_back(EndedTask::not_submitted(record, kind, detail));
         drop(state);
-        self.task_ended.notify_all();
+        self.add_ended(vec![EndedTask::not_submitted(record, kind, detail)]);
     }
 
     /// Adds ended tasks, for the program to take.
     pub fn add_ended(&self, ended: Vec<EndedTask>) {
         let mut state = self.lock();
-        state.ready.extend(ended);
+        for ended in ended {
+            let Some(channel) = state.redirected.remove(&ended.record.number) else {
+                state.ready.push_back(ended);
+                continue;
+            };
+            state.awaited.take(ended.record.number);
+            state
+                .accepted
+                .extend((ended.task > 0).then_some(TaskId(ended.task)));
+            state.redirected_count += 1;
+            self.outcomes_accepted.notify_one();
+            // Fails if nobody waits for it any more.
+            channel.send(ended).ok();
+        }
         drop(state);
         self.task_ended.notify_all();
+    }
+
+    /// Makes the outcome of a task go to a channel, accepted, and not to [`take_ended`](Self::take_ended). `None` undoes it.
+    pub fn redirect(&self, number: u64, channel: Option<Sender<EndedTask>>) {
+        match channel {
+            Some(channel) => self.lock().redirected.insert(number, channel),
+            None => self.lock().redirected.remove(&number),
+        };
+    }
+
+    /// Waits until more than `count` outcomes have gone to channels, or the time is over.
+    ///
+    /// # Errors
+    /// The connection has failed before that.
+    pub fn wait_for_redirected(&self, count: u64, timeout: Duration) -> Result<(), QueueFailed> {
+        let is_waiting =
+            |state: &mut StateFields| state.redirected_count <= count && state.failure.is_none();
+        let waited = self
+            .task_ended
+            .wait_timeout_while(self.lock(), timeout, is_waiting);
+        let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        match &state.failure {
+            Some(failure) if state.redirected_count <= count => Err(QueueFailed(failure.clone())),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Waits for an ended task or a part of a running one's output; returns whether there is one.

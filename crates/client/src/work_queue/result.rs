@@ -1,23 +1,128 @@
 //! The result and the return status that programs of Work Queue expect of a task.
 
+use std::ffi::CStr;
+use std::io;
+
+use super::Amounts;
+use super::task_spec::{MIB, UNMADE_MARK};
 use crate::queue::EndedTask;
 
-/// The numbers of Work Queue for an outcome.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WorkQueueResult {
+/// A task that has ended, in the terms of Work Queue.
+#[derive(Debug, Default)]
+pub struct TaskReport {
+    /// The number that its submit returned.
+    pub id: u64,
     /// One of `WORK_QUEUE_RESULT_*`.
     pub result: i32,
     /// The exit code, the signal that ended the command, or -1 if it did not run.
     pub return_status: i32,
+    /// The resources that it had.
+    pub allocated: Amounts,
+    /// Its outcome, if it has one.
+    pub ended: Option<EndedTask>,
+    /// Why it has none.
+    pub reason: Option<String>,
 }
 
-/// Returns the numbers for an outcome.
-pub fn result_of(ended: &EndedTask) -> WorkQueueResult {
-    let is_output_missing = !ended.downloaded.missing.is_empty();
-    let (result, return_status) = numbers(ended.kind, ended.code, is_output_missing);
-    WorkQueueResult {
-        result,
-        return_status,
+impl TaskReport {
+    /// The report of a task with an outcome.
+    pub(super) fn of(ended: EndedTask) -> TaskReport {
+        let files = &ended.downloaded;
+        let (result, return_status) = match files
+            .outputs
+            .iter()
+            .any(|output| output.name == UNMADE_MARK)
+        {
+            true => (INPUT_MISSING, 1),
+            false => numbers(ended.kind, ended.code, !files.missing.is_empty()),
+        };
+        TaskReport {
+            result,
+            return_status,
+            ended: Some(ended),
+            ..TaskReport::default()
+        }
+    }
+
+    /// The report of a task without an outcome. `kind` is a word as in [`EndedTask::kind`].
+    pub(super) fn without_outcome(kind: &str, reason: Option<String>) -> TaskReport {
+        let (result, return_status) = numbers(kind, 0, false);
+        TaskReport {
+            result,
+            return_status,
+            reason,
+            ..TaskReport::default()
+        }
+    }
+
+    /// Returns its standard output and error, or why it did not run.
+    pub fn output(&self) -> io::Result<Vec<u8>> {
+        let mut output = self.reason.clone().unwrap_or_default().into_bytes();
+        if let Some(ended) = &self.ended {
+            ended.downloaded.stdout.write_to(&mut output)?;
+            ended.downloaded.stderr.write_to(&mut output)?;
+        }
+        Ok(output)
+    }
+
+    /// Its run time in microseconds.
+    pub fn run_us(&self) -> u64 {
+        self.ended.as_ref().map_or(0, |ended| ended.usage.wall.0)
+    }
+
+    /// The resources that it has used.
+    pub fn measured(&self) -> Amounts {
+        let Some(EndedTask { usage, record, .. }) = &self.ended else {
+            return Amounts::new();
+        };
+        let (wall, cpu) = (usage.wall.as_secs_f64(), usage.cpu.as_secs_f64());
+        let (cores, end) = (cpu / wall.max(1e-6), record.finished_ms as f64 / 1e3);
+        let megabytes = |bytes: u64| (bytes as f64 / MIB).ceil();
+        let measured = [
+            ("cores", cores.ceil()),
+            ("cores_avg", cores),
+            ("memory", megabytes(usage.rss_bytes_max)),
+            ("bytes_read", megabytes(usage.more.read_bytes)),
+            ("bytes_written", megabytes(usage.more.written_bytes)),
+            ("wall_time", wall),
+            ("cpu_time", cpu),
+            ("start", end - wall),
+            ("end", end),
+        ];
+        measured
+            .map(|(name, value)| (name.to_owned(), value))
+            .into()
+    }
+
+    /// The limit that has ended it, if one has.
+    pub fn limits_exceeded(&self) -> Option<Amounts> {
+        let ended = self
+            .ended
+            .as_ref()
+            .filter(|_| self.result == RESOURCE_EXHAUSTION)?;
+        let mut limits = self.allocated.clone();
+        limits.retain(|name, _| ended.detail.contains(name));
+        Some(limits)
+    }
+}
+
+/// Returns the name of one of `WORK_QUEUE_RESULT_*`.
+pub fn result_name(result: i32) -> &'static CStr {
+    match result {
+        SUCCESS => c"SUCCESS",
+        INPUT_MISSING => c"INPUT_MISS",
+        OUTPUT_MISSING => c"OUTPUT_MISS",
+        STDOUT_MISSING => c"STDOUT_MISS",
+        SIGNAL => c"SIGNAL",
+        RESOURCE_EXHAUSTION => c"RESOURCE_EXHAUSTION",
+        END_TIME => c"END_TIME",
+        FORSAKEN => c"FORSAKEN",
+        MAX_RETRIES => c"MAX_RETRIES",
+        MAX_RUN_TIME => c"MAX_WALL_TIME",
+        DISK_FULL => c"DISK_FULL",
+        MONITOR_ERROR => c"MONITOR_ERROR",
+        OUTPUT_TRANSFER_ERROR => c"OUTPUT_TRANSFER_ERROR",
+        _ => c"UNKNOWN",
     }
 }
 
@@ -42,17 +147,19 @@ fn numbers(kind: &str, code: i32, is_output_missing: bool) -> (i32, i32) {
 }
 
 // The values of `work_queue_result_t`.
-const SUCCESS: i32 = 0;
+pub(super) const SUCCESS: i32 = 0;
 const INPUT_MISSING: i32 = 1;
 const OUTPUT_MISSING: i32 = 2;
 const STDOUT_MISSING: i32 = 4;
 const SIGNAL: i32 = 8;
-const RESOURCE_EXHAUSTION: i32 = 16;
+pub(super) const RESOURCE_EXHAUSTION: i32 = 16;
 const END_TIME: i32 = 24;
 const UNKNOWN: i32 = 32;
 const FORSAKEN: i32 = 40;
 const MAX_RETRIES: i32 = 48;
 const MAX_RUN_TIME: i32 = 56;
+const DISK_FULL: i32 = 64;
+const MONITOR_ERROR: i32 = 72;
 const OUTPUT_TRANSFER_ERROR: i32 = 80;
 
 /// The return status of a command that was not run.

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import io
 import os
-import tarfile
 import urllib.parse
 from typing import TYPE_CHECKING, Iterable, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
 
@@ -128,24 +126,6 @@ def waits(tasks: Iterable[Maker]) -> list[tuple[str, str, str]]:
 def software(path: PathLike) -> tuple[str, str, str]:
     """Returns a packed environment or an image in the form of the core."""
     return os.fspath(path), ".software", "software"
-
-
-def packed(paths: list[tuple[str, str]], empty: list[str]) -> bytes:
-    """Writes an archive that is identical for identical files."""
-    archive = io.BytesIO()
-    with tarfile.open(fileobj=archive, mode="w", format=tarfile.PAX_FORMAT) as tar:
-        for below in empty:
-            place = tarfile.TarInfo(below)
-            place.type, place.mode = tarfile.DIRTYPE, 0o755
-            tar.addfile(place)
-        for path, below in paths:
-            with open(path, "rb") as file:
-                info = tarfile.TarInfo(below)
-                mode = os.fstat(file.fileno()).st_mode
-                contents = file.read()
-                info.size, info.mode = len(contents), 0o755 if mode & 0o100 else 0o644
-                tar.addfile(info, io.BytesIO(contents))
-    return archive.getvalue()
 
 
 def outputs(given: Outputs | None) -> dict[str, str | None]:

@@ -128,7 +128,7 @@ class Factory:
             words += ["--password", self.password]
         environment = dict(os.environ)
         if self._muster_manager is not None:
-            environment["MUSTER_KEYS"] = self._muster_manager._muster_keys
+            environment["MUSTER_KEYS"] = os.fspath(self._muster_manager._muster_rules.keys())
         with open(log, "ab") as file:
             # Its input is closed with this process, however that ends.
             self._muster_process = subprocess.Popen(

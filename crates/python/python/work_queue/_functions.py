@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import Any, Callable
 
-from . import _constants as wq
+from muster._core import result_name
+
 from ._queue import WorkQueue
 from ._stats import Stats
 from ._task import Task
@@ -57,13 +58,13 @@ def work_queue_task_delete(t: Task) -> None:
 
 def work_queue_cancel_all_tasks(q: WorkQueue) -> list[Task]:
     """Cancels all tasks of a queue."""
-    cancelled = [q.cancel_by_taskid(task) for task in list(q._muster_flying)]
+    cancelled = [q.cancel_by_taskid(task) for task in list(q._muster_tasks)]
     return [task for task in cancelled if task is not None]
 
 
 def work_queue_result_str(result: int) -> str:
     """Returns the name of a result."""
-    return wq.RESULT_NAMES.get(result, "UNKNOWN")
+    return result_name(result)
 
 
 def work_queue_stats() -> Stats:

@@ -8,10 +8,11 @@ from typing import Any, Callable
 
 from muster import _files, _queue_calls
 from muster._calls import WorkerCrashed, WrongPython
+from muster._core import TaskReport
 
 from . import _constants as wq
 from ._refusals import refuse
-from ._task import Task, interpreter
+from ._task import ServerCall, Task, interpreter
 
 
 class PythonTaskNoResult(Exception):
@@ -70,37 +71,30 @@ class PythonTask(Task):
         super()._muster_reset()
         self._muster_value = None
 
-    def _muster_server(self, queue: Any) -> tuple[str, ...]:
+    def _muster_server_call(self, queue: Any) -> ServerCall:
         unset = [word for name, value in self._muster_env.items() if value is None for word in ("-u", name)]
         start = _queue_calls.runner(self._muster_interpreter())
-        return ("/usr/bin/env", *unset, *start) if unset else start
+        packer: _queue_calls.Packer = queue._muster_packer()
+        words, pickles = packer.words(*self._muster_call, _queue_calls.ELSEWHERE)
+        handle, self._muster_place = tempfile.mkstemp(prefix="muster-answer-")
+        os.close(handle)
+        answer = (_queue_calls.ANSWER, self._muster_place, False, "always")
+        return ("/usr/bin/env", *unset, *start) if unset else start, words, [*pickles, *self._muster_software], [answer]
 
     def _muster_interpreter(self) -> str:
         return "python3" if self._muster_software else interpreter()
 
-    def _muster_words(self, queue: Any) -> list[str]:
-        func, args, kwargs = self._muster_call
-        packer: _queue_calls.Packer = queue._muster_packer()
-        words, self._muster_pickles = packer.words(func, args, kwargs, _queue_calls.ELSEWHERE)
-        return words
-
-    def _muster_sources(self) -> list[Any]:
-        return [*self._muster_pickles, *self._muster_software, *super()._muster_sources()]
-
-    def _muster_landings(self) -> list[Any]:
-        handle, self._muster_place = tempfile.mkstemp(prefix="muster-answer-")
-        os.close(handle)
-        return [(_queue_calls.ANSWER, self._muster_place, False, "always"), *super()._muster_landings()]
-
-    def _muster_never(self, result: int, why: str | None = None, status: int = -1) -> None:
-        super()._muster_never(result, why, status)
-        self._muster_value = PythonTaskNoResult(why or "it was not run")
+    def _muster_cancel(self) -> None:
+        super()._muster_cancel()
+        self._muster_value = PythonTaskNoResult("it was not run")
         self._muster_forget()
 
-    def _muster_end(self, outcome: Any) -> None:
-        super()._muster_end(outcome)
+    def _muster_end(self, report: TaskReport) -> None:
+        super()._muster_end(report)
         try:
-            self._muster_value = _queue_calls.answer(outcome, self._muster_interpreter())[0]
+            if report.outcome is None:
+                raise PythonTaskNoResult(report.reason or "it was not run")
+            self._muster_value = _queue_calls.answer(report.outcome, self._muster_interpreter())[0]
         except WrongPython as error:
             self._muster_value = error
             self._muster_result, self._muster_return_status = wq.WORK_QUEUE_RESULT_FORSAKEN, -1

@@ -4,21 +4,23 @@ from __future__ import annotations
 
 import warnings
 
+from muster._core import limitation
+
 
 class Unsupported(NotImplementedError):
     """A part of Work Queue that Muster does not have. The message has the reason and an alternative."""
 
 
-def refuse(what: str, why: str) -> Unsupported:
+def refuse(what: str, why: str | None = None) -> Unsupported:
     """Returns the error for a part that Muster does not have."""
-    return Unsupported(f"{what} is not offered by Muster: {why}")
+    return Unsupported(f"{what} is not offered by Muster: {why or limitation(what)}")
 
 
 _told: set[str] = set()
 
 
-def tell(what: str, why: str) -> None:
+def tell(what: str, why: str | None = None) -> None:
     """Warns once about a call that is accepted but has another effect, or none."""
     if what not in _told:
         _told.add(what)
-        warnings.warn(f"{what}: {why}", UserWarning, stacklevel=3)
+        warnings.warn(f"{what}: {why or limitation(what)}", UserWarning, stacklevel=3)

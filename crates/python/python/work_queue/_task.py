@@ -4,31 +4,21 @@ from __future__ import annotations
 
 import copy
 import json
-import math
 import os
-import re
-import shlex
 import sys
 import time
 from pathlib import Path
 from typing import Any, Mapping, Sequence
 
-from muster import _files
-from muster._task import template
+from muster import _core
+from muster._core import TaskReport
 
 from . import _constants as wq
 from . import _coprocess
 from ._refusals import refuse, tell
 
-_MIB = 1 << 20
-#: The file that a task writes if one of its file commands has failed.
-_UNMADE = ".muster-input-missing"
-#: The greatest priority. Priorities are whole numbers in Muster, so thousandths are sent.
-_PRIORITY_MAX = 2_000_000_000
-#: The number of tasks that have different priorities in the order LIFO.
-_TASKS_IN_ORDER = 1_000_000
-#: A command that the shell would run as it is: an absolute program and words without meaning to the shell.
-PLAIN = re.compile(r"/[\w./+-]+(?: +[\w./:=,+@%-]+)*")
+#: The command of a server, and the words, inputs and outputs of a call.
+ServerCall = tuple[Sequence[str], list[str], list[Any], list[Any]]
 
 
 class Resources:
@@ -83,11 +73,8 @@ class Task:
         if not isinstance(command, str):
             raise TypeError(f"the command of a task is a text, not {type(command).__name__}")
         self._muster_command = command
-        self._muster_inputs: list[tuple[Any, str, str]] = []
-        self._muster_outputs: list[tuple[str, str, str]] = []
-        #: Outputs that are copied while the task runs.
-        self._muster_watched: set[str] = set()
-        self._muster_before: list[str] = []
+        #: The kind of each file, its name in the sandbox, and what the kind needs.
+        self._muster_files: list[tuple[str, str, Any]] = []
         self._muster_coprocess: str | None = None
         self._muster_env: dict[str, str | None] = {}
         self._muster_resources: dict[str, float] = {}
@@ -99,7 +86,6 @@ class Task:
         self._muster_features: list[str] = []
         self._muster_running_time_max: float | None = None
         self._muster_end_time: float | None = None
-        self._muster_missing: str | None = None
         self._muster_reset()
 
     def _muster_reset(self) -> None:
@@ -110,8 +96,7 @@ class Task:
         self._muster_return_status = -1
         self._muster_submitted_us = 0
         self._muster_allocated: dict[str, float] = {}
-        #: The output of a task whose command did not run.
-        self._muster_std_output: str | None = None
+        self._muster_report: TaskReport | None = None
 
     # -- command and names
 
@@ -122,9 +107,8 @@ class Task:
     def clone(self) -> Task:
         """A new task with the same specification."""
         other = copy.copy(self)
-        for name in ("_muster_inputs", "_muster_outputs", "_muster_before", "_muster_preferred", "_muster_features"):
+        for name in ("_muster_files", "_muster_preferred", "_muster_features"):
             setattr(other, name, list(getattr(self, name)))
-        other._muster_watched = set(self._muster_watched)
         other._muster_env, other._muster_resources = dict(self._muster_env), dict(self._muster_resources)
         other._muster_reset()
         return other
@@ -135,7 +119,9 @@ class Task:
 
     def specify_algorithm(self, algorithm: int) -> None:
         """Chooses the scheduling algorithm: one of ``WORK_QUEUE_SCHEDULE_*``."""
-        self._muster_algorithm = wq.checked_algorithm(algorithm)
+        if algorithm not in range(wq.WORK_QUEUE_SCHEDULE_PREFERRED_HOSTS + 1):
+            raise ValueError(f"{algorithm!r} is none of WORK_QUEUE_SCHEDULE_*")
+        self._muster_algorithm = algorithm
 
     def specify_tag(self, tag: str | None) -> None:
         """Sets a text by which the program recognises the task."""
@@ -177,12 +163,7 @@ class Task:
         remote = _remote(local_name, remote_name)
         flags = _flags(flags, cache, failure_only)
         local = os.fspath(local_name)
-        if _is_output(type):
-            self._muster_outputs.append((local, remote, _when(flags)))
-            if flags & wq.WORK_QUEUE_WATCH:
-                self._muster_watched.add(remote)
-        else:
-            self._muster_inputs.append((local, remote, "auto"))
+        self._muster_files.append(("output", remote, (local, flags)) if _is_output(type) else ("input", remote, local))
         return True
 
     def specify_input_file(
@@ -218,7 +199,7 @@ class Task:
             return self.specify_file(local_name, remote, type, flags, cache, failure_only)
         if recursive:
             return self.specify_file(local_name, remote, type, flags, cache)
-        self._muster_inputs.append((_files.packed([], ["."]), remote, "archive"))
+        self._muster_files.append(("directory", remote, None))
         return True
 
     def specify_buffer(
@@ -227,7 +208,7 @@ class Task:
         """Adds an input file with these bytes or this text."""
         _flags(flags, cache, None)
         contents = buffer.encode() if isinstance(buffer, str) else bytes(buffer)
-        self._muster_inputs.append((contents, str(remote_name), "data"))
+        self._muster_files.append(("buffer", str(remote_name), contents))
         return True
 
     def specify_input_buf(self, buffer: str | bytes, remote_name: str) -> bool:
@@ -244,7 +225,11 @@ class Task:
         failure_only: bool | None = None,
     ) -> bool:
         """Adds an input file that ``curl`` downloads at the worker."""
-        return self.specify_file_command(f"curl -sSfLo %% {shlex.quote(url)}", remote_name, type, flags, cache)
+        if _is_output(type):
+            raise refuse("a URL for an output", "let the task's own command do it")
+        _flags(flags, cache, failure_only)
+        self._muster_files.append(("url", str(remote_name), url))
+        return True
 
     def specify_file_command(
         self,
@@ -262,7 +247,7 @@ class Task:
         if "%%" not in cmd and "%%" in str(remote_name):
             # Version 3 had the two the other way round.
             cmd, remote_name = remote_name, cmd
-        self._muster_before.append(cmd.replace("%%", shlex.quote(str(remote_name))))
+        self._muster_files.append(("command", str(remote_name), cmd))
         return True
 
     def specify_file_piece(
@@ -283,30 +268,23 @@ class Task:
         _flags(flags, cache, failure_only)
         if start_byte < 0 or (end_byte and end_byte < start_byte):
             raise ValueError("a piece begins at a byte of the file, and ends after it")
-        try:
-            with open(local_name, "rb") as file:
-                file.seek(start_byte)
-                contents = file.read(end_byte - start_byte + 1) if end_byte else file.read()
-        except OSError:
-            self._muster_missing = os.fspath(local_name)
-            return False
-        self._muster_inputs.append((contents, remote, "data"))
-        return True
+        self._muster_files.append(("piece", remote, (os.fspath(local_name), start_byte, end_byte or None)))
+        return os.access(local_name, os.R_OK)
 
     def specify_snapshot_file(self, filename: str) -> None:
         """Refused: there is no resource monitor."""
-        raise refuse("specify_snapshot_file", "there is no resource monitor to take snapshots")
+        raise refuse("specify_snapshot_file")
 
     def specify_monitor_output(self, directory: str) -> None:
         """Refused: there is no resource monitor."""
-        raise refuse("specify_monitor_output", "there is no resource monitor; see resources_measured")
+        raise refuse("specify_monitor_output")
 
     # -- resources and limits
 
     def specify_max_retries(self, max_retries: int) -> None:
         """Accepted with a warning: Muster never charges the loss of a worker to a task."""
         if max_retries:
-            tell("specify_max_retries", "the loss of a worker is never charged to a task; after 100 it is given up")
+            tell("specify_max_retries")
 
     def specify_cores(self, cores: float) -> None:
         """Sets the cores of the task."""
@@ -339,7 +317,7 @@ class Task:
     def specify_running_time_min(self, seconds: float) -> None:
         """Accepted with a warning: the remaining time of workers is unknown."""
         if seconds:
-            tell("specify_running_time_min", "workers do not say how long they will be there; it is not looked at")
+            tell("specify_running_time_min")
 
     def specify_end_time(self, useconds: float) -> None:
         """Sets the time by which the task must have ended, in microseconds since 1970 (seconds in version 3)."""
@@ -349,7 +327,7 @@ class Task:
     def specify_start_time_min(self, useconds: float) -> None:
         """Refused, unless it is past: a master starts what it can."""
         if useconds / 1e6 > time.time():
-            raise refuse("specify_start_time_min", "a master starts what it can; submit the task when it may start")
+            raise refuse("specify_start_time_min")
 
     def specify_environment_variable(self, name: str, value: str | None = None) -> None:
         """Sets an environment variable of the command; without a value, removes it."""
@@ -424,7 +402,7 @@ class Task:
     @property
     def result_str(self) -> str:
         """The name of :attr:`result`."""
-        return wq.RESULT_NAMES.get(self._muster_result, "UNKNOWN")
+        return _core.result_name(self._muster_result)
 
     @property
     def total_submissions(self) -> int:
@@ -494,27 +472,18 @@ class Task:
     @property
     def resources_measured(self) -> Resources:
         """The measured resources: memory in MB, times in microseconds."""
-        if self._muster_outcome is None:
-            return Resources()
-        used = self._muster_outcome.cpu_seconds / max(self._muster_outcome.seconds, 1e-6)
-        measured = Resources(
-            memory=-(-self._muster_outcome.rss_bytes // _MIB),
-            wall_time=self.cmd_execution_time,
-            cpu_time=round(self._muster_outcome.cpu_seconds * 1e6),
-            cores=math.ceil(used),
-            cores_avg=used,
-            start=self.execute_cmd_start,
-            end=self.execute_cmd_finish,
-        )
+        known = self._muster_report.measured if self._muster_report else {}
+        for name in known.keys() - {"cores_avg"}:
+            known[name] = round(known[name] * (1e6 if name in ("wall_time", "cpu_time", "start", "end") else 1))
+        measured = Resources(**known)
         measured.limits_exceeded = self.limits_exceeded
         return measured
 
     @property
     def limits_exceeded(self) -> Resources | None:
         """The limit that ended it, if one did."""
-        if self._muster_outcome is None or self._muster_outcome.kind != "exhausted":
-            return None
-        return Resources(disk=self._muster_resources.get("disk", -1))
+        limits = self._muster_report.limits_exceeded if self._muster_report else None
+        return None if limits is None else Resources(**limits)
 
     # Former names.
     std_output, taskid, status = output, id, return_status
@@ -533,7 +502,7 @@ class Task:
     @property
     def total_bytes_sent(self) -> int:
         """Bytes of its inputs that are known here."""
-        return sum(len(source) for source, _, _ in self._muster_inputs if isinstance(source, bytes))
+        return sum(len(value) for kind, _, value in self._muster_files if kind == "buffer")
 
     @property
     def total_bytes_transferred(self) -> int:
@@ -549,104 +518,45 @@ class Task:
 
     def _muster_written(self) -> str | None:
         if self._muster_outcome is None:
-            return self._muster_std_output
+            return self._muster_report.reason if self._muster_report else None
         written: bytes = self._muster_outcome.stdout + self._muster_outcome.stderr
         return written.decode(errors="replace")
 
-    def _muster_order(self, queue: Any) -> tuple[Any, list[str], tuple[list[Any], list[Any]]]:
-        """Returns the task in the form of the core: template, arguments and files."""
-        resources = self._muster_allocated = queue._muster_resources(self)
-        made = template(
-            env=self._muster_variables(queue),
-            cores=resources["cores"],
-            memory=resources.get("memory", 0) * _MIB,
-            disk=resources.get("disk", 0) * _MIB,
-            gpus=int(resources.get("gpus", 0)),
-            category=self._muster_category,
-            priority=self._muster_rank(queue),
-            retries=0,
-            time_limit=self._muster_limit(resources.get("wall_time")),
-            prefer=self._muster_preferred,
-            algorithm=queue._muster_choice(self),
-            fast_abort=queue._muster_abort(self._muster_category),
-            server=self._muster_server(queue),
-        )
-        return made, self._muster_words(queue), (self._muster_sources(), self._muster_landings())
+    def _muster_fields(self, queue: Any) -> dict[str, Any]:
+        """Returns the task in the form of the core."""
+        return {
+            "command": self._muster_command,
+            "tag": self._muster_tag,
+            "category": self._muster_category,
+            "priority": self._muster_priority,
+            "algorithm": self._muster_algorithm,
+            "preferred": self._muster_preferred,
+            "features": self._muster_features + ["coprocess"] * (self._muster_coprocess is not None),
+            "environment": self._muster_env,
+            "resources": self._muster_resources,
+            "time_limit_s": self._muster_running_time_max,
+            "end_ms": None if self._muster_end_time is None else max(0, round(self._muster_end_time * 1e3)),
+            "files": self._muster_files,
+            "call": self._muster_server_call(queue),
+        }
 
-    def _muster_variables(self, queue: Any) -> dict[str, str]:
-        variables = {name: value for name, value in self._muster_env.items() if value is not None}
-        features = self._muster_features + ["coprocess"] * (self._muster_coprocess is not None)
-        if features:
-            variables["MUSTER_FEATURES"] = " ".join(features)
-        allocation = queue._muster_allocation(self._muster_category)
-        if allocation is not None:
-            variables["MUSTER_ALLOCATION"] = allocation
-        return variables
-
-    def _muster_rank(self, queue: Any) -> int:
-        """Returns the priority as a whole number. In the order LIFO, newer tasks get a greater one."""
-        rank = self._muster_priority * 1000
-        if queue._muster_task_order == wq.WORK_QUEUE_TASK_ORDER_LIFO:
-            rank = round(self._muster_priority) * _TASKS_IN_ORDER + queue._muster_next_id % _TASKS_IN_ORDER
-        return max(-_PRIORITY_MAX, min(_PRIORITY_MAX, round(rank)))
-
-    def _muster_server(self, queue: Any) -> tuple[str, ...] | None:
+    def _muster_server_call(self, queue: Any) -> ServerCall | None:
         if self._muster_coprocess is None:
             return None
-        return interpreter(), "-u", "-c", Path(_coprocess.__file__).read_text(), self._muster_coprocess
+        server = interpreter(), "-u", "-c", Path(_coprocess.__file__).read_text(), self._muster_coprocess
+        return server, [self._muster_command], [], []
 
-    def _muster_words(self, queue: Any) -> list[str]:
-        if self._muster_coprocess is not None:
-            return [self._muster_command]
-        if self._muster_before or None in self._muster_env.values() or not PLAIN.fullmatch(self._muster_command):
-            return ["/bin/sh", "-c", self._muster_script()]
-        return self._muster_command.split()
+    def _muster_begin(self, number: int, allocated: dict[str, float], submitted_us: int) -> None:
+        self._muster_reset()
+        self._muster_id, self._muster_allocated, self._muster_submitted_us = number, allocated, submitted_us
+        self._muster_state = wq.WORK_QUEUE_TASK_READY
 
-    def _muster_sources(self) -> list[Any]:
-        named = {remote: (source, remote, form) for source, remote, form in self._muster_inputs}
-        files: list[Any] = []
-        for source, remote, form in named.values():
-            if isinstance(source, str) and os.path.isdir(source):
-                files.extend(_files.staged([(source, remote)]))
-            else:
-                files.append((source, remote, form))
-        return files
+    def _muster_cancel(self) -> None:
+        self._muster_state = wq.WORK_QUEUE_TASK_CANCELED
 
-    def _muster_landings(self) -> list[Any]:
-        here = os.getcwd()
-        places = [(remote, os.path.join(here, local), True, when) for local, remote, when in self._muster_outputs]
-        return [*places, (_UNMADE, None, False, "failure")] if self._muster_before else places
-
-    def _muster_watching(self) -> list[tuple[str, str]]:
-        here = os.getcwd()
-        return [(remote, os.path.join(here, local)) for local, remote, _ in self._muster_outputs if remote in self._muster_watched]
-
-    def _muster_limit(self, category: float | None) -> float | None:
-        """Returns the time limit in whole seconds, by all settings that limit it."""
-        limits = [limit for limit in (self._muster_running_time_max, category) if limit and limit > 0]
-        if self._muster_end_time is not None:
-            limits.append(max(1.0, math.ceil(self._muster_end_time - time.time())))
-        return min(limits, default=None)
-
-    def _muster_never(self, result: int, why: str | None = None, status: int = -1) -> None:
-        """Marks the task as ended without a complete run."""
-        self._muster_result, self._muster_return_status, self._muster_std_output = result, status, why
-
-    def _muster_script(self) -> str:
-        unset = [f"unset {shlex.quote(name)}" for name, value in self._muster_env.items() if value is None]
-        # Each step writes an input; a step that fails writes a mark instead.
-        steps = [f"{step} || {{ : > {_UNMADE}; exit 1; }}" for step in self._muster_before]
-        return "\n".join(["exec 2>&1", *unset, *steps, self._muster_command])
-
-    def _muster_end(self, outcome: Any) -> None:
-        self._muster_outcome = outcome
-        self._muster_state = wq.WORK_QUEUE_TASK_DONE
-        self._muster_result, self._muster_return_status = outcome.work_queue_result
-        if any(name == _UNMADE for name, *_ in outcome.outputs):
-            # As in Work Queue: a file that a step should have written is missing.
-            self._muster_result, self._muster_return_status = wq.WORK_QUEUE_RESULT_INPUT_MISSING, 1
-        if outcome.kind == "time_limit" and self._muster_end_time is not None and time.time() >= self._muster_end_time:
-            self._muster_result = wq.WORK_QUEUE_RESULT_TASK_TIMEOUT
+    def _muster_end(self, report: TaskReport) -> None:
+        self._muster_report, self._muster_outcome = report, report.outcome
+        self._muster_result, self._muster_return_status = report.result, report.return_status
 
 
 class RemoteTask(Task):
@@ -671,8 +581,9 @@ class RemoteTask(Task):
             raise ValueError("the method is fork, direct or thread")
         self._muster_event["remote_task_exec_method"] = remote_task_exec_method
 
-    def _muster_sources(self) -> list[Any]:
-        return [*super()._muster_sources(), (json.dumps(self._muster_event).encode(), "infile", "data")]
+    def _muster_fields(self, queue: Any) -> dict[str, Any]:
+        event = ("buffer", "infile", json.dumps(self._muster_event).encode())
+        return {**super()._muster_fields(queue), "files": [*self._muster_files, event]}
 
 
 def interpreter() -> str:
@@ -681,12 +592,7 @@ def interpreter() -> str:
 
 
 def _remote(local: Any, remote: str | None) -> str:
-    name = os.path.basename(os.fspath(local).rstrip("/")) if remote is None else str(remote)
-    if name.startswith("/"):
-        raise ValueError(f"{name!r} is absolute; the name of a file in a task's directory is relative")
-    if ".." in name.split("/") or not name:
-        raise ValueError(f"{name!r} leads out of a task's directory")
-    return name
+    return _core.remote_name(local, None) if remote is None else _core.remote_name("", str(remote))
 
 
 def _is_output(type: int | None) -> bool:
@@ -703,12 +609,6 @@ def _flags(flags: int | None, cache: bool | None, failure_only: bool | None) -> 
     if given & (wq.WORK_QUEUE_SYMLINK | wq.WORK_QUEUE_PREEXIST | wq.WORK_QUEUE_THIRDGET):
         tell("WORK_QUEUE_SYMLINK, _PREEXIST, _THIRDGET", "files are named by what is in them and linked if they can be")
     return given
-
-
-def _when(flags: int) -> str:
-    if flags & wq.WORK_QUEUE_FAILURE_ONLY:
-        return "failure"
-    return "success" if flags & wq.WORK_QUEUE_SUCCESS_ONLY else "always"
 
 
 def amounts(given: Mapping[str, float]) -> dict[str, float]:

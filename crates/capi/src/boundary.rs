@@ -1,0 +1,55 @@
+//! Keeps panics from C, and the program's signals from the library's threads.
+
+use std::panic::{self, AssertUnwindSafe};
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+use std::{mem, ptr};
+
+use muster_client::queue::{CallError, QueueFailed};
+
+/// Runs a call of C. A panic becomes an error, and prints nothing.
+pub fn catch_panic<T, E: From<CallError>>(call: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| panic::set_hook(Box::new(|_| {})));
+    panic::catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|payload| {
+        let text = payload.downcast_ref::<String>().map(String::as_str);
+        let text = text
+            .or(payload.downcast_ref::<&str>().copied())
+            .unwrap_or_default();
+        Err(CallError::from(QueueFailed(format!("a defect of Muster: {text}"))).into())
+    })
+}
+
+/// Runs `start` with signals blocked. Threads that it starts keep them blocked, so the program's handlers run on its own threads.
+pub fn without_signals<T>(start: impl FnOnce() -> T) -> T {
+    struct Restore(libc::sigset_t);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            // SAFETY: the set is initialised.
+            unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &self.0, ptr::null_mut()) };
+        }
+    }
+    // SAFETY: zeros are a valid set, and both sets last for the calls.
+    let _restore = unsafe {
+        let (mut all, mut before) = (mem::zeroed(), mem::zeroed());
+        libc::sigfillset(&mut all);
+        libc::pthread_sigmask(libc::SIG_BLOCK, &all, &mut before);
+        Restore(before)
+    };
+    start()
+}
+
+/// Returns an argument that must not be NULL.
+pub fn present<T>(argument: Option<T>) -> Result<T, CallError> {
+    argument.ok_or_else(|| CallError::invalid("an argument is NULL"))
+}
+
+/// Returns a number in the type that holds its valid values.
+pub fn in_range<T: TryFrom<i64>>(name: &str, value: impl Into<i64>) -> Result<T, CallError> {
+    let value = value.into();
+    T::try_from(value).map_err(|_| CallError::invalid(format!("{name} cannot be {value}")))
+}
+
+/// Locks data that is valid after each statement.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

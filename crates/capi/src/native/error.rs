@@ -1,0 +1,80 @@
+//! Errors as codes, each with a text for the calling thread.
+
+use std::cell::RefCell;
+use std::ffi::{c_char, c_int};
+
+use muster_client::queue::CallError;
+
+use crate::boundary::catch_panic;
+use crate::text::OwnedText;
+
+/// The call has succeeded.
+pub const MUSTER_OK: c_int = 0;
+/// No task has ended within the time.
+pub const MUSTER_TIMEOUT: c_int = 1;
+/// There is no task to wait for.
+pub const MUSTER_EMPTY: c_int = 2;
+/// An argument is NULL, invalid or beyond a limit.
+pub const MUSTER_INVALID: c_int = 3;
+/// An input cannot be read.
+pub const MUSTER_FILE: c_int = 4;
+/// A port, a file of the queue or the program `muster` cannot be had.
+pub const MUSTER_SYSTEM: c_int = 5;
+/// The master is not found, or refuses the connection.
+pub const MUSTER_UNREACHABLE: c_int = 6;
+/// The queue has lost its master.
+pub const MUSTER_FAILED: c_int = 7;
+/// The queue belongs to the process from which this one was forked.
+pub const MUSTER_FORKED: c_int = 8;
+
+/// A code with its text.
+pub struct Error(pub c_int, pub String);
+
+thread_local! {
+    static LAST: RefCell<(c_int, OwnedText)> = RefCell::default();
+}
+
+/// Returns the code of this thread's last call that can fail.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_error_code() -> c_int {
+    LAST.try_with(|last| last.borrow().0)
+        .unwrap_or(MUSTER_FAILED)
+}
+
+/// Returns a sentence about that call; "" if it has succeeded. The text lasts until this thread's next call that can fail.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_error_text() -> *const c_char {
+    let text = LAST.try_with(|last| last.borrow().1.as_ptr()).ok();
+    text.filter(|text| !text.is_null()).unwrap_or(c"".as_ptr())
+}
+
+/// Runs a call, and keeps its error for the thread.
+pub fn value_of<T>(call: impl FnOnce() -> Result<T, Error>) -> Option<T> {
+    let (value, error) = match catch_panic(call) {
+        Ok(value) => (Some(value), (MUSTER_OK, OwnedText::default())),
+        Err(Error(code, text)) => (None, (code, OwnedText::new(text))),
+    };
+    // Fails in the handlers of `atexit`.
+    LAST.try_with(|last| last.replace(error)).ok();
+    value
+}
+
+/// The same for a call that returns its code.
+pub fn code_of(call: impl FnOnce() -> Result<(), Error>) -> c_int {
+    value_of(call).map_or_else(|| muster_error_code(), |()| MUSTER_OK)
+}
+
+impl<E: Into<CallError>> From<E> for Error {
+    fn from(error: E) -> Error {
+        let error = error.into();
+        let code = match error {
+            CallError::Invalid(_) => MUSTER_INVALID,
+            CallError::File(_) => MUSTER_FILE,
+            CallError::System(_) => MUSTER_SYSTEM,
+            CallError::Unreachable(_) => MUSTER_UNREACHABLE,
+            CallError::Failed(_) => MUSTER_FAILED,
+            CallError::Forked => MUSTER_FORKED,
+        };
+        Error(code, error.to_string())
+    }
+}

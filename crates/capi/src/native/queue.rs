@@ -1,0 +1,326 @@
+//! A queue: submits, waits, cancels and counts.
+
+use std::collections::BTreeMap;
+use std::ffi::c_int;
+use std::sync::Mutex;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread;
+use std::time::Duration;
+
+use muster_client::find_master::find_project;
+use muster_client::local_sites::StopMode;
+use muster_client::queue::{
+    CallError, EndedTask, LocalWorkers, MasterSettings, Queue, QueueRequest, catalog_addresses,
+    queues_dir,
+};
+use muster_client::{dirs, status_json};
+use muster_transport::clock::Clock;
+
+use super::error::{Error, MUSTER_EMPTY, MUSTER_TIMEOUT, code_of, value_of};
+use super::program::find_program;
+use super::result::muster_result;
+use super::task::{Description, muster_task};
+use crate::boundary::{catch_panic, in_range, lock, present, without_signals};
+use crate::text::{OwnedText, Text};
+
+/// A queue of tasks.
+pub struct muster_queue {
+    queue: Queue,
+    sender: Sender<EndedTask>,
+    tasks: Mutex<Tasks>,
+}
+
+struct Tasks {
+    /// The tags of the tasks whose results were not returned.
+    open: BTreeMap<u64, OwnedText>,
+    ended: Receiver<EndedTask>,
+    returned: u64,
+    failed: u64,
+}
+
+/// The numbers of a queue.
+#[repr(C)]
+pub struct muster_stats {
+    /// Tasks that this queue has submitted.
+    pub submitted: i64,
+    /// Those whose results `muster_wait` has returned.
+    pub returned: i64,
+    /// Those of the results that are not ok.
+    pub failed: i64,
+    /// Tasks of the whole project that wait for a worker.
+    pub waiting: i64,
+    /// Those that a worker or site has.
+    pub running: i64,
+    /// Connected workers, those of sites included.
+    pub workers: i64,
+    /// Their cores.
+    pub cores: i64,
+}
+
+/// Creates a queue with a worker on this host, which nothing else reaches. `cores` 0: all that the host has.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_queue_local(cores: c_int) -> Option<Box<muster_queue>> {
+    value_of(|| muster_queue::local(in_range("cores", cores)?))
+}
+
+/// Creates a queue whose master runs in this process, for workers and foremen with the user's keys. They find it by its port, or by
+/// `project` unless that is NULL. `port` 0: any.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_queue_listen(project: Text, port: c_int) -> Option<Box<muster_queue>> {
+    value_of(|| {
+        let port = in_range("the port", port)?;
+        let mut settings = MasterSettings::listening("queue", (port, port))?;
+        if let Some(project) = project.optional() {
+            settings.register_as(project, catalog_addresses(None))?;
+        }
+        Ok(muster_queue::new(without_signals(|| {
+            Queue::open(&settings)
+        })?))
+    })
+}
+
+/// Creates a queue at a running master, given by its project or as HOST:PORT. The master may be away for a minute at a time.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_queue_connect(project: Text) -> Option<Box<muster_queue>> {
+    value_of(|| muster_queue::connect(project.required()?))
+}
+
+/// Frees a queue that no other thread uses. Its own master and workers end, with their tasks. Tasks at a running master go on.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_queue_free(queue: Option<Box<muster_queue>>) {
+    // The thread's last error stays: a garbage collector may call this at any time.
+    catch_panic(|| {
+        if let Err(error) = queue
+            .as_ref()
+            .map_or(Ok(()), |queue| queue.queue.check_process())
+        {
+            // Its locks may be held by threads that do not exist here.
+            std::mem::forget(queue);
+            return Err(error);
+        }
+        drop(queue);
+        Ok(())
+    })
+    .ok();
+}
+
+/// Returns the port of its master; 0 on an error.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_queue_port(queue: Option<&muster_queue>) -> c_int {
+    value_of(|| Ok(usable(queue)?.queue.address().port().into())).unwrap_or(0)
+}
+
+/// Starts workers on this host, which end with the queue.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_add_workers(
+    queue: Option<&muster_queue>,
+    workers: c_int,
+    cores: c_int,
+) -> c_int {
+    code_of(|| usable(queue)?.add_workers(in_range("workers", workers)?, in_range("cores", cores)?))
+}
+
+/// Submits a copy of a task. Returns its number, which begins at 1; 0 on an error.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_submit(queue: Option<&muster_queue>, task: Option<&muster_task>) -> i64 {
+    let number = value_of(|| {
+        let queue = usable(queue)?;
+        let task = lock(&present(task)?.0).clone();
+        queue.submit(task)
+    });
+    number.unwrap_or(0).cast_signed()
+}
+
+/// Waits until the master has all submitted tasks on its disk.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_flush(queue: Option<&muster_queue>) -> c_int {
+    code_of(|| Ok(usable(queue)?.queue.request(QueueRequest::Flush)?))
+}
+
+/// Returns the next result, whose output files are in place. Waits for `seconds` at most; below 0: without a limit. Signals do not end the
+/// wait. Without a result it returns NULL, and the code is `MUSTER_TIMEOUT`, `MUSTER_EMPTY` or that of an error.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_wait(
+    queue: Option<&muster_queue>,
+    seconds: f64,
+) -> Option<Box<muster_result>> {
+    let timeout = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+    value_of(|| usable(queue)?.wait(timeout).map(Box::new))
+}
+
+/// Cancels a task. Its result comes like any other: of the kind "cancelled", unless it has ended before.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_cancel(queue: Option<&muster_queue>, id: i64) -> c_int {
+    code_of(|| {
+        let (queue, number) = (usable(queue)?, in_range("the id", id)?);
+        if !lock(&queue.tasks).open.contains_key(&number) {
+            return Err(CallError::invalid(format!("task {id} is not in this queue")).into());
+        }
+        queue
+            .queue
+            .request(|reply| QueueRequest::Cancel(vec![number], reply))?;
+        Ok(())
+    })
+}
+
+/// Fills `stats`.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_get_stats(
+    queue: Option<&muster_queue>,
+    stats: Option<&mut std::mem::MaybeUninit<muster_stats>>,
+) -> c_int {
+    code_of(|| {
+        let queue = usable(queue)?;
+        let status = queue.queue.request(QueueRequest::Status)?;
+        let tasks = lock(&queue.tasks);
+        let children = status.links.iter().filter(|link| link.is_below);
+        present(stats)?.write(muster_stats {
+            submitted: (tasks.returned + tasks.open.len() as u64).cast_signed(),
+            returned: tasks.returned.cast_signed(),
+            failed: tasks.failed.cast_signed(),
+            waiting: status.tasks.waiting.cast_signed(),
+            running: status.tasks.leased.cast_signed(),
+            workers: status_json::worker_count(&status).cast_signed(),
+            cores: children.map(|link| i64::from(link.slots)).sum(),
+        });
+        Ok(())
+    })
+}
+
+impl muster_queue {
+    fn new(queue: Queue) -> Box<muster_queue> {
+        let (sender, ended) = channel();
+        let tasks = Mutex::new(Tasks {
+            open: BTreeMap::new(),
+            ended,
+            returned: 0,
+            failed: 0,
+        });
+        Box::new(muster_queue {
+            queue,
+            sender,
+            tasks,
+        })
+    }
+
+    pub fn local(cores: u16) -> Result<Box<muster_queue>, Error> {
+        let settings = MasterSettings::private("local")?;
+        let queue = muster_queue::new(without_signals(|| Queue::open(&settings))?);
+        let all = thread::available_parallelism()?
+            .get()
+            .try_into()
+            .unwrap_or(u16::MAX);
+        queue.add_workers(1, if cores == 0 { all } else { cores })?;
+        Ok(queue)
+    }
+
+    pub fn connect(project: String) -> Result<Box<muster_queue>, Error> {
+        let (keys, base) = (dirs::keys()?, queues_dir()?);
+        let address = match project.contains(':') {
+            true => project,
+            false => find_project(&project, catalog_addresses(None), keys.clone())
+                .map_err(|error| CallError::Unreachable(error.to_string()))?
+                .ok_or_else(|| {
+                    CallError::Unreachable(format!(
+                        "no master of {project} is known: start `muster master --project {project}`"
+                    ))
+                })?
+                .to_string(),
+        };
+        let queue = in_background(|| Queue::connect(&address, keys, &base, RECONNECT_TIMEOUT))??;
+        Ok(muster_queue::new(queue))
+    }
+
+    fn add_workers(&self, workers: u16, cores: u16) -> Result<(), Error> {
+        if !(1..=WORKERS_MAX).contains(&workers) || cores == 0 {
+            return Err(CallError::invalid(format!(
+                "workers are from 1 to {WORKERS_MAX}, with at least one core"
+            ))
+            .into());
+        }
+        let wanted = LocalWorkers {
+            binary: find_program()?,
+            sites: 0,
+            workers: workers.into(),
+            cores: cores.into(),
+            memory_bytes: None,
+        };
+        Ok(without_signals(|| self.queue.add_sites(wanted))?)
+    }
+
+    pub fn submit(&self, task: Description) -> Result<u64, Error> {
+        let template = self.queue.share_template(task.template)?;
+        let state = self.queue.state();
+        let number = state.reserve_number();
+        lock(&self.tasks).open.insert(number, task.tag);
+        state.redirect(number, Some(self.sender.clone()));
+        self.queue
+            .submit(number, &template, task.body)
+            .inspect_err(|_| {
+                state.redirect(number, None);
+                lock(&self.tasks).open.remove(&number);
+            })?;
+        Ok(number)
+    }
+
+    pub fn wait(&self, timeout: Duration) -> Result<muster_result, Error> {
+        let clock = Clock::start();
+        let begun = clock.now();
+        loop {
+            let mut tasks = lock(&self.tasks);
+            if let Ok(ended) = tasks.ended.try_recv() {
+                let tag = tasks.open.remove(&ended.record.number).unwrap_or_default();
+                let result = muster_result::new(ended, tag);
+                tasks.returned += 1;
+                tasks.failed += u64::from(result.ok == 0);
+                return Ok(result);
+            }
+            if tasks.open.is_empty() {
+                return Err(Error(
+                    MUSTER_EMPTY,
+                    "there is no task to wait for".to_owned(),
+                ));
+            }
+            let returned = tasks.returned;
+            drop(tasks);
+            let left = timeout.saturating_sub(Duration::from_micros(clock.now().since(begun).0));
+            self.queue
+                .state()
+                .wait_for_redirected(returned, left.min(LOOK_INTERVAL))?;
+            if left.is_zero() {
+                return Err(Error(
+                    MUSTER_TIMEOUT,
+                    "no task has ended within the time".to_owned(),
+                ));
+            }
+        }
+    }
+}
+
+impl Drop for muster_queue {
+    fn drop(&mut self) {
+        // Workers that have ended leave a broken pipe. Without a thread, the queue closes when it is dropped.
+        let queue = &self.queue;
+        in_background(|| queue.close(StopMode::Kill)).ok();
+    }
+}
+
+/// Runs a call on a thread without signals. Meanwhile the caller gets Ctrl-C, and never the call's SIGPIPE.
+fn in_background<T: Send>(call: impl Send + FnOnce() -> T) -> std::io::Result<T> {
+    thread::scope(|scope| {
+        let thread = without_signals(|| thread::Builder::new().spawn_scoped(scope, call))?;
+        Ok(thread
+            .join()
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    })
+}
+
+fn usable(queue: Option<&muster_queue>) -> Result<&muster_queue, CallError> {
+    present(queue).and_then(|queue| queue.queue.check_process().map(|()| queue))
+}
+
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time after which a wait looks whether the submit of another thread has failed.
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// Workers that one call starts.
+const WORKERS_MAX: u16 = 1_000;

@@ -1,0 +1,78 @@
+//! A whole ensemble in one call, for languages that can pass nothing but arrays.
+
+use std::collections::BTreeMap;
+use std::ffi::c_int;
+use std::path::PathBuf;
+use std::ptr::NonNull;
+use std::time::Duration;
+
+use super::error::{Error, code_of};
+use super::queue::muster_queue;
+use super::task::Description;
+use crate::boundary::{in_range, present};
+use crate::text::{Text, array};
+
+/// Runs `*count` lines of `/bin/sh` and waits for all. All arguments are pointers, as the `.C` of R needs them.
+///
+/// `*project` is a running project, or "" for this host. `inputs` and `outputs` have a text for each line: its paths, separated by
+/// newlines. `codes` has room for `*count + 1` numbers: the code of this call, then the `exit_code` of each line.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn muster_run_all(
+    project: *const Text,
+    count: Option<&c_int>,
+    lines: *const Text,
+    inputs: *const Text,
+    outputs: *const Text,
+    codes: Option<NonNull<c_int>>,
+) {
+    let Some(codes) = codes else { return };
+    // SAFETY: the arrays have the lengths that the header asks for.
+    unsafe {
+        codes.write(code_of(|| {
+            let count = in_range("the count", *present(count)?)?;
+            let mut tasks = Vec::new();
+            for ((line, inputs), outputs) in array(lines, count)?
+                .iter()
+                .zip(array(inputs, count)?)
+                .zip(array(outputs, count)?)
+            {
+                tasks.push(describe(line, inputs, outputs)?);
+            }
+            for (place, exit_code) in (1..).zip(run(present(project.as_ref())?.required()?, tasks)?)
+            {
+                codes.add(place).write(exit_code);
+            }
+            Ok(())
+        }));
+    }
+}
+
+fn describe(line: &Text, inputs: &Text, outputs: &Text) -> Result<Description, Error> {
+    let mut task = Description::new(Some(line.required()?));
+    for path in inputs.required()?.lines() {
+        task.add_input(PathBuf::from(path), None)?;
+    }
+    for path in outputs.required()?.lines() {
+        task.add_output(PathBuf::from(path), None)?;
+    }
+    Ok(task)
+}
+
+/// Returns the exit codes in the order of the tasks.
+fn run(project: String, tasks: Vec<Description>) -> Result<Vec<c_int>, Error> {
+    let queue = if project.is_empty() {
+        muster_queue::local(0)
+    } else {
+        muster_queue::connect(project)
+    }?;
+    let count = tasks.len();
+    for task in tasks {
+        queue.submit(task)?;
+    }
+    let mut codes = BTreeMap::new();
+    while codes.len() < count {
+        let result = queue.wait(Duration::MAX)?;
+        codes.insert(result.id, result.exit_code);
+    }
+    Ok(codes.into_values().collect())
+}

@@ -1,0 +1,59 @@
+//! Tells of errors and refusals. Most calls of Work Queue return nothing, so each also writes a line to standard error.
+
+use std::collections::BTreeSet;
+use std::ffi::c_int;
+use std::io::{self, Write};
+use std::sync::Mutex;
+
+use muster_client::queue::CallError;
+use muster_client::work_queue::limitation;
+
+use crate::boundary::{catch_panic, lock};
+
+/// Runs the call `work_queue_NAME`. An error is printed, and sets `errno`.
+pub fn checked<T>(name: &str, call: impl FnOnce() -> Result<T, CallError>) -> Option<T> {
+    let report = |error: &CallError| {
+        print(name, &error.to_string());
+        set_errno(match error {
+            CallError::Invalid(_) => libc::EINVAL,
+            CallError::File(error) => error_number(&error.source),
+            CallError::System(error) => error_number(error),
+            CallError::Unreachable(_) | CallError::Failed(_) => libc::ENOTCONN,
+            CallError::Forked => libc::EPERM,
+        });
+    };
+    catch_panic(call).inspect_err(report).ok()
+}
+
+/// Says once that the call `work_queue_NAME` has no effect. `reason` is a sentence, or the name of a [`limitation`].
+pub fn refuse(name: &str, reason: &str) {
+    static TOLD: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if lock(&TOLD).insert(name.to_owned()) {
+        print(
+            name,
+            &format!(
+                "not offered by Muster: {}",
+                limitation(reason).unwrap_or(reason)
+            ),
+        );
+    }
+    set_errno(libc::ENOSYS);
+}
+
+/// Returns the number of the system's error that has caused this one.
+fn error_number(error: &(dyn std::error::Error + 'static)) -> c_int {
+    let mut causes = std::iter::successors(Some(error), |error| error.source());
+    causes
+        .find_map(|cause| cause.downcast_ref::<io::Error>()?.raw_os_error())
+        .unwrap_or(libc::EIO)
+}
+
+fn print(name: &str, text: &str) {
+    // There is no other place to say it.
+    writeln!(io::stderr(), "work_queue_{name}: {text}").ok();
+}
+
+fn set_errno(number: c_int) {
+    // SAFETY: each thread has an `errno`.
+    unsafe { *libc::__errno_location() = number };
+}

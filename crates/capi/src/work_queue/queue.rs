@@ -1,0 +1,325 @@
+//! Creates queues; submits, waits and cancels.
+
+use std::collections::BTreeMap;
+use std::ffi::{c_char, c_int};
+use std::mem;
+use std::ptr::NonNull;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use muster_client::queue::CallError;
+use muster_client::work_queue::{Manager, SharedManager, Waited, result_name};
+use muster_transport::clock::wall_ms;
+
+use super::constants::{work_queue_result_t, work_queue_task_state_t};
+use super::messages::{checked, refuse};
+use super::task_struct::work_queue_task;
+use crate::boundary::{in_range, lock, present, without_signals};
+use crate::text::{OwnedText, Text};
+
+/// A queue whose master runs in this process. Several threads may use it.
+pub struct work_queue {
+    state: Arc<QueueState>,
+    /// Its name in the form that `work_queue_name` returns.
+    pub name: Mutex<OwnedText>,
+    watches_children: AtomicBool,
+}
+
+/// The part of a queue that its tasks know.
+pub struct QueueState {
+    pub manager: SharedManager,
+    /// Locked after the manager.
+    tasks: Mutex<BTreeMap<u64, SubmittedTask>>,
+}
+
+/// A task that the program has submitted. It leaves its queue before it is freed.
+struct SubmittedTask(NonNull<work_queue_task>);
+
+// SAFETY: the program leaves a submitted task to the queue.
+unsafe impl Send for SubmittedTask {}
+
+/// Creates a queue. Port 0: `WORK_QUEUE_PORT`, one from `WORK_QUEUE_LOW_PORT` to `WORK_QUEUE_HIGH_PORT`, or any.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_create(port: c_int) -> Option<Box<work_queue>> {
+    checked("create", || {
+        let port = in_range("the port", port.max(0))?;
+        let manager = without_signals(|| SharedManager::start((port, port), None))?;
+        let name = manager
+            .lock()?
+            .listener
+            .name
+            .as_ref()
+            .map(OwnedText::new)
+            .unwrap_or_default();
+        Ok(Box::new(work_queue {
+            state: Arc::new(QueueState {
+                manager,
+                tasks: Mutex::default(),
+            }),
+            name: Mutex::new(name),
+            watches_children: AtomicBool::new(false),
+        }))
+    })
+}
+
+/// The same. Every link has TLS with Muster's own keys.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_ssl_create(
+    port: c_int,
+    key: Text,
+    certificate: Text,
+) -> Option<Box<work_queue>> {
+    if key.bytes().or(certificate.bytes()).is_some() {
+        refuse("ssl_create with a key", "ssl=(key, cert)");
+    }
+    work_queue_create(port)
+}
+
+/// Ends a queue and its tasks. The program still frees the tasks.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_delete(queue: Option<Box<work_queue>>) {
+    let Some(queue) = queue else { return };
+    checked("delete", || {
+        let closed = queue
+            .state
+            .manager
+            .lock()
+            .map(|mut manager| manager.close());
+        if closed.is_err() {
+            // It belongs to the process from which this one was forked.
+            mem::forget(queue);
+        }
+        Ok(())
+    });
+}
+
+/// Returns the port that workers connect to.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_port(queue: Option<&work_queue>) -> c_int {
+    with("port", queue, |manager| {
+        Ok(manager.listener.queue.address().port().into())
+    })
+    .unwrap_or(0)
+}
+
+/// Submits a task, which belongs to the queue until it comes back. Returns its id; 0 on an error. A task that cannot run comes back as
+/// `WORK_QUEUE_RESULT_FORSAKEN`, with the reason as its output.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn work_queue_submit(
+    queue: Option<&work_queue>,
+    task: Option<NonNull<work_queue_task>>,
+) -> c_int {
+    let id = with("submit", queue, |manager| {
+        let (state, mut pointer) = (&present(queue)?.state, present(task)?);
+        // SAFETY: the caller passes a task of its own.
+        let task = unsafe { pointer.as_mut() };
+        if task.muster.queue.strong_count() > 0 {
+            return Err(CallError::invalid(format!(
+                "task {} has been submitted and has not come back",
+                task.taskid
+            )));
+        }
+        let taskid = in_range("the next id", manager.raise_next_id(0).cast_signed())?;
+        task.begin(taskid);
+        let id = match check_offered(task).and_then(|()| manager.submit(task.spec())) {
+            Ok((id, _)) => id,
+            Err(error) => manager.add_refused(&task.spec(), &error),
+        };
+        task.muster.queue = Arc::downgrade(state);
+        lock(&state.tasks).insert(id, SubmittedTask(pointer));
+        Ok(taskid)
+    });
+    id.unwrap_or(0)
+}
+
+/// Returns a task that has ended; NULL if none has within `timeout` seconds, or if there is none. Below 0: no limit.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_wait(
+    queue: Option<&work_queue>,
+    timeout: c_int,
+) -> Option<NonNull<work_queue_task>> {
+    checked("wait", || present(queue)?.wait(None, timeout.into()))?
+}
+
+/// The same for the tasks of a tag; with NULL, for all.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_wait_for_tag(
+    queue: Option<&work_queue>,
+    tag: Text,
+    timeout: c_int,
+) -> Option<NonNull<work_queue_task>> {
+    checked("wait_for_tag", || {
+        present(queue)?.wait(tag.optional().as_deref(), timeout.into())
+    })?
+}
+
+/// `work_queue_wait` for fractions of seconds. Only Muster has it.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_wait_seconds(
+    queue: Option<&work_queue>,
+    seconds: f64,
+) -> Option<NonNull<work_queue_task>> {
+    checked("wait", || present(queue)?.wait(None, seconds))?
+}
+
+/// Makes waits return NULL when a child process of the program has ended.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_enable_process_module(queue: Option<&work_queue>) {
+    if let Some(queue) = queue {
+        queue.watches_children.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Returns whether all tasks have come back, or none can any more.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_empty(queue: Option<&work_queue>) -> c_int {
+    with("empty", queue, |manager| {
+        Ok(manager.first_task(None).is_none())
+    })
+    .unwrap_or(true)
+    .into()
+}
+
+/// Returns whether more tasks would keep more workers busy.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_hungry(queue: Option<&work_queue>) -> c_int {
+    (with("hungry", queue, |manager| manager.hungry()) > Some(0)).into()
+}
+
+/// Returns one of `WORK_QUEUE_TASK_*`. A task that has come back is unknown.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_task_state(
+    queue: Option<&work_queue>,
+    id: c_int,
+) -> work_queue_task_state_t {
+    with("task_state", queue, |manager| {
+        manager.task_state(id.try_into().unwrap_or(0))
+    })
+    .unwrap_or(0)
+}
+
+/// Cancels a task and returns it; NULL if there is none.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_cancel_by_taskid(
+    queue: Option<&work_queue>,
+    id: c_int,
+) -> Option<NonNull<work_queue_task>> {
+    let mut task = checked("cancel_by_taskid", || present(queue)?.state.cancel(id))??;
+    // SAFETY: see `SubmittedTask`.
+    unsafe { task.as_mut() }.muster.queue = Weak::new();
+    Some(task)
+}
+
+/// The same for the oldest task of a tag.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_cancel_by_tasktag(
+    queue: Option<&work_queue>,
+    tag: Text,
+) -> Option<NonNull<work_queue_task>> {
+    let id = with("cancel_by_tasktag", queue, |manager| {
+        Ok(manager.first_task(Some(&tag.required()?)))
+    })??;
+    work_queue_cancel_by_taskid(queue, id.try_into().ok()?)
+}
+
+/// The same for the oldest of all tasks. Only Muster has it.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_cancel_oldest(
+    queue: Option<&work_queue>,
+) -> Option<NonNull<work_queue_task>> {
+    let id = with("cancel_oldest", queue, |manager| {
+        Ok(manager.first_task(None))
+    })??;
+    work_queue_cancel_by_taskid(queue, id.try_into().ok()?)
+}
+
+/// Returns the name of one of `WORK_QUEUE_RESULT_*`.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_result_str(result: work_queue_result_t) -> *const c_char {
+    result_name(result).as_ptr()
+}
+
+/// Runs the call `work_queue_NAME` with the manager of a queue.
+pub fn with<T>(
+    name: &str,
+    queue: Option<&work_queue>,
+    call: impl FnOnce(&mut Manager) -> Result<T, CallError>,
+) -> Option<T> {
+    checked(name, || call(&mut *present(queue)?.state.manager.lock()?))
+}
+
+impl work_queue {
+    fn wait(
+        &self,
+        tag: Option<&str>,
+        seconds: f64,
+    ) -> Result<Option<NonNull<work_queue_task>>, CallError> {
+        let mut left = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+        let report = loop {
+            let waited = self.state.manager.wait(tag, left.min(CHILD_INTERVAL));
+            left = left.saturating_sub(CHILD_INTERVAL);
+            match waited {
+                Ok(Waited::Ended(report)) => break report,
+                Ok(Waited::TimedOut) if !left.is_zero() && !self.has_ended_child() => {}
+                Ok(Waited::TimedOut | Waited::Empty) => return Ok(None),
+                // Programs wait until the queue is empty, and look at no error.
+                Err(error) => self.state.manager.lock()?.fail_all(&error),
+            }
+        };
+        Ok(lock(&self.state.tasks)
+            .remove(&report.id)
+            .map(|SubmittedTask(mut pointer)| {
+                // SAFETY: see `SubmittedTask`.
+                let task = unsafe { pointer.as_mut() };
+                task.muster.queue = Weak::new();
+                task.end(&report);
+                pointer
+            }))
+    }
+
+    fn has_ended_child(&self) -> bool {
+        // SAFETY: zeros are a valid `siginfo_t`. The child is left for the program to collect.
+        self.watches_children.load(Ordering::Relaxed)
+            && unsafe {
+                let mut info: libc::siginfo_t = mem::zeroed();
+                libc::waitid(
+                    libc::P_ALL,
+                    0,
+                    &mut info,
+                    libc::WEXITED | libc::WNOHANG | libc::WNOWAIT,
+                );
+                info.si_pid() != 0
+            }
+    }
+}
+
+impl QueueState {
+    /// Cancels a task, and forgets it.
+    pub fn cancel(&self, id: c_int) -> Result<Option<NonNull<work_queue_task>>, CallError> {
+        let id = id.try_into().unwrap_or(0);
+        self.manager.lock()?.cancel(id);
+        Ok(lock(&self.tasks).remove(&id).map(|task| task.0))
+    }
+}
+
+/// Refuses a task that would run wrongly without something that Muster does not offer.
+fn check_offered(task: &mut work_queue_task) -> Result<(), CallError> {
+    let (name, reason) = if task.coprocess.optional().is_some() {
+        (
+            "task_specify_coprocess",
+            "coprocesses are for programs in Python",
+        )
+    } else if task.requested().start * 1e3 > (wall_ms() + 1) as f64 {
+        ("task_specify_start_time_min", "specify_start_time_min")
+    } else {
+        return Ok(());
+    };
+    refuse(name, reason);
+    Err(CallError::invalid(format!(
+        "work_queue_{name} is not offered by Muster"
+    )))
+}
+
+/// The time after which a wait looks for child processes that have ended.
+const CHILD_INTERVAL: Duration = Duration::from_millis(200);

@@ -1,0 +1,350 @@
+//! The settings of a queue.
+
+use std::ffi::{c_char, c_int};
+use std::fs;
+
+use muster_client::FileError;
+use muster_client::queue::CallError;
+use muster_client::work_queue::{Bound, ListenerChange, Manager, limitation};
+
+use super::constants::{work_queue_category_mode_t, work_queue_schedule_t};
+use super::messages::refuse;
+use super::queue::{with, work_queue};
+use super::resources::rmsummary;
+use crate::boundary::{lock, present, without_signals};
+use crate::text::Text;
+
+/// Returns its name, or NULL. The text lasts until the name changes.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_name(queue: Option<&work_queue>) -> *const c_char {
+    with("name", queue, |_| Ok(lock(&present(queue)?.name).as_ptr())).unwrap_or_default()
+}
+
+/// Sets the name by which workers find it, before the first task.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_name(queue: Option<&work_queue>, name: Text) {
+    with("specify_name", queue, |manager| {
+        if let Some(text) = name.optional() {
+            restart(manager, ListenerChange::Name(text))?;
+            *lock(&present(queue)?.name) = name.copy();
+        }
+        Ok(())
+    });
+}
+
+/// Serves the workers that have this password, before the first task.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_password(queue: Option<&work_queue>, password: Text) {
+    with("specify_password", queue, |manager| {
+        restart(
+            manager,
+            ListenerChange::Password(present(password.bytes())?.to_vec()),
+        )
+    });
+}
+
+/// The same with the contents of a file. Returns 1, or 0 on an error.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_password_file(
+    queue: Option<&work_queue>,
+    path: Text,
+) -> c_int {
+    with("specify_password_file", queue, |manager| {
+        let path = path.path()?;
+        let password = fs::read(&path).map_err(|error| FileError::new(&path, error))?;
+        restart(manager, ListenerChange::Password(password))
+    })
+    .is_some()
+    .into()
+}
+
+/// Sets the catalog of Muster that has its name, before the first task.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_catalog_server(
+    queue: Option<&work_queue>,
+    host: Text,
+    port: c_int,
+) {
+    with("specify_catalog_server", queue, |manager| {
+        restart(
+            manager,
+            ListenerChange::Catalog(format!("{}:{port}", host.required()?)),
+        )
+    });
+}
+
+/// The same for several replicas, separated by commas.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_catalog_servers(queue: Option<&work_queue>, addresses: Text) {
+    with("specify_catalog_servers", queue, |manager| {
+        restart(manager, ListenerChange::Catalog(addresses.required()?))
+    });
+}
+
+/// Writes statistics to a file. Returns 1, or 0 on an error.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_log(queue: Option<&work_queue>, path: Text) -> c_int {
+    with("specify_log", queue, |manager| {
+        Ok(manager.logs.open_stats(&path.path()?)?)
+    })
+    .is_some()
+    .into()
+}
+
+/// Writes the events of tasks to a file. Returns 1, or 0 on an error.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_transactions_log(
+    queue: Option<&work_queue>,
+    path: Text,
+) -> c_int {
+    with("specify_transactions_log", queue, |manager| {
+        Ok(manager.logs.open_transactions(&path.path()?)?)
+    })
+    .is_some()
+    .into()
+}
+
+/// Makes the id of the next task at least `least`, and returns it.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_min_taskid(queue: Option<&work_queue>, least: c_int) -> c_int {
+    with("specify_min_taskid", queue, |manager| {
+        Ok(manager.raise_next_id(least.into()) as c_int)
+    })
+    .unwrap_or(0)
+}
+
+/// Sets one of `WORK_QUEUE_SCHEDULE_*` for tasks without their own.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_algorithm(
+    queue: Option<&work_queue>,
+    algorithm: work_queue_schedule_t,
+) {
+    with("specify_algorithm", queue, |manager| {
+        manager.settings.set_algorithm(algorithm)
+    });
+}
+
+/// Sets one of `WORK_QUEUE_TASK_ORDER_*`.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_task_order(queue: Option<&work_queue>, order: c_int) {
+    with("specify_task_order", queue, |manager| {
+        manager.settings.set_task_order(order)
+    });
+}
+
+/// Aborts attempts after this multiple of their category's mean run time; 0: never. Returns 1 for 0, and 0 otherwise.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_activate_fast_abort(
+    queue: Option<&work_queue>,
+    multiplier: f64,
+) -> c_int {
+    with("activate_fast_abort", queue, |manager| {
+        manager.settings.set_fast_abort(None, multiplier);
+        Ok(multiplier == 0.0)
+    })
+    .unwrap_or(true)
+    .into()
+}
+
+/// The same for one category; below 0: as for all.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_activate_fast_abort_category(
+    queue: Option<&work_queue>,
+    category: Text,
+    multiplier: f64,
+) -> c_int {
+    with("activate_fast_abort_category", queue, |manager| {
+        manager
+            .settings
+            .set_fast_abort(category.optional(), multiplier);
+        Ok(multiplier == 0.0)
+    })
+    .unwrap_or(true)
+    .into()
+}
+
+/// Sets one of `WORK_QUEUE_ALLOCATION_MODE_*`; NULL is the category "default". Returns 1, or 0 on an error.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_category_mode(
+    queue: Option<&work_queue>,
+    category: Text,
+    mode: work_queue_category_mode_t,
+) -> c_int {
+    with("specify_category_mode", queue, |manager| {
+        manager
+            .settings
+            .set_mode(category.optional().unwrap_or("default".to_owned()), mode)
+    })
+    .is_some()
+    .into()
+}
+
+/// Limits the tasks of a category that run at once; below 0: any number.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_category_max_concurrent(
+    queue: Option<&work_queue>,
+    category: Text,
+    most: c_int,
+) {
+    with("specify_category_max_concurrent", queue, |manager| {
+        category
+            .required()
+            .map(|name| manager.set_max_concurrent(&name, most.into()))
+    });
+}
+
+/// Sets the most that a task gets, which one gets that asks for nothing.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_max_resources(
+    queue: Option<&work_queue>,
+    resources: Option<&rmsummary>,
+) {
+    set_bound("specify_max_resources", queue, None, Bound::Max, resources);
+}
+
+/// Sets the least that a task gets.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_min_resources(
+    queue: Option<&work_queue>,
+    resources: Option<&rmsummary>,
+) {
+    set_bound("specify_min_resources", queue, None, Bound::Min, resources);
+}
+
+/// Sets the most that a task of a category gets.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_category_max_resources(
+    queue: Option<&work_queue>,
+    category: Text,
+    resources: Option<&rmsummary>,
+) {
+    set_bound(
+        "specify_category_max_resources",
+        queue,
+        category.optional(),
+        Bound::Max,
+        resources,
+    );
+}
+
+/// Sets the least that a task of a category gets.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_category_min_resources(
+    queue: Option<&work_queue>,
+    category: Text,
+    resources: Option<&rmsummary>,
+) {
+    set_bound(
+        "specify_category_min_resources",
+        queue,
+        category.optional(),
+        Bound::Min,
+        resources,
+    );
+}
+
+/// Sets what a task of a category gets that asks for nothing.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_category_first_allocation_guess(
+    queue: Option<&work_queue>,
+    category: Text,
+    resources: Option<&rmsummary>,
+) {
+    set_bound(
+        "specify_category_first_allocation_guess",
+        queue,
+        category.optional(),
+        Bound::First,
+        resources,
+    );
+}
+
+/// Starts no more tasks at a host, worker or site.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_block_host(queue: Option<&work_queue>, host: Text) {
+    work_queue_block_host_with_timeout(queue, host, 0);
+}
+
+/// The same for some seconds; below 1: until it is unblocked.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_block_host_with_timeout(
+    queue: Option<&work_queue>,
+    host: Text,
+    seconds: i64,
+) {
+    with("block_host_with_timeout", queue, |manager| {
+        manager.listener.block(host.required()?, seconds as f64)
+    });
+}
+
+/// Starts tasks at a host again.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_unblock_host(queue: Option<&work_queue>, host: Text) {
+    with("unblock_host", queue, |manager| {
+        manager.listener.unblock(Some(&host.required()?))
+    });
+}
+
+/// Starts tasks at all hosts again.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_unblock_all(queue: Option<&work_queue>) {
+    with("unblock_all", queue, |manager| {
+        manager.listener.unblock(None)
+    });
+}
+
+/// Blocks or unblocks a host, and returns the number of workers with this name. They stay connected.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_specify_draining_by_hostname(
+    queue: Option<&work_queue>,
+    host: Text,
+    drain: c_int,
+) -> c_int {
+    with("specify_draining_by_hostname", queue, |manager| {
+        let host = host.required()?;
+        match drain {
+            0 => manager.listener.unblock(Some(&host))?,
+            _ => manager.listener.block(host.clone(), 0.0)?,
+        }
+        Ok(manager.workers_named(&host)? as c_int)
+    })
+    .unwrap_or(0)
+}
+
+/// Sets a parameter. Returns 0, or -1 if there is none of this name.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_tune(queue: Option<&work_queue>, name: Text, value: f64) -> c_int {
+    with("tune", queue, |manager| {
+        let name = name.required()?;
+        if let Some(reason) = limitation(&name) {
+            refuse(&format!("tune({name})"), reason);
+        }
+        Ok(if manager.settings.tune(&name, value) {
+            0
+        } else {
+            -1
+        })
+    })
+    .unwrap_or(-1)
+}
+
+fn restart(manager: &mut Manager, change: ListenerChange) -> Result<(), CallError> {
+    without_signals(|| manager.restart(change))
+}
+
+fn set_bound(
+    name: &str,
+    queue: Option<&work_queue>,
+    category: Option<String>,
+    bound: Bound,
+    resources: Option<&rmsummary>,
+) {
+    with(name, queue, |manager| {
+        manager.settings.set_bound(
+            category,
+            bound,
+            &resources.map(rmsummary::amounts).unwrap_or_default(),
+        );
+        Ok(())
+    });
+}

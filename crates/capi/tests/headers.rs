@@ -1,0 +1,65 @@
+//! The headers in `include/` are those that cbindgen makes of the sources. `MUSTER_GOLDEN=write` writes them.
+
+use std::path::Path;
+use std::{env, fs};
+
+use cbindgen::{Builder, Config};
+
+#[test]
+fn the_headers_are_those_of_the_sources() {
+    check("muster", "", "native", "error task result queue run_all");
+    check("rmsummary", "cctools/", "work_queue", "resources");
+    check(
+        "work_queue",
+        "cctools/",
+        "work_queue",
+        "constants task_struct task task_files queue settings stats refused",
+    );
+}
+
+fn check(name: &str, dir: &str, module: &str, files: &str) {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut config =
+        Config::from_file(root.join(format!("cbindgen/{name}.toml"))).expect("its settings");
+    config.language = cbindgen::Language::C;
+    config.include_guard = Some(format!("{}_H", name.to_uppercase()));
+    config.autogen_warning =
+        Some("/* Written by cbindgen from the sources in crates/capi/src. */".to_owned());
+    (
+        config.cpp_compat,
+        config.usize_is_size_t,
+        config.line_length,
+    ) = (true, true, 140);
+    let sources = files
+        .split(' ')
+        .map(|file| root.join(format!("src/{module}/{file}.rs")));
+    let builder = sources.fold(Builder::new().with_config(config), Builder::with_src);
+    let mut bytes = Vec::new();
+    builder
+        .generate()
+        .expect("the sources are valid")
+        .write(&mut bytes);
+    let mut header = String::from_utf8(bytes).expect("a text");
+    for (in_rust, in_c) in SPELLINGS {
+        header = header.replace(in_rust, in_c);
+    }
+    let path = root.join(format!("include/{dir}{name}.h"));
+    if env::var("MUSTER_GOLDEN").is_ok_and(|wish| wish == "write") {
+        fs::write(&path, &header).expect("the header is written");
+    }
+    assert!(
+        fs::read_to_string(&path).is_ok_and(|known| known == header),
+        "{name}.h is outdated: run this with MUSTER_GOLDEN=write"
+    );
+}
+
+/// Types that cbindgen does not see, and handles, which change behind shared references.
+const SPELLINGS: [(&str, &str); 7] = [
+    ("const Text *", "const char *const *"),
+    ("OwnedText ", "char *"),
+    ("Text ", "const char *"),
+    ("rmsummary *", "struct rmsummary *"),
+    ("struct struct", "struct"),
+    ("const struct muster_", "muster_"),
+    ("const struct work_queue *", "struct work_queue *"),
+];

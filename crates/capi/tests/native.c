@@ -1,0 +1,103 @@
+/* muster.h: results, errors, threads, signals and fork. It prints nothing unless it fails. */
+#include <assert.h>
+#include <muster.h>
+#include <pthread.h>
+#include <signal.h>
+#include <string.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+static muster_queue *queue;
+
+static muster_result *run(muster_task *task) {
+    int64_t id = muster_submit(queue, task);
+    muster_task_free(task);
+    muster_result *result = muster_wait(queue, -1);
+    assert(result && result->id == id);
+    return result;
+}
+
+static void streams_and_files_are_bytes(void) {
+    muster_task *task = muster_task_create("cat in; cp in out; echo $WORD $CORES >&2; exit 3");
+    assert(!muster_task_add_buffer(task, "a\0b", 3, "in") && !muster_task_add_output(task, "caf\xe9", "out"));
+    assert(!muster_task_set_env(task, "WORD", "w") && !muster_task_set_cores(task, 2) && !muster_task_set_retries(task, 1));
+    muster_result *result = run(task);
+    assert(!result->ok && result->exit_code == 3 && result->attempts == 2 && !result->tag);
+    assert(result->output.length == 3 && !memcmp(result->output.data, "a\0b", 4) && !strcmp(result->errors.data, "w 2\n"));
+    assert(!access("caf\xe9", R_OK));
+    muster_result_free(result);
+}
+
+static void errors_have_codes_and_texts(void) {
+    muster_task *task = muster_task_create("true");
+    assert(muster_task_add_input(task, "a", "../a") == MUSTER_INVALID && muster_task_set_memory(task, -1) == MUSTER_INVALID);
+    assert(!muster_task_add_input(task, "absent", NULL) && !*muster_error_text());
+    assert(!muster_submit(queue, task) && muster_error_code() == MUSTER_FILE && strstr(muster_error_text(), "absent"));
+    assert(!muster_wait(queue, -1) && muster_error_code() == MUSTER_EMPTY);
+    assert(!muster_queue_connect("unknown") && muster_error_code() == MUSTER_UNREACHABLE);
+    muster_task_free(task);
+}
+
+static void a_task_is_cancelled_and_a_forked_process_changes_nothing(void) {
+    muster_task *task = muster_task_create("sleep 100");
+    int64_t id = muster_submit(queue, task);
+    assert(!muster_wait(queue, 0.01) && muster_error_code() == MUSTER_TIMEOUT);
+    muster_result *result;
+    assert(!muster_cancel(queue, id) && (result = muster_wait(queue, -1)) && !strcmp(result->kind, "cancelled"));
+    muster_result_free(result);
+    muster_task_free(task);
+    /* The allocator of AddressSanitizer may be locked for ever in a forked process. */
+#ifndef __SANITIZE_ADDRESS__
+    int status;
+    pid_t child = fork();
+    if (!child) {
+        int code = muster_flush(queue);
+        muster_queue_free(queue);
+        _exit(code);
+    }
+    assert(waitpid(child, &status, 0) == child && WEXITSTATUS(status) == MUSTER_FORKED);
+#endif
+}
+
+static void *submit_and_wait(void *task) {
+    for (int round = 0; round < 25; round++) {
+        assert(muster_submit(queue, task));
+        muster_result *result = muster_wait(queue, -1);
+        assert(result && result->ok);
+        muster_result_free(result);
+    }
+    return NULL;
+}
+
+static void threads_share_a_queue(void) {
+    muster_task *task = muster_task_create("/bin/true");
+    pthread_t threads[4];
+    for (int at = 0; at < 4; at++) pthread_create(&threads[at], NULL, submit_and_wait, task);
+    for (int at = 0; at < 4; at++) pthread_join(threads[at], NULL);
+    muster_task_free(task);
+    muster_stats stats;
+    assert(!muster_get_stats(queue, &stats) && stats.returned == 102 && stats.failed == 2 && stats.workers == 1 && stats.cores == 2);
+}
+
+static void signals_are_the_programs(void) {
+    int numbers[] = {SIGINT, SIGTERM, SIGCHLD, SIGPIPE, SIGHUP}, received;
+    for (int at = 0; at < 5; at++) {
+        void (*handler)(int) = signal(numbers[at], SIG_DFL);
+        assert(handler == SIG_DFL || handler == SIG_IGN);
+    }
+    /* A thread of the library that took it would end the process. */
+    sigset_t set;
+    sigemptyset(&set);
+    sigaddset(&set, SIGUSR1);
+    assert(!sigprocmask(SIG_BLOCK, &set, NULL) && !kill(getpid(), SIGUSR1) && !sigwait(&set, &received));
+}
+
+int main(void) {
+    assert((queue = muster_queue_local(2)));
+    streams_and_files_are_bytes();
+    errors_have_codes_and_texts();
+    a_task_is_cancelled_and_a_forked_process_changes_nothing();
+    threads_share_a_queue();
+    signals_are_the_programs();
+    muster_queue_free(queue);
+}

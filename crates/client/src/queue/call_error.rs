@@ -1,0 +1,52 @@
+//! The errors of calls on a queue.
+
+use std::io;
+
+use super::{QueueError, QueueFailed};
+use crate::FileError;
+use crate::dirs::NoHome;
+
+/// The reason why a call on a queue has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// An argument is invalid or beyond a limit.
+    #[error("{0}")]
+    Invalid(String),
+    /// A file that the caller has named cannot be used.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A port, process, thread or file of the queue itself cannot be had.
+    #[error(transparent)]
+    System(#[from] io::Error),
+    /// The master cannot be reached, or refuses the connection.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The queue is closed, or has lost its master.
+    #[error(transparent)]
+    Failed(#[from] QueueFailed),
+    /// The threads of a queue do not exist in a forked process.
+    #[error("this queue was made before a fork; a forked process makes its own")]
+    Forked,
+}
+
+impl CallError {
+    /// Returns the error for an invalid argument.
+    pub fn invalid(text: impl Into<String>) -> CallError {
+        CallError::Invalid(text.into())
+    }
+}
+
+impl From<QueueError> for CallError {
+    fn from(error: QueueError) -> CallError {
+        match error {
+            QueueError::Client(error) => CallError::Unreachable(error.to_string()),
+            QueueError::System(error) => error.into(),
+        }
+    }
+}
+
+impl From<NoHome> for CallError {
+    fn from(error: NoHome) -> CallError {
+        io::Error::other(error).into()
+    }
+}

@@ -1,0 +1,307 @@
+//! The settings of a queue and of its categories, and the template that they give a task.
+
+use std::collections::BTreeMap;
+
+use muster_proto::task::{Algorithm, Command, Policy, Template};
+use muster_proto::{Resources, Span, allocation, features};
+
+use super::TaskSpec;
+use super::limitations::of_parameter;
+use super::task_spec::MIB;
+use crate::queue::{CallError, cores_milli, default_template, parse_command};
+
+/// Resources by their names in Work Queue: `memory` and `disk` in MB, times in seconds.
+pub type Amounts = BTreeMap<String, f64>;
+
+/// The meaning of resources that are set for a category.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Bound {
+    /// The least that a task gets.
+    Min,
+    /// What a task gets that asks for nothing.
+    First,
+    /// The most that a task gets, and the default without `First`.
+    Max,
+}
+
+/// The settings of a queue. Where a category is optional, `None` means all.
+#[derive(Debug, Default)]
+pub struct Settings {
+    algorithm: Option<Algorithm>,
+    is_lifo: bool,
+    hungry_minimum: Option<u64>,
+    all: CategorySettings,
+    categories: BTreeMap<String, CategorySettings>,
+}
+
+#[derive(Debug, Default)]
+struct CategorySettings {
+    bounds: BTreeMap<Bound, Amounts>,
+    fast_abort: Option<f64>,
+    /// The name of its allocation mode, unless that is `FIXED`.
+    allocation: Option<&'static str>,
+}
+
+impl Settings {
+    /// Sets one of `WORK_QUEUE_SCHEDULE_*` for tasks without their own.
+    pub fn set_algorithm(&mut self, number: i32) -> Result<(), CallError> {
+        self.algorithm = parse_algorithm(number)?;
+        Ok(())
+    }
+
+    /// Sets one of `WORK_QUEUE_TASK_ORDER_*`.
+    pub fn set_task_order(&mut self, order: i32) -> Result<(), CallError> {
+        if !(0..=1).contains(&order) {
+            return Err(CallError::invalid(format!(
+                "{order} is none of WORK_QUEUE_TASK_ORDER_*"
+            )));
+        }
+        self.is_lifo = order == 1;
+        Ok(())
+    }
+
+    /// Aborts attempts after this multiple of the mean run time. 0: never. Below 0: as for all categories.
+    pub fn set_fast_abort(&mut self, category: Option<String>, multiplier: f64) {
+        self.of_mut(category).fast_abort = (multiplier >= 0.0).then_some(multiplier);
+    }
+
+    /// Sets one of `WORK_QUEUE_ALLOCATION_MODE_*`. The bucketing modes are taken for `MAX_THROUGHPUT`.
+    pub fn set_mode(&mut self, category: String, mode: i32) -> Result<(), CallError> {
+        self.of_mut(Some(category)).allocation = match mode {
+            0 => None,
+            1 => Some("max"),
+            2 => Some("min-waste"),
+            3..=8 => Some("max-throughput"),
+            _ => {
+                return Err(CallError::invalid(format!(
+                    "{mode} is none of WORK_QUEUE_ALLOCATION_MODE_*"
+                )));
+            }
+        };
+        Ok(())
+    }
+
+    /// Replaces a bound of resources.
+    pub fn set_bound(&mut self, category: Option<String>, bound: Bound, amounts: &Amounts) {
+        self.of_mut(category)
+            .bounds
+            .insert(bound, requested(amounts));
+    }
+
+    /// Sets a parameter; returns whether Work Queue has it. Those with a [`limitation`](super::limitation) have no effect.
+    pub fn tune(&mut self, name: &str, value: f64) -> bool {
+        match name {
+            "fast-abort-multiplier" => self.set_fast_abort(None, value),
+            "hungry-minimum" => self.hungry_minimum = Some(value as u64),
+            _ => return of_parameter(name).is_some(),
+        }
+        true
+    }
+
+    /// The number of waiting tasks below which a queue always wants more.
+    pub(super) fn hungry_minimum(&self) -> u64 {
+        self.hungry_minimum.unwrap_or(10)
+    }
+
+    /// Returns the resources of a task: its own or those of its category, within the bounds of both.
+    pub(super) fn allocate(&self, task: &TaskSpec) -> Amounts {
+        let mut amounts = requested(&task.resources);
+        // A guess is no bound for what tasks get by the measurements of others.
+        let defaults: &[Bound] = match self.allocation(task) {
+            None => &[Bound::First, Bound::Max],
+            Some(_) => &[Bound::Max],
+        };
+        let of = |bound: &'static Bound| {
+            self.scopes(task)
+                .filter_map(move |scope| scope.bounds.get(bound))
+                .flatten()
+        };
+        for (name, value) in defaults.iter().flat_map(of) {
+            amounts.entry(name.clone()).or_insert(*value);
+        }
+        for (name, least) in of(&Bound::Min) {
+            let amount = amounts.entry(name.clone()).or_default();
+            *amount = amount.max(*least);
+        }
+        for (name, most) in of(&Bound::Max) {
+            amounts
+                .entry(name.clone())
+                .and_modify(|amount| *amount = amount.min(*most));
+        }
+        let has_gpus = amounts.get("gpus").is_some_and(|gpus| *gpus > 0.0);
+        amounts
+            .entry("cores".to_owned())
+            .or_insert(if has_gpus { 0.0 } else { 1.0 });
+        amounts
+    }
+
+    /// Returns the template of the task `id`.
+    pub(super) fn template(
+        &self,
+        now_ms: u64,
+        id: u64,
+        task: &TaskSpec,
+        allocated: &Amounts,
+    ) -> Result<Template, CallError> {
+        let amount = |name: &str| allocated.get(name).copied().unwrap_or(0.0);
+        let until_end = task
+            .end_ms
+            .map(|end_ms| end_ms.saturating_sub(now_ms).div_ceil(1_000).max(1) as f64);
+        let limits = [task.time_limit_s, Some(amount("wall_time")), until_end]
+            .into_iter()
+            .flatten();
+        let limit = limits
+            .filter(|limit| *limit > 0.0 && *limit < TIME_LIMIT_MAX_S)
+            .reduce(f64::min);
+        let fast_abort = self
+            .scopes(task)
+            .find_map(|scope| scope.fast_abort)
+            .filter(|factor| *factor > 0.0);
+        let usual = if task.preferred.is_empty() {
+            Algorithm::FirstCome
+        } else {
+            Algorithm::PreferredHosts
+        };
+        let mut template = Template {
+            environment: self.environment(task),
+            resources: Resources {
+                cores_milli: cores_milli(amount("cores"))?,
+                gpus: amount("gpus") as u32,
+                memory_bytes: (amount("memory") * MIB) as u64,
+                disk_bytes: (amount("disk") * MIB) as u64,
+            },
+            policy: Policy {
+                priority: self.priority(id, task.priority),
+                retries: 0,
+                wall_max: limit.map(|limit| Span((limit * 1e6).round() as u64)),
+                fast_abort_percent: fast_abort
+                    .map(|factor| (factor.clamp(1.0, 1e3) * 100.0).round() as u32),
+                algorithm: parse_algorithm(task.algorithm)?
+                    .or(self.algorithm)
+                    .unwrap_or(usual),
+                preferred: task.preferred.clone(),
+            },
+            category: task.category.clone(),
+            ..default_template()
+        };
+        if let Some(call) = &task.call {
+            template.command = Command::Call(parse_command(&call.server)?);
+        }
+        Ok(template)
+    }
+
+    fn environment(&self, task: &TaskSpec) -> Vec<(String, String)> {
+        let mut variables = task.environment.clone();
+        if !task.features.is_empty() {
+            variables.insert(features::VARIABLE.to_owned(), Some(task.features.join(" ")));
+        }
+        if let Some(mode) = self.allocation(task) {
+            variables.insert(allocation::VARIABLE.to_owned(), Some(mode.to_owned()));
+        }
+        variables
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
+            .collect()
+    }
+
+    /// Returns a priority as a whole number: in thousandths, or in the order LIFO with greater ones for newer tasks.
+    fn priority(&self, id: u64, priority: f64) -> i32 {
+        match self.is_lifo {
+            true => (priority.round() * LIFO_TASKS + id as f64 % LIFO_TASKS) as i32,
+            false => (priority * 1e3).round() as i32,
+        }
+        .clamp(-PRIORITY_MAX, PRIORITY_MAX)
+    }
+
+    fn allocation(&self, task: &TaskSpec) -> Option<&'static str> {
+        self.categories.get(&task.category)?.allocation
+    }
+
+    /// The settings of a task's category, then those of all.
+    fn scopes(&self, task: &TaskSpec) -> impl Iterator<Item = &CategorySettings> {
+        self.categories
+            .get(&task.category)
+            .into_iter()
+            .chain([&self.all])
+    }
+
+    fn of_mut(&mut self, category: Option<String>) -> &mut CategorySettings {
+        match category {
+            Some(name) => self.categories.entry(name).or_default(),
+            None => &mut self.all,
+        }
+    }
+}
+
+/// Returns the amounts that can be allocated. A negative one counts as none.
+fn requested(amounts: &Amounts) -> Amounts {
+    let mut amounts = amounts.clone();
+    amounts.retain(|name, value| {
+        *value >= 0.0 && ["cores", "memory", "disk", "gpus", "wall_time"].contains(&name.as_str())
+    });
+    amounts
+}
+
+fn parse_algorithm(number: i32) -> Result<Option<Algorithm>, CallError> {
+    Ok(Some(match number {
+        0 => return Ok(None),
+        1 => Algorithm::FirstCome,
+        2 => Algorithm::CachedFiles,
+        3 => Algorithm::FastestTime,
+        4 => Algorithm::Random,
+        5 => Algorithm::WorstFit,
+        6 => Algorithm::PreferredHosts,
+        _ => {
+            return Err(CallError::invalid(format!(
+                "{number} is none of WORK_QUEUE_SCHEDULE_*"
+            )));
+        }
+    }))
+}
+
+const PRIORITY_MAX: i32 = 2_000_000_000;
+/// The number of tasks that have different priorities in the order LIFO.
+const LIFO_TASKS: f64 = 1e6;
+/// A limit of thirty years counts as none.
+const TIME_LIMIT_MAX_S: f64 = 1e9;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn template(settings: &Settings, category: &str) -> Template {
+        let task = TaskSpec {
+            category: category.to_owned(),
+            ..TaskSpec::default()
+        };
+        settings
+            .template(0, 1, &task, &settings.allocate(&task))
+            .expect("it is valid")
+    }
+
+    #[test]
+    fn a_category_has_its_own_fast_abort_or_that_of_all() {
+        let mut settings = Settings::default();
+        assert!(settings.tune("fast-abort-multiplier", 3.0));
+        for (category, multiplier) in [("never", 0.0), ("own", 1.5), ("as all", -1.0)] {
+            settings.set_fast_abort(Some(category.to_owned()), multiplier);
+        }
+        let found = ["never", "own", "as all", "other"]
+            .map(|name| template(&settings, name).policy.fast_abort_percent);
+        assert_eq!(found, [None, Some(150), Some(300), Some(300)]);
+    }
+
+    #[test]
+    fn a_task_with_gpus_alone_has_no_core() {
+        let mut settings = Settings::default();
+        settings.set_bound(
+            Some("gpu".to_owned()),
+            Bound::First,
+            &[("gpus".to_owned(), 1.0)].into(),
+        );
+        assert_eq!(
+            ["gpu", "other"].map(|name| template(&settings, name).resources.cores_milli),
+            [0, 1_000]
+        );
+    }
+}

@@ -1,0 +1,221 @@
+//! A task as programs of Work Queue specify it, and its translation into a command with inputs and outputs.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{self, Path, PathBuf};
+
+use muster_proto::task::{InputKind, OutputNeed, ReturnWhen};
+
+use super::Amounts;
+use crate::FileError;
+use crate::queue::{
+    CallError, InputSource, NewInput, NewOutput, NewTask, plain_words, shell_words,
+};
+
+/// The specification of a task.
+#[derive(Clone, Debug, Default)]
+pub struct TaskSpec {
+    /// A line for `/bin/sh`.
+    pub command: String,
+    /// A text by which the program recognises it.
+    pub tag: Option<String>,
+    /// Its category.
+    pub category: String,
+    /// Greater numbers run first.
+    pub priority: f64,
+    /// One of `WORK_QUEUE_SCHEDULE_*`.
+    pub algorithm: i32,
+    /// Preferred hosts or sites.
+    pub preferred: Vec<String>,
+    /// Features that its worker must have.
+    pub features: Vec<String>,
+    /// Variables to set, and without a value those to remove.
+    pub environment: BTreeMap<String, Option<String>>,
+    /// The resources that it asks for.
+    pub resources: Amounts,
+    /// Its time limit.
+    pub time_limit_s: Option<f64>,
+    /// The time by which it must have ended, in milliseconds since 1970.
+    pub end_ms: Option<u64>,
+    /// Its inputs and outputs. Of inputs with one name the last counts.
+    pub files: Vec<TaskFile>,
+    /// What runs instead of the command.
+    pub call: Option<ServerCall>,
+}
+
+/// A call of a server that stays in its slot.
+#[derive(Clone, Debug)]
+pub struct ServerCall {
+    /// The command of the server.
+    pub server: Vec<String>,
+    /// The words of the call, and the files that it needs beside those of the task.
+    pub task: NewTask,
+}
+
+/// An input or output.
+#[derive(Clone, Debug)]
+pub struct TaskFile {
+    /// Its name in the sandbox.
+    pub remote: String,
+    /// What it is.
+    pub spec: FileSpec,
+}
+
+/// The kinds of files.
+#[derive(Clone, Debug)]
+pub enum FileSpec {
+    /// A file or directory of this host.
+    Input(PathBuf),
+    /// Bytes of a file, from the first to the last; without a last one, to its end.
+    Piece(PathBuf, u64, Option<u64>),
+    /// Bytes from memory.
+    Buffer(Vec<u8>),
+    /// An empty directory.
+    EmptyDirectory,
+    /// A file that the worker downloads.
+    Url(String),
+    /// A file that a command writes at the worker; `%%` is its name there.
+    Command(String),
+    /// An output with its path here, and its flags.
+    Output(PathBuf, i32),
+}
+
+impl TaskSpec {
+    /// Returns the task for a queue, and the outputs that are copied while it runs.
+    pub(super) fn translate(self) -> Result<(NewTask, Vec<(String, PathBuf)>), CallError> {
+        let is_call = self.call.is_some();
+        let mut task = self.call.map(|call| call.task).unwrap_or_default();
+        let (mut inputs, mut watched, mut steps) = (BTreeMap::new(), Vec::new(), Vec::new());
+        for TaskFile { remote, spec } in self.files {
+            let mut add_input = |source, kind| {
+                let name = remote.clone();
+                inputs.insert(remote.clone(), NewInput { source, name, kind });
+            };
+            match spec {
+                FileSpec::Input(path) => add_input(InputSource::Path(path), None),
+                FileSpec::Piece(path, first, last) => {
+                    let piece = read_piece(&path, first, last)
+                        .map_err(|error| FileError::new(&path, error))?;
+                    add_input(InputSource::Bytes(piece), None);
+                }
+                FileSpec::Buffer(bytes) => add_input(InputSource::Bytes(bytes), None),
+                FileSpec::EmptyDirectory => add_input(
+                    InputSource::Bytes(empty_directory()?),
+                    Some(InputKind::Archive),
+                ),
+                FileSpec::Url(url) => steps.push(format!(
+                    "curl -sSfLo {} --url {}",
+                    quote(&remote)?,
+                    quote(&url)?
+                )),
+                FileSpec::Command(command) => steps.push(command.replace("%%", &quote(&remote)?)),
+                FileSpec::Output(path, flags) => {
+                    let path = path::absolute(Path::new(".").join(path))?;
+                    watched.extend((flags & WATCH != 0).then(|| (remote.clone(), path.clone())));
+                    task.outputs.push(NewOutput {
+                        when: return_when(flags),
+                        ..NewOutput::required(remote, path)
+                    });
+                }
+            }
+        }
+        task.inputs.extend(inputs.into_values());
+        if !steps.is_empty() {
+            let mark = NewOutput::required(UNMADE_MARK.to_owned(), PathBuf::new());
+            task.outputs.push(NewOutput {
+                path: None,
+                need: OutputNeed::Optional,
+                when: ReturnWhen::Failure,
+                ..mark
+            });
+        }
+        if !is_call {
+            task.command = command_words(&self.command, &self.environment, &steps)?;
+        }
+        Ok((task, watched))
+    }
+}
+
+/// Returns the name of a file in the sandbox: `remote`, or the last part of `local`.
+///
+/// # Errors
+/// The name is not within the sandbox.
+pub fn remote_name(local: &str, remote: Option<&str>) -> Result<String, CallError> {
+    let name = remote
+        .or_else(|| local.trim_end_matches('/').rsplit('/').next())
+        .unwrap_or_default();
+    if name.starts_with('/') {
+        return Err(CallError::invalid(format!(
+            "{name:?} is absolute; the name of a file in a task's directory is relative"
+        )));
+    }
+    if name.is_empty() || name.split('/').any(|part| part == "..") {
+        return Err(CallError::invalid(format!(
+            "{name:?} leads out of a task's directory"
+        )));
+    }
+    Ok(name.to_owned())
+}
+
+/// Returns the words that remove variables, run the `steps` that write inputs, and then the command.
+fn command_words(
+    command: &str,
+    environment: &BTreeMap<String, Option<String>>,
+    steps: &[String],
+) -> Result<Vec<String>, CallError> {
+    let mut before = String::new();
+    for (name, _) in environment.iter().filter(|(_, value)| value.is_none()) {
+        before += &format!("unset {}\n", quote(name)?);
+    }
+    for step in steps {
+        before += &format!("{step} || {{ : > {UNMADE_MARK}; exit 1; }}\n");
+    }
+    let plain = plain_words(command).filter(|_| before.is_empty());
+    Ok(plain.unwrap_or_else(|| shell_words(format!("exec 2>&1\n{before}{command}"))))
+}
+
+fn quote(word: &str) -> Result<String, CallError> {
+    let quoted =
+        shlex::try_quote(word).map_err(|why| CallError::invalid(format!("{word:?}: {why}")))?;
+    Ok(quoted.into_owned())
+}
+
+fn return_when(flags: i32) -> ReturnWhen {
+    match (flags & FAILURE_ONLY, flags & SUCCESS_ONLY) {
+        (0, 0) => ReturnWhen::Always,
+        (0, _) => ReturnWhen::Success,
+        (_, _) => ReturnWhen::Failure,
+    }
+}
+
+fn read_piece(path: &Path, first: u64, last: Option<u64>) -> io::Result<Vec<u8>> {
+    let mut file = File::open(path)?;
+    file.seek(SeekFrom::Start(first))?;
+    let length = last.map_or(u64::MAX, |last| {
+        last.saturating_sub(first).saturating_add(1)
+    });
+    let mut bytes = Vec::new();
+    file.take(length).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Returns an archive with nothing but its directory.
+fn empty_directory() -> io::Result<Vec<u8>> {
+    let mut header = tar::Header::new_gnu();
+    header.set_entry_type(tar::EntryType::Directory);
+    header.set_mode(0o755);
+    header.set_size(0);
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_data(&mut header, ".", io::empty())?;
+    archive.into_inner()
+}
+
+/// The bytes of what Work Queue calls a megabyte.
+pub(super) const MIB: f64 = 1_048_576.0;
+/// The file that a task writes if the command for one of its inputs has failed.
+pub(super) const UNMADE_MARK: &str = ".muster-input-missing";
+// The values of `work_queue_file_flags_t` that have an effect.
+const WATCH: i32 = 16;
+const FAILURE_ONLY: i32 = 32;
+const SUCCESS_ONLY: i32 = 64;

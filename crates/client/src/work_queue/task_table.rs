@@ -1,0 +1,132 @@
+//! The tasks of a queue that the program has not taken back, with an index for each way in which it asks for them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Amounts, TaskReport};
+
+/// Submitted tasks by id. Each change costs O(log n).
+#[derive(Debug, Default)]
+pub(super) struct TaskTable {
+    entries: BTreeMap<u64, Entry>,
+    by_tag: BTreeSet<(String, u64)>,
+    /// Tasks that have not ended, by their end times.
+    by_end_time: BTreeSet<(u64, u64)>,
+    /// Reports by their place in the order of arrival.
+    reports: BTreeMap<u64, TaskReport>,
+    places_by_tag: BTreeSet<(String, u64)>,
+    last_place: u64,
+}
+
+/// A submitted task.
+#[derive(Debug)]
+pub(super) struct Entry {
+    pub command: String,
+    pub tag: Option<String>,
+    pub category: String,
+    pub priority: f64,
+    pub allocated: Amounts,
+    pub end_ms: Option<u64>,
+    pub stage: Stage,
+}
+
+/// Where a task is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Here, until its category has room.
+    Held,
+    /// At the master, under this number of the connection.
+    Sent { number: u64 },
+    /// Its report waits for the program.
+    Ended { place: u64 },
+}
+
+impl TaskTable {
+    pub fn insert(&mut self, id: u64, entry: Entry) {
+        self.by_tag.extend(entry.tag.clone().map(|tag| (tag, id)));
+        self.by_end_time
+            .extend(entry.end_ms.map(|end_ms| (end_ms, id)));
+        self.entries.insert(id, entry);
+    }
+
+    pub fn entries(&self) -> &BTreeMap<u64, Entry> {
+        &self.entries
+    }
+
+    pub fn mark_sent(&mut self, id: u64, number: u64) {
+        self.entries
+            .entry(id)
+            .and_modify(|entry| entry.stage = Stage::Sent { number });
+    }
+
+    /// Keeps the report of a task for the program.
+    pub fn mark_ended(&mut self, id: u64, report: TaskReport) {
+        let Some(entry) = self.entries.get_mut(&id) else {
+            return;
+        };
+        self.last_place += 1;
+        let place = self.last_place;
+        entry.stage = Stage::Ended { place };
+        self.by_end_time.remove(&(entry.end_ms.unwrap_or(0), id));
+        self.places_by_tag
+            .extend(entry.tag.clone().map(|tag| (tag, place)));
+        let allocated = entry.allocated.clone();
+        self.reports.insert(
+            place,
+            TaskReport {
+                id,
+                allocated,
+                ..report
+            },
+        );
+    }
+
+    /// Removes a task; returns it with its report, if it has ended.
+    pub fn remove(&mut self, id: u64) -> Option<(Entry, Option<TaskReport>)> {
+        let entry = self.entries.remove(&id)?;
+        let tag = entry.tag.clone().unwrap_or_default();
+        self.by_tag.remove(&(tag.clone(), id));
+        self.by_end_time.remove(&(entry.end_ms.unwrap_or(0), id));
+        let Stage::Ended { place } = entry.stage else {
+            return Some((entry, None));
+        };
+        self.places_by_tag.remove(&(tag, place));
+        Some((entry, self.reports.remove(&place)))
+    }
+
+    /// The oldest task, of a tag or of all.
+    pub fn first(&self, tag: Option<&str>) -> Option<u64> {
+        match tag {
+            Some(tag) => first_of(&self.by_tag, tag),
+            None => self.entries.keys().next().copied(),
+        }
+    }
+
+    /// The task that has ended first, of a tag or of all.
+    pub fn first_ended(&self, tag: Option<&str>) -> Option<u64> {
+        let report = match tag {
+            Some(tag) => self.reports.get(&first_of(&self.places_by_tag, tag)?),
+            None => self.reports.values().next(),
+        };
+        report.map(|report| report.id)
+    }
+
+    /// A task whose end time has passed.
+    pub fn first_expired(&self, now_ms: u64) -> Option<u64> {
+        let (end_ms, id) = self.by_end_time.first()?;
+        (*end_ms <= now_ms).then_some(*id)
+    }
+
+    pub fn ended_count(&self) -> u64 {
+        self.reports.len() as u64
+    }
+
+    /// The number of tasks that have not ended.
+    pub fn open_count(&self) -> u64 {
+        self.entries.len() as u64 - self.ended_count()
+    }
+}
+
+fn first_of(index: &BTreeSet<(String, u64)>, tag: &str) -> Option<u64> {
+    let (found, number) = index.range((tag.to_owned(), 0)..).next()?;
+    (found == tag).then_some(*number)
+}

@@ -1,0 +1,66 @@
+"""Lays out the C libraries, their headers, and the packages for Perl and Lua below a prefix, which may be moved afterwards."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import tempfile
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+SOURCES = ROOT / "crates" / "capi"
+#: What the static library needs of a glibc before 2.34.
+SYSTEM_LIBRARIES = "-lpthread -ldl -lrt -lutil -lm"
+
+
+def lay_out(built: Path, prefix: Path, version: str, compiler: list[str]) -> None:
+    """Fills ``prefix``. ``built`` has the libraries that cargo has built, and ``compiler`` makes code for the same processor."""
+    shutil.copytree(SOURCES / "include", prefix / "include")
+    lib = prefix / "lib"
+    (lib / "pkgconfig").mkdir(parents=True)
+    for name in ["libmuster.so", "libmuster.a"]:
+        shutil.copy(built / name, lib)
+    # A script for the linker. Programs of Work Queue link statically, so they run without a search path.
+    (lib / "libwork_queue.a").write_text(f"GROUP ( -l:libmuster.a -ldttools {SYSTEM_LIBRARIES} )\n")
+    (lib / "pkgconfig" / "muster.pc").write_text(
+        "prefix=${pcfiledir}/../..\n"
+        "Name: muster\n"
+        "Description: Run a program thousands of times, on this host and on clusters\n"
+        f"Version: {version}\n"
+        "Cflags: -I${prefix}/include\n"
+        "Libs: -L${prefix}/lib -Wl,-rpath,${prefix}/lib -lmuster\n"
+        f"Libs.private: {SYSTEM_LIBRARIES}\n"
+    )
+    build_dttools(lib / "libdttools.a", version, compiler)
+    add_languages(prefix / "share" / "muster", version)
+    shutil.copytree(ROOT / "examples" / "languages", prefix / "share" / "doc" / "muster" / "examples")
+    for page in ["c.md", "perl.md", "lua.md", "from-work-queue.md"]:
+        shutil.copy(ROOT / "docs" / page, prefix / "share" / "doc" / "muster")
+
+
+def build_dttools(archive: Path, version: str, compiler: list[str]) -> None:
+    """Compiles the helpers that programs of Work Queue call."""
+    options = ["-O2", "-g0", "-fPIC", "-Wall", "-Werror", f'-DMUSTER_VERSION="{version}"', f"-I{SOURCES / 'include' / 'cctools'}"]
+    with tempfile.TemporaryDirectory() as objects:
+        for source in (SOURCES / "dttools").glob("*.c"):
+            subprocess.run([*compiler, *options, "-c", source, "-o", f"{objects}/{source.stem}.o"], check=True)
+        subprocess.run(["ar", "rcs", archive, *sorted(Path(objects).iterdir())], check=True)
+
+
+def add_languages(place: Path, version: str) -> None:
+    """Writes the sources of the packages, with what SWIG makes of the headers. Each host compiles them for its own interpreter."""
+    shutil.copytree(SOURCES / "swig", place / "swig")
+    shutil.copy(SOURCES / "install-language", place)
+    for package, interface, module in [("Muster", "muster", "muster_core"), ("Work_Queue", "work_queue", "work_queue")]:
+        perl = shutil.copytree(SOURCES / "perl" / package, place / "perl" / package)
+        (perl / "Makefile.PL").write_text((SOURCES / "perl" / "Makefile.PL").read_text().replace("@VERSION@", version))
+        swig(interface, "-perl5", "-outdir", perl / "lib", "-o", perl / f"{module}_wrap.c")
+    lua = shutil.copytree(SOURCES / "lua", place / "lua")
+    rockspec = (lua / "muster.rockspec").rename(lua / f"muster-{version}-1.rockspec")
+    rockspec.write_text(rockspec.read_text().replace("@VERSION@", version))
+    swig("muster", "-lua", "-nomoduleglobal", "-o", lua / "muster_core_wrap.c")
+
+
+def swig(interface: str, *options: str | Path) -> None:
+    """Runs SWIG for an interface file."""
+    subprocess.run(["swig", "-DSWIGWORDSIZE64", "-Iinclude", "-Iinclude/cctools", *options, f"swig/{interface}.i"], cwd=SOURCES, check=True)

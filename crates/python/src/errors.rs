@@ -1,0 +1,45 @@
+//! Converts errors to Python's exceptions.
+
+use std::io;
+use std::path::Path;
+
+use muster_client::queue::CallError;
+use pyo3::create_exception;
+use pyo3::exceptions::{PyConnectionError, PyOSError, PyRuntimeError, PyValueError};
+use pyo3::prelude::*;
+
+create_exception!(
+    muster._core,
+    MusterError,
+    PyRuntimeError,
+    "An error of Muster, described in one sentence."
+);
+
+/// Returns the exception for an error of a queue.
+pub fn to_python(error: impl Into<CallError>) -> PyErr {
+    match error.into() {
+        CallError::Invalid(text) => value_error(text),
+        CallError::File(error) => file_error(&error.path, error.source),
+        CallError::System(error) => error.into(),
+        CallError::Unreachable(text) => PyConnectionError::new_err(text),
+        CallError::Failed(failed) => MusterError::new_err(failed.0),
+        error @ CallError::Forked => PyRuntimeError::new_err(error.to_string()),
+    }
+}
+
+/// Returns Python's `ValueError`.
+pub fn value_error(text: impl Into<String>) -> PyErr {
+    PyValueError::new_err(text.into())
+}
+
+/// Returns Python's `OSError` for a file, with its error number and path.
+fn file_error(path: &Path, error: io::Error) -> PyErr {
+    match error.raw_os_error() {
+        Some(code) => {
+            let text = error.to_string();
+            let text = text.split(" (os error").next().unwrap_or_default();
+            PyOSError::new_err((code, text.to_owned(), path.to_string_lossy().into_owned()))
+        }
+        None => io::Error::new(error.kind(), format!("{}: {error}", path.display())).into(),
+    }
+}
