@@ -558,7 +558,7 @@ struct work_queue *work_queue_ssl_create(int port, const char *key, const char *
 void work_queue_delete(struct work_queue *queue);
 
 /**
- * Returns the port that workers connect to.
+ * Returns the port that workers connect to. A forked child may call it, to become a worker.
  */
 int work_queue_port(struct work_queue *queue);
 

@@ -23,6 +23,7 @@ pub struct work_queue {
     state: Arc<QueueState>,
     /// Its name in the form that `work_queue_name` returns.
     pub name: Mutex<OwnedText>,
+    port: u16,
     watches_children: AtomicBool,
 }
 
@@ -52,7 +53,9 @@ pub extern "C" fn work_queue_create(port: c_int) -> Option<Box<work_queue>> {
             .as_ref()
             .map(OwnedText::new)
             .unwrap_or_default();
+        let port = manager.lock()?.listener.queue.address().port();
         Ok(Box::new(work_queue {
+            port,
             state: Arc::new(QueueState {
                 manager,
                 tasks: Mutex::default(),
@@ -94,13 +97,10 @@ pub extern "C" fn work_queue_delete(queue: Option<Box<work_queue>>) {
     });
 }
 
-/// Returns the port that workers connect to.
+/// Returns the port that workers connect to. A forked child may call it, to become a worker.
 #[unsafe(no_mangle)]
 pub extern "C" fn work_queue_port(queue: Option<&work_queue>) -> c_int {
-    with("port", queue, |manager| {
-        Ok(manager.listener.queue.address().port().into())
-    })
-    .unwrap_or(0)
+    checked("port", || Ok(present(queue)?.port.into())).unwrap_or(0)
 }
 
 /// Submits a task, which belongs to the queue until it comes back. Returns its id; 0 on an error. A task that cannot run comes back as

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_proto::os_text;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::OutputLocation;
 use muster_proto::{RelPath, TaskId};
@@ -202,7 +203,7 @@ fn split_path(name: &str) -> (&str, &str) {
 
 /// Returns the directory of a download and its target there; `None` if the path has no valid file name.
 fn download_target<'a>(path: &'a Path, file: &ReturnedFile) -> Option<(&'a Path, DownloadTarget)> {
-    let name = RelPath::new(path.file_name()?.to_str()?).ok()?;
+    let name = RelPath::new(&os_text::encode(path.file_name()?.as_encoded_bytes())).ok()?;
     let target = DownloadTarget {
         name,
         file: file.file,

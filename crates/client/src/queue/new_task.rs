@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use muster_proto::limits::{
-    BODY_BYTES_MAX, ENVIRONMENT_MAX, FILES_PER_TASK_MAX, PREFERRED_MAX, TEXT_BYTES_MAX,
+    BODY_BYTES_MAX, ENVIRONMENT_MAX, FILES_PER_TASK_MAX, HOST_BYTES_MAX, NAME_BYTES_MAX,
+    PREFERRED_MAX, TEXT_BYTES_MAX,
 };
 use muster_proto::task::{
     Argv, Command, Dependency, InputKind, OutputFile, OutputLocation, OutputNeed, Policy,
@@ -191,16 +192,31 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
     if pairs
         .clone()
         .any(|(name, value)| is_long(name) || is_long(value))
-        || is_long(&template.category)
     {
         return Err(CallError::invalid(format!(
-            "a variable or category has at most {TEXT_BYTES_MAX} bytes; give longer texts as files"
+            "a variable has at most {TEXT_BYTES_MAX} bytes; give longer texts as files"
         )));
     }
     for (name, value) in pairs {
-        if name.is_empty() || name.contains(['=', '\0']) || value.contains('\0') {
+        if name.is_empty()
+            || name.contains('=')
+            || name.contains(char::is_control)
+            || value.contains('\0')
+        {
             return Err(CallError::invalid(format!(
-                "{name:?} cannot be set: a variable's name has no '=' and no part of it a NUL"
+                "{name:?} cannot be set: a variable's name has no '=' or control character, and its value no NUL"
+            )));
+        }
+    }
+    let hosts = template
+        .policy
+        .preferred
+        .iter()
+        .map(|host| ("host", host, HOST_BYTES_MAX));
+    for (kind, name, bytes_max) in hosts.chain([("category", &template.category, NAME_BYTES_MAX)]) {
+        if name.len() > bytes_max || name.contains(char::is_control) {
+            return Err(CallError::invalid(format!(
+                "the name of a {kind} has at most {bytes_max} bytes and no control character"
             )));
         }
     }

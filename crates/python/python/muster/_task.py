@@ -163,7 +163,7 @@ class Task(_files.Maker):
         category = self.category
         if category is None:
             program = self.words[0] if len(self.words) == 1 else _program(self.command)
-            category = program.rpartition("/")[2] or "task"
+            category = program.rpartition("/")[2].encode(errors="replace")[:64].decode(errors="ignore") or "task"
         return template(
             env={**environment(), **self.env} if self.in_place else self.env,
             place=os.getcwd() if self.in_place else None,
