@@ -5,7 +5,7 @@
 
 use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::outcome::{Failure, ReturnedFile, RunResult};
-use muster_proto::task::{InputFile, InputKind, OutputLocation};
+use muster_proto::task::{GO_ON, InputFile, InputKind, OutputLocation};
 use muster_proto::{HERE, RelPath, TaskId};
 
 use crate::{Effect, Master, MasterEvent};
@@ -59,6 +59,3 @@ pub(crate) fn saved_files(ran: &RunResult) -> Vec<InputFile> {
     };
     ran.outputs.iter().filter_map(input).collect()
 }
-
-/// The exit code by which programs ask to be started again with what they have saved, as under HTCondor.
-const GO_ON: i32 = 85;

@@ -106,7 +106,14 @@ impl Master {
                     .values_mut()
                     .for_each(|watcher| watcher.add_outcome(outcome.task));
             }
+            let tasks = outcomes.iter().map(|outcome| outcome.task);
+            let jobs: Vec<TaskId> = tasks
+                .filter(|task| self.state.batch_job(*task).is_some())
+                .collect();
             self.record(MasterEvent::Accounted(outcomes), out);
+            if !jobs.is_empty() {
+                self.record(MasterEvent::Delivered(jobs), out);
+            }
         }
         for digest in recomputed {
             self.requeue_waiting(digest);

@@ -128,6 +128,7 @@ impl EndedTask {
     pub fn record(&self, ended_ms: Option<u64>) -> TaskRecord {
         let mut record = TaskRecord::ended(&self.outcome, &self.argv, ended_ms);
         record.category.clone_from(&self.template.category);
+        record.batch_job = self.template.batch_job().map(str::to_owned);
         record.cores_milli = self.template.resources.cores_milli;
         record.fast_abort_percent = self.template.policy.fast_abort_percent;
         if let OutcomeKind::Ran { ran, .. } = &self.outcome.kind {
@@ -236,6 +237,14 @@ impl LogEntry {
 }
 
 impl DurableState {
+    /// The description of an open task's batch job.
+    pub(crate) fn batch_job(&self, task: TaskId) -> Option<&str> {
+        self.templates
+            .get(&self.open.get(&task)?.template)?
+            .template
+            .batch_job()
+    }
+
     /// The command line of a task.
     fn argv(&self, task: &OpenTask) -> Argv {
         if !task.body.argv.is_empty() {
@@ -271,6 +280,7 @@ impl Master {
         let category = shared.map(|shared| shared.template.category.clone());
         let record = TaskRecord {
             category: category.unwrap_or_default(),
+            batch_job: self.state.batch_job(task).map(str::to_owned),
             ..TaskRecord::waiting(task, &self.state.argv(open))
         };
         let live = self.live_tasks.get(&task);

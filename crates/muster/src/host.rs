@@ -33,7 +33,7 @@ pub fn job_time_left() -> Option<Span> {
     let job = variable("SLURM_JOB_ID")?;
     let (sender, answer) = mpsc::channel();
     thread::spawn(move || {
-        let mut command = Command::new("squeue");
+        let mut command = Command::new(muster_slurm::real_program("squeue", None).ok()?);
         command.args(["--noheader", "--format=%L", "--jobs", &job]);
         // If it took too long, nothing waits for this.
         command

@@ -254,6 +254,9 @@ fn main() -> process::ExitCode {
     {
         muster_executor::run_fork_server();
     }
+    if let Some(code) = muster_slurm::run(env::args_os().collect()) {
+        return code.into();
+    }
     let muster = parse_arguments().unwrap_or_else(|mut error| {
         if error.kind() == ErrorKind::UnknownArgument {
             // It would become a word of the command.

@@ -33,6 +33,28 @@ pub struct Template {
 /// The variable that is set in the environment of tasks if slow ones may run a second time while the first goes on.
 pub const SECOND_RUNS: &str = "MUSTER_SECOND_RUNS";
 
+/// The variable with the description of a batch job. A master copies it into the records of the job's tasks, and keeps their outcomes
+/// for no user: batch systems are asked for their jobs.
+pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
+/// Bytes of such a description.
+pub const BATCH_JOB_BYTES_MAX: usize = 8 << 10;
+
+impl Template {
+    /// The description of its batch job, if its tasks are one.
+    pub fn batch_job(&self) -> Option<&str> {
+        // Jobs are requeued by way of checkpoints. Other tasks cost no search.
+        let variables = self
+            .command
+            .saves_checkpoints()
+            .then_some(&self.environment)?;
+        let (_, job) = variables.iter().find(|(name, _)| name == BATCH_JOB)?;
+        (job.len() <= BATCH_JOB_BYTES_MAX).then_some(job)
+    }
+}
+
+/// The exit code by which programs ask to be started again with what they have saved, as under HTCondor.
+pub const GO_ON: i32 = 85;
+
 /// The kind of execution of an attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {

@@ -60,6 +60,9 @@ pub struct TaskRecord {
     /// Its category.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub category: String,
+    /// The description of its batch job, if `sbatch` has submitted it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch_job: Option<String>,
     /// Its program and arguments, as many as there is room for.
     #[serde(default)]
     pub command: Vec<String>,
@@ -132,6 +135,7 @@ impl TaskRecord {
             cpu: Span::ZERO,
             memory_bytes: 0,
             cores_milli: 0,
+            batch_job: None,
             input_bytes: 0,
             output_bytes: 0,
             fast_abort_percent: None,

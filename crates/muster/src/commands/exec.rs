@@ -55,6 +55,9 @@ pub struct ExecArgs {
     /// Cores that it needs
     #[arg(long, default_value = "1", value_parser = parse_cores)]
     cores: u32,
+    /// GPUs that it needs
+    #[arg(long, default_value_t = 0)]
+    gpus: u32,
     /// Memory that it needs
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
@@ -116,6 +119,7 @@ impl ExecArgs {
                 outputs: self.outputs.clone(),
                 resources: Resources {
                     cores_milli: self.cores,
+                    gpus: self.gpus,
                     memory_bytes: self.memory.unwrap_or(0),
                     ..Resources::default()
                 },

@@ -69,11 +69,14 @@ const NAMES: [OldName; 15] = [
     old("sand_align_kernel", &["sand", "align-kernel"]),
 ];
 
-/// Make links under the names of Makeflow, Work Queue, All-Pairs, Wavefront and SAND, for scripts that call these
+/// Make links under the names of Makeflow, Work Queue, All-Pairs, Wavefront and SAND, or of Slurm, for scripts that call these
 #[derive(Args, Debug)]
 pub struct LinksArgs {
     /// The directory, which belongs into PATH
     directory: PathBuf,
+    /// Make sbatch, squeue and Slurm's other commands instead, which run their jobs on Muster
+    #[arg(long)]
+    slurm: bool,
 }
 
 /// Makes the links.
@@ -81,7 +84,11 @@ pub fn links(args: &LinksArgs) -> Result<ExitCode, CommandError> {
     let directory = &args.directory;
     fs::create_dir_all(directory).map_err(|source| FileError::new(directory, source))?;
     let program = env::current_exe().map_err(SystemError)?;
-    for OldName { name, .. } in NAMES {
+    let names: Vec<&str> = match args.slurm {
+        true => muster_slurm::NAMES.into(),
+        false => NAMES.map(|old| old.name).into(),
+    };
+    for name in &names {
         let link = directory.join(name);
         match fs::read_link(&link) {
             Ok(before) if before == program => continue,
@@ -97,7 +104,6 @@ pub fn links(args: &LinksArgs) -> Result<ExitCode, CommandError> {
         }
         symlink(&program, &link).map_err(|source| FileError::new(&link, source))?;
     }
-    let names: Vec<&str> = NAMES.iter().map(|old| old.name).collect();
     print(&format!("{}: {}\n", directory.display(), names.join(" ")))
 }
 

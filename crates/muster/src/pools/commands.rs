@@ -84,6 +84,7 @@ fn try_run(
     };
     // A command may leave processes behind that keep a pipe open.
     let (mut stdout, mut stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    let program = muster_slurm::real_program(program, environment.get("PATH").map(String::as_str))?;
     let mut child = Command::new(program)
         .args(args)
         .envs(environment)

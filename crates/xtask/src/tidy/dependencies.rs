@@ -16,7 +16,8 @@ pub const PURE: [&str; 10] = [
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
 /// Crates of the workspace that do IO; no pure crate may depend on them.
-const IMPURE: [&str; 9] = [
+const IMPURE: [&str; 10] = [
+    "muster-slurm",
     "muster-capi",
     "muster-store",
     "muster-transport",
@@ -33,7 +34,8 @@ const WORLDLY: [&str; 4] = ["tokio", "quinn", "mio", "socket2"];
 
 /// Asynchronous crates, and the packages that may name them.
 const ASYNC: [&str; 2] = ["tokio", "quinn"];
-const ASYNC_ALLOWED: [&str; 9] = [
+const ASYNC_ALLOWED: [&str; 10] = [
+    "muster-slurm",
     "muster-transport",
     "muster-transfer",
     "muster-node",

@@ -1,0 +1,79 @@
+//! `sacctmgr` and `sshare`: list the user.
+//!
+//! Muster accepts any account. So the user has none here: workflow systems refuse all but those that are listed, if there are some.
+
+use anyhow::{Result, ensure};
+use clap::Parser;
+
+use crate::CLUSTER;
+use crate::host::user_name;
+use crate::table::{Field, Layout, ListStyle, named, print};
+
+/// List the user; Muster accepts any account
+#[derive(Parser, Debug)]
+pub struct ManagerArgs {
+    /// list user [NAME] [format=FIELDS]
+    #[arg(required = true)]
+    words: Vec<String>,
+    /// With associations
+    #[arg(short = 's', long = "associations")]
+    _associations: bool,
+    #[command(flatten)]
+    style: ListStyle,
+}
+
+/// List the user; Muster accepts any account
+#[derive(Parser, Debug)]
+pub struct ShareArgs {
+    /// Only users are listed
+    #[arg(short = 'U', long = "Users")]
+    _only_users: bool,
+    /// This user instead of you
+    #[arg(short = 'u', long)]
+    users: Option<String>,
+    /// Fields
+    #[arg(short = 'o', long, default_value = "Account,User")]
+    format: String,
+    #[command(flatten)]
+    style: ListStyle,
+}
+
+pub fn sacctmgr(args: &ManagerArgs) -> Result<u8> {
+    let words: Vec<String> = args.words.iter().map(|word| word.to_lowercase()).collect();
+    let is_list = matches!(&words[..], [verb, what, ..] if ["list", "show"].contains(&verb.as_str()) && ["user", "assoc"].iter().any(|known| what.starts_with(known)));
+    ensure!(
+        is_list,
+        "Muster has no `{}`, only list user",
+        args.words.join(" ")
+    );
+    let format = words
+        .iter()
+        .find_map(|word| word.strip_prefix("format="))
+        .unwrap_or("User,Account");
+    let names = args.words[2..]
+        .iter()
+        .map(|word| word.trim_start_matches("name=").trim_start_matches("user="));
+    let name = names.rev().find(|word| {
+        !word.contains('=') && !["where", "withassoc"].contains(&word.to_lowercase().as_str())
+    });
+    print(
+        &Layout::of_list(format, FIELDS)?
+            .list(&[name.map_or_else(user_name, str::to_owned)], &args.style),
+    )
+}
+
+pub fn sshare(args: &ShareArgs) -> Result<u8> {
+    print(
+        &Layout::of_list(&args.format, FIELDS)?
+            .list(&[args.users.clone().unwrap_or_else(user_name)], &args.style),
+    )
+}
+
+const FIELDS: &[Field<String>] = &[
+    named("User", 10, String::clone),
+    named("Cluster", 10, |_| CLUSTER.to_owned()),
+    named("Account", 10, |_| String::new()),
+    named("DefaultAccount", 10, |_| String::new()),
+    named("Partition", 10, |_| String::new()),
+    named("QOS", 20, |_| String::new()),
+];

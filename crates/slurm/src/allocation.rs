@@ -1,0 +1,210 @@
+//! One job with its number: its variables, and the files of its streams.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use anyhow::{Context as _, Result};
+use serde::{Deserialize, Serialize};
+
+use crate::CLUSTER;
+use crate::host::{host_name, os_string};
+use crate::job::{Element, Job};
+use crate::spool::JobFiles;
+
+/// The variable by which `srun` knows its job. Some workflow systems remove those of Slurm.
+pub const VARIABLE: &str = "MUSTER_SLURM_JOB";
+
+/// A job, or one job of an array.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Allocation {
+    pub number: u64,
+    pub element: Option<Element>,
+    pub job: Rc<Job>,
+}
+
+/// A task of a step.
+#[derive(Clone, Copy, Debug)]
+pub struct StepTask {
+    pub step: u32,
+    pub rank: u32,
+}
+
+impl Allocation {
+    /// The number of its array, or else its own.
+    pub fn array_number(&self) -> u64 {
+        self.number
+            .saturating_sub(self.element.map_or(0, |element| element.position))
+    }
+
+    /// Such as `12`, or `12_3` within an array.
+    pub fn id(&self) -> String {
+        match self.element {
+            Some(element) => format!("{}_{}", self.array_number(), element.index),
+            None => self.number.to_string(),
+        }
+    }
+
+    pub fn files(&self) -> JobFiles {
+        JobFiles::new(&self.job.spool, self.number)
+    }
+
+    /// The variables that describe it on this host.
+    pub fn variables(&self) -> Result<BTreeMap<String, String>> {
+        let job = &self.job;
+        let mut variables = BTreeMap::from([
+            (VARIABLE.to_owned(), serde_json::to_string(self)?),
+            ("SLURMD_NODENAME".to_owned(), host_name()),
+        ]);
+        let mut set = |names: &str, value: &dyn ToString| {
+            variables.extend(
+                names
+                    .split(' ')
+                    .map(|name| (format!("SLURM_{name}"), value.to_string())),
+            );
+        };
+        set("JOB_ID JOBID", &self.number);
+        set("JOB_NAME", &job.name);
+        set("JOB_USER", &job.user);
+        set("JOB_UID", &job.uid);
+        set("SUBMIT_HOST", &job.submit_host);
+        set("CLUSTER_NAME", &CLUSTER);
+        set("JOB_NODELIST NODELIST", &host_name());
+        set("JOB_NUM_NODES NNODES", &1);
+        set("NODEID PROCID LOCALID", &0);
+        set("CPUS_ON_NODE JOB_CPUS_PER_NODE", &job.cores());
+        set("TASKS_PER_NODE", &job.tasks.unwrap_or(1));
+        let asked = [
+            ("NTASKS NPROCS", job.tasks.unwrap_or(0).into()),
+            ("CPUS_PER_TASK", job.cpus_per_task.unwrap_or(0).into()),
+            ("GPUS GPUS_ON_NODE", job.gpus.into()),
+            ("MEM_PER_NODE", job.memory_mib),
+        ];
+        asked
+            .iter()
+            .filter(|(_, amount)| *amount > 0)
+            .for_each(|(names, amount)| set(names, amount));
+        for label in ["partition", "account", "qos"]
+            .into_iter()
+            .filter(|label| !job.label(label).is_empty())
+        {
+            set(&format!("JOB_{}", label.to_uppercase()), &job.label(label));
+        }
+        if let Some(element) = self.element {
+            set("ARRAY_JOB_ID", &self.array_number());
+            set("ARRAY_TASK_ID", &element.index);
+        }
+        Ok(variables)
+    }
+
+    /// The files of the script's standard input, output and error.
+    pub fn stream_paths(&self) -> [PathBuf; 3] {
+        let job = &self.job;
+        let usual = if self.element.is_some() {
+            "slurm-%A_%a.out"
+        } else {
+            "slurm-%j.out"
+        };
+        let output = job.output.as_deref().unwrap_or(usual);
+        let patterns = [
+            job.input.as_deref().unwrap_or("none"),
+            output,
+            job.error.as_deref().unwrap_or(output),
+        ];
+        patterns
+            .map(|pattern| Path::new(&os_string(&job.directory)).join(self.expand(pattern, None)))
+    }
+
+    /// Replaces such as `%j` and `%4a` in the name of a file.
+    pub fn expand(&self, pattern: &str, task: Option<StepTask>) -> PathBuf {
+        if pattern == "none" {
+            return "/dev/null".into();
+        }
+        let (mut name, mut rest) = (String::new(), pattern);
+        while let Some((text, after)) = rest.split_once('%') {
+            name += text;
+            let mut letters = after
+                .trim_start_matches(|letter: char| letter.is_ascii_digit())
+                .chars();
+            let width = after[..after.len() - letters.as_str().len()]
+                .parse()
+                .unwrap_or(0)
+                .min(10);
+            let value = letters
+                .next()
+                .and_then(|letter| self.placeholder(letter, width, task));
+            rest = if value.is_some() {
+                letters.as_str()
+            } else {
+                after
+            };
+            name += value.as_deref().unwrap_or("%");
+        }
+        os_string(name + rest).into()
+    }
+
+    fn placeholder(&self, letter: char, width: usize, task: Option<StepTask>) -> Option<String> {
+        let padded = |number: u64| format!("{number:0width$}");
+        Some(match (letter, task) {
+            ('J', Some(task)) => format!("{}.{}", padded(self.number), task.step),
+            ('j' | 'J', _) => padded(self.number),
+            ('A', _) => padded(self.array_number()),
+            ('a', _) => padded(
+                self.element
+                    .map_or(NO_INDEX, |element| element.index)
+                    .into(),
+            ),
+            ('t', Some(task)) => padded(task.rank.into()),
+            ('t' | 'n', _) => padded(0),
+            ('s', _) => task.map_or("batch".to_owned(), |task| padded(task.step.into())),
+            ('x', _) => self.job.name.clone(),
+            ('u', _) => self.job.user.clone(),
+            ('N', _) => host_name(),
+            ('%', _) => "%".to_owned(),
+            _ => return None,
+        })
+    }
+}
+
+/// Opens a file of output, with its directory. Several writers may share it.
+pub fn open_output(path: &Path, job: &Job) -> Result<File> {
+    let open = || {
+        path.parent().map(std::fs::create_dir_all).transpose()?;
+        let file = File::options().create(true).append(true).open(path)?;
+        if !job.appends && file.metadata()?.is_file() {
+            file.set_len(0)?;
+        }
+        std::io::Result::Ok(file)
+    };
+    open().with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// What Slurm writes for the index of a job without an array.
+const NO_INDEX: u32 = u32::MAX - 1;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_of_files_have_numbers_and_a_name_is_not_expanded_again() {
+        let job = Rc::new(Job {
+            name: "50%j".to_owned(),
+            ..Job::default()
+        });
+        let allocation = Allocation {
+            number: 14,
+            element: Some(Element {
+                position: 2,
+                index: 7,
+            }),
+            job,
+        };
+        let name = allocation.expand(
+            "%x-%j-%A_%3a-%J-%t-%%j-%é%",
+            Some(StepTask { step: 1, rank: 3 }),
+        );
+        assert_eq!(name, Path::new("50%j-14-12_007-14.1-3-%j-%é%"));
+    }
+}

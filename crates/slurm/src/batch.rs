@@ -1,0 +1,214 @@
+//! The task of a job: starts its script at a worker, and carries out what commands ask of it.
+//!
+//! The worker enforces the limits, tells all processes of a cancelled job to exit, and ends those that the script leaves behind.
+
+use std::env;
+use std::fs::File;
+use std::io::Write;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, ExitStatus};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use muster_proto::Span;
+use muster_proto::task::{BATCH_JOB, GO_ON, GRACE_DEFAULT};
+use muster_transport::clock::Clock;
+use serde::{Deserialize, Serialize};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::timeout;
+
+use crate::allocation::{Allocation, open_output};
+use crate::host::{host_name, now_s, os_string};
+use crate::job::{Element, Job};
+use crate::spool::{JobFiles, Request, Run};
+
+/// The name of this command.
+pub const NAME: &str = "batch";
+
+/// How a script has ended. The task writes it to standard error, because exit codes have meanings of their own to the master.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScriptEnd {
+    Exit(i32),
+    Signal(i32),
+    /// Its run was interrupted, and it may not run again.
+    Interrupted,
+}
+
+impl ScriptEnd {
+    pub fn of_line(line: &str) -> Option<ScriptEnd> {
+        serde_json::from_str(line).ok()
+    }
+
+    /// Writes it, and returns the exit code of the task.
+    fn report(self) -> Result<u8> {
+        let code = match self {
+            ScriptEnd::Exit(0) => return Ok(0),
+            ScriptEnd::Exit(GO_ON) | ScriptEnd::Interrupted => 1,
+            ScriptEnd::Exit(code) => code,
+            ScriptEnd::Signal(signal) => 128 + signal,
+        };
+        eprintln!("{}", serde_json::to_string(&self)?);
+        Ok(code as u8)
+    }
+}
+
+pub async fn run(words: &[String]) -> Result<u8> {
+    let job: Job = serde_json::from_str(&env::var(BATCH_JOB)?)?;
+    let number = job.number.unwrap_or(env::var("MUSTER_TASK_ID")?.parse()?);
+    let allocation = Allocation {
+        number,
+        element: Element::of_command(words),
+        job: job.into(),
+    };
+    let files = allocation.files();
+    let restarts = files.run().map_or(0, |before| before.restarts + 1);
+    if restarts > 0 && allocation.job.is_never_requeued {
+        return ScriptEnd::Interrupted.report();
+    }
+    files.clear()?;
+    let run = Run {
+        host: host_name(),
+        start_s: now_s(),
+        restarts,
+        is_running: true,
+    };
+    files.write_run(&run)?;
+    let script = start(&allocation, restarts)?;
+    match watch(script, &allocation.job, &files).await? {
+        Some(status) => status
+            .signal()
+            .map_or(
+                ScriptEnd::Exit(status.code().unwrap_or(1)),
+                ScriptEnd::Signal,
+            )
+            .report(),
+        None => {
+            files.write_run(&Run {
+                is_running: false,
+                ..run
+            })?;
+            Ok(GO_ON as u8)
+        }
+    }
+}
+
+fn start(allocation: &Allocation, restarts: u32) -> Result<Child> {
+    let files = allocation.files();
+    let launch = files.launch().context("the files of the job are gone")?;
+    let [input, output, error] = allocation.stream_paths();
+    let (output, mut error) = (
+        open_output(&output, &allocation.job)?,
+        open_output(&error, &allocation.job)?,
+    );
+    let variables = launch
+        .environment
+        .into_iter()
+        .chain(allocation.variables()?);
+    let of_worker = env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_passed_on));
+    let mut command = Command::new(files.script());
+    command
+        .args(launch.arguments.iter().map(os_string))
+        .process_group(0);
+    command
+        .env_clear()
+        .envs(variables.map(|(name, value)| (os_string(name), os_string(value))))
+        .envs(of_worker);
+    command
+        .env("PWD", env::current_dir()?)
+        .envs((restarts > 0).then(|| ("SLURM_RESTART_COUNT", restarts.to_string())));
+    command.stdout(output).stderr(error.try_clone()?);
+    let input = File::open(&input).with_context(|| format!("cannot read {}", input.display()));
+    let started = input.and_then(|input| {
+        command
+            .stdin(input)
+            .spawn()
+            .context("the interpreter of the script cannot be started")
+    });
+    started.inspect_err(|why| drop(writeln!(error, "sbatch: error: {why:#}")))
+}
+
+/// Whether a variable that the worker has given the task describes its attempt or its devices.
+fn is_passed_on(name: &str) -> bool {
+    matches!(
+        name,
+        "MUSTER_TASK_ID" | "MUSTER_ATTEMPT" | "MUSTER_MASTER" | "MUSTER_SITE"
+    ) || name.ends_with("_VISIBLE_DEVICES")
+}
+
+/// Waits for the script, and passes signals on. Returns its status; none if the job is requeued.
+async fn watch(mut script: Child, job: &Job, files: &JobFiles) -> Result<Option<ExitStatus>> {
+    // The script gets SIGTERM from the worker too, and has its time to exit.
+    let (_terminate, mut child_ended) = (
+        signal(SignalKind::terminate())?,
+        signal(SignalKind::child())?,
+    );
+    let clock = Clock::start();
+    let mut warning = job
+        .warning
+        .zip(job.limit_minutes)
+        .map(|(warning, minutes)| {
+            let request = if warning.is_for_script {
+                Request::SignalScript(warning.signal)
+            } else {
+                Request::SignalSteps(warning.signal, None)
+            };
+            // Even a signal that is due at once leaves the script a moment to install its handler.
+            (
+                clock.now() + Span::secs((60 * minutes).saturating_sub(warning.before_s).max(1)),
+                request,
+            )
+        });
+    let (mut handled, mut requeue_at) = (0, None);
+    loop {
+        let (status, requests) = (script.try_wait()?, files.requests());
+        if requests.contains(&Request::Requeue) {
+            let at = *requeue_at.get_or_insert(clock.now() + GRACE_DEFAULT);
+            if status.is_some() || clock.now() >= at {
+                return Ok(None);
+            }
+        } else if status.is_some() {
+            return Ok(status);
+        }
+        let due = warning
+            .take_if(|(at, _)| clock.now() >= *at)
+            .map(|(_, request)| request);
+        for request in requests.iter().copied().skip(handled).chain(due) {
+            send_signal(request, script.id(), files);
+        }
+        handled = handled.max(requests.len());
+        timeout(REQUEST_INTERVAL, child_ended.recv()).await.ok();
+    }
+}
+
+fn send_signal(request: Request, script: u32, files: &JobFiles) {
+    match request {
+        Request::Requeue => send_signal(Request::SignalAll(libc::SIGTERM), script, files),
+        Request::SignalScript(signal) => kill(script.cast_signed(), signal),
+        // Each `srun` in the group passes it on to its step.
+        Request::SignalAll(signal) => signal_group(script, signal),
+        Request::SignalSteps(signal, only) => {
+            let steps = files.steps().filter(|(number, step)| {
+                step.end.is_none() && only.is_none_or(|only| only == *number)
+            });
+            steps
+                .flat_map(|(_, step)| step.groups)
+                .for_each(|group| signal_group(group, signal));
+        }
+    }
+}
+
+/// Sends a signal to a process group, which may have ended.
+pub fn signal_group(group: u32, signal: i32) {
+    // The numbers 0 and 1 would mean other processes.
+    if let Ok(group @ 2..) = i32::try_from(group) {
+        kill(-group, signal);
+    }
+}
+
+fn kill(target: i32, signal: i32) {
+    // SAFETY: the call takes no pointer.
+    unsafe { libc::kill(target, signal) };
+}
+
+/// The time between two looks for requests. Each opens a file on a shared file system.
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);

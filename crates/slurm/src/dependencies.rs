@@ -1,0 +1,114 @@
+//! Turns `--dependency` into the tasks for which a job waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Result, bail, ensure};
+use muster_client::{Client, to_ranges};
+use muster_proto::limits::FILES_PER_TASK_MAX;
+use muster_proto::task::{Dependency, DependencyKind, InputFile};
+use muster_proto::{RelPath, TaskId};
+
+use crate::job::{Element, Job};
+use crate::listing::{ListedJob, list_open};
+use crate::selection::{JobIds, Selection};
+
+/// What the jobs of one `sbatch` wait for.
+#[derive(Debug, Default)]
+pub struct Dependencies {
+    of_all: Vec<Dependency>,
+    by_index: BTreeMap<u32, Vec<Dependency>>,
+}
+
+impl Dependencies {
+    /// Reads such as `afterok:1:2,afterany:3`.
+    pub async fn find(client: &Client, text: &str, job: &Job) -> Result<Dependencies> {
+        ensure!(
+            !text.contains('?'),
+            "--dependency: Muster has no alternatives with ?"
+        );
+        let (mut found, mut word) = (Dependencies::default(), "afterany");
+        for part in text.split(',').filter(|part| !part.is_empty()) {
+            if part == "singleton" {
+                let mut others = list_open(client).await?;
+                others.retain(|other| {
+                    other.is_open() && (&other.job().name, other.job().uid) == (&job.name, job.uid)
+                });
+                found.of_all.extend(on(&others, DependencyKind::Ended));
+                continue;
+            }
+            // A number alone has the type before it.
+            let ids;
+            (word, ids) = part.split_once(':').unwrap_or((word, part));
+            let kind = match word {
+                "afterok" | "aftercorr" => DependencyKind::Succeeded,
+                "afternotok" => DependencyKind::Failed,
+                "afterany" => DependencyKind::Ended,
+                _ => bail!(
+                    "--dependency: Muster has no {word}, only afterok, afternotok, afterany, aftercorr and singleton"
+                ),
+            };
+            let (own, shared): (Vec<_>, Vec<_>) = named(client, ids)
+                .await?
+                .into_iter()
+                .partition(|other| word == "aftercorr" && other.allocation.element.is_some());
+            found.of_all.extend(on(&shared, kind));
+            for other in own {
+                let index = other.allocation.element.map_or(0, |element| element.index);
+                found
+                    .by_index
+                    .entry(index)
+                    .or_default()
+                    .extend(on(&[other], kind));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the inputs by which a job waits.
+    pub fn inputs(&self, element: Option<Element>) -> Result<Box<[InputFile]>> {
+        let indexes = element.map_or(0..=u32::MAX, |element| element.index..=element.index);
+        let all = self
+            .of_all
+            .iter()
+            .chain(self.by_index.range(indexes).flat_map(|(_, own)| own));
+        let inputs = all.enumerate().map(|(place, dependency)| {
+            ensure!(
+                place < FILES_PER_TASK_MAX,
+                "a job has at most {FILES_PER_TASK_MAX} dependencies"
+            );
+            Ok(InputFile::after(
+                RelPath::new(&format!(".after-{place}"))?,
+                *dependency,
+            ))
+        });
+        inputs.collect()
+    }
+}
+
+async fn named(client: &Client, ids: &str) -> Result<Vec<ListedJob>> {
+    let selection = Selection {
+        ids: JobIds::parse(&[ids.replace(':', ",")])?,
+        ..Selection::default()
+    };
+    let jobs = selection.candidates(client).await?;
+    let known: BTreeSet<u64> = jobs
+        .iter()
+        .flat_map(|job| [job.allocation.number, job.allocation.array_number()])
+        .collect();
+    match selection
+        .ids
+        .numbers()
+        .find(|number| !known.contains(number))
+    {
+        Some(unknown) => bail!("Job dependency problem: there is no job {unknown}"),
+        None => Ok(jobs),
+    }
+}
+
+fn on(jobs: &[ListedJob], kind: DependencyKind) -> Vec<Dependency> {
+    let tasks: BTreeSet<TaskId> = jobs.iter().map(|job| job.record.task).collect();
+    to_ranges(tasks)
+        .into_iter()
+        .map(|(first, last)| Dependency { first, last, kind })
+        .collect()
+}

@@ -1,0 +1,59 @@
+//! Values as the commands of Slurm print them.
+
+use crate::host::format_date;
+use crate::job::Job;
+
+/// Such as `00:01:05` or `2-03:00:00`.
+pub fn long_time(seconds: u64) -> String {
+    let time = format!(
+        "{:02}:{:02}:{:02}",
+        seconds / 3_600 % 24,
+        seconds / 60 % 60,
+        seconds % 60
+    );
+    match seconds / 86_400 {
+        0 => time,
+        days => format!("{days}-{time}"),
+    }
+}
+
+/// Such as `1:05` or `3:00:00`.
+pub fn short_time(seconds: u64) -> String {
+    let time = long_time(seconds);
+    let time = time.strip_prefix("00:").unwrap_or(&time);
+    time.strip_prefix('0').unwrap_or(time).to_owned()
+}
+
+/// Returns the time limit of a job, whose seconds `format` writes.
+pub fn time_limit(job: &Job, format: impl Fn(u64) -> String) -> String {
+    job.limit_minutes.map_or("UNLIMITED".to_owned(), |minutes| {
+        format(minutes.saturating_mul(60))
+    })
+}
+
+pub fn date(at_s: Option<u64>, unknown: &str) -> String {
+    at_s.map_or(unknown.to_owned(), format_date)
+}
+
+pub fn memory(job: &Job) -> String {
+    match job.memory_mib {
+        0 => "0".to_owned(),
+        mebibytes if mebibytes.is_multiple_of(1_024) => format!("{}G", mebibytes / 1_024),
+        mebibytes => format!("{mebibytes}M"),
+    }
+}
+
+/// All resources of a job.
+pub fn resources(job: &Job) -> String {
+    let gpus = (job.gpus > 0).then(|| format!(",gres/gpu={}", job.gpus));
+    format!(
+        "cpu={},mem={},node=1{}",
+        job.cores(),
+        memory(job),
+        gpus.unwrap_or_default()
+    )
+}
+
+pub fn or_null(text: &str) -> String {
+    if text.is_empty() { "(null)" } else { text }.to_owned()
+}

@@ -1,0 +1,163 @@
+//! The description of a job, and the tasks that it becomes.
+
+use std::collections::BTreeMap;
+use std::env;
+
+use anyhow::{Result, ensure};
+use muster_proto::task::{
+    Argv, BATCH_JOB, BATCH_JOB_BYTES_MAX, Command, ExtendedProgram, GRACE_DEFAULT, InPlace, Policy,
+    ProgramOption, ProgramSettings, Template,
+};
+use muster_proto::{Resources, Span};
+use serde::{Deserialize, Serialize};
+
+use crate::host::text_of;
+use crate::values::Warning;
+use crate::{INTERNAL, batch};
+
+/// What the jobs of one `sbatch` share. Its JSON is in the event log, so the names of its fields stay.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Job {
+    pub name: String,
+    pub user: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub uid: u32,
+    pub submit_host: String,
+    /// The working directory.
+    pub directory: String,
+    /// The directory with its script; empty for an `srun` outside of jobs.
+    pub spool: String,
+    /// The path of the script that was submitted.
+    #[serde(skip_serializing_if = "is_default")]
+    pub command: String,
+    #[serde(skip_serializing_if = "is_default")]
+    pub output: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub error: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub input: Option<String>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub appends: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub tasks: Option<u32>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub cpus_per_task: Option<u32>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub gpus: u32,
+    /// 0: no limit.
+    #[serde(skip_serializing_if = "is_default")]
+    pub memory_mib: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    pub limit_minutes: Option<u64>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub warning: Option<Warning>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub nice: i32,
+    #[serde(skip_serializing_if = "is_default")]
+    pub is_never_requeued: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    pub dependency: Option<String>,
+    /// The number of an array's jobs that may run at once.
+    #[serde(skip_serializing_if = "is_default")]
+    pub running_max: Option<u32>,
+    /// The number of a job that was requeued after its end. Others have that of their task.
+    #[serde(skip_serializing_if = "is_default")]
+    pub number: Option<u64>,
+    /// The options that have no effect, by name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub labels: BTreeMap<String, String>,
+}
+
+/// A job of an array.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Element {
+    /// Its number less that of the array.
+    pub position: u64,
+    pub index: u32,
+}
+
+impl Job {
+    pub fn cores(&self) -> u32 {
+        self.tasks
+            .unwrap_or(1)
+            .saturating_mul(self.cpus_per_task.unwrap_or(1))
+    }
+
+    /// Returns the value of an option that has no effect; empty if it was not given.
+    pub fn label(&self, name: &str) -> &str {
+        let default = if name == "partition" {
+            crate::CLUSTER
+        } else {
+            ""
+        };
+        self.labels.get(name).map_or(default, String::as_str)
+    }
+
+    /// Returns the template of its tasks.
+    pub fn template(&self, place: InPlace) -> Result<Template> {
+        let description = serde_json::to_string(self)?;
+        ensure!(
+            description.len() <= BATCH_JOB_BYTES_MAX,
+            "the names, paths and comment of a job have at most {BATCH_JOB_BYTES_MAX} bytes"
+        );
+        let settings = ProgramSettings {
+            argv: task_command(None)?,
+            grace: GRACE_DEFAULT,
+            streams: Vec::new(),
+            in_place: Some(place),
+            running_max: self.running_max,
+        };
+        Ok(Template {
+            // A task that asks to go on keeps its number, as a requeued job does.
+            command: Command::Extended(Box::new(ExtendedProgram {
+                settings,
+                options: vec![ProgramOption::Checkpoint],
+            })),
+            environment: vec![(BATCH_JOB.to_owned(), description)],
+            inputs: Vec::new(),
+            outputs: Vec::new(),
+            resources: Resources {
+                gpus: self.gpus,
+                memory_bytes: self.memory_mib.saturating_mul(1 << 20),
+                ..Resources::cores(self.cores())
+            },
+            policy: Policy {
+                priority: self.nice.saturating_neg(),
+                wall_max: self.limit_minutes.map(|minutes| Span::secs(60 * minutes)),
+                ..Policy::default()
+            },
+            category: "sbatch".to_owned(),
+        })
+    }
+}
+
+impl Element {
+    /// Reads it from the end of its task's command.
+    pub fn of_command(words: &[String]) -> Option<Element> {
+        let [position, index] = words.last_chunk()?;
+        Some(Element {
+            position: position.parse().ok()?,
+            index: index.parse().ok()?,
+        })
+    }
+}
+
+/// Returns the command of a job's task.
+pub fn task_command(element: Option<Element>) -> Result<Argv> {
+    let mut words = vec![
+        text_of(env::current_exe()?),
+        INTERNAL.to_owned(),
+        batch::NAME.to_owned(),
+    ];
+    words.extend(
+        element
+            .iter()
+            .flat_map(|element| [element.position.to_string(), element.index.to_string()]),
+    );
+    Ok(Argv::new(&words)?)
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}

@@ -1,0 +1,151 @@
+//! The commands of Slurm on a master of Muster, for workflow systems that know Slurm.
+//!
+//! A job is a task that runs in the user's directory, and has the task's number. `sbatch` saves the script in the `spool`, and submits
+//! a task with the job's description (`job`). At a worker the task is `batch`, which starts the script and passes signals on.
+//! The other commands read the master's records of tasks (`listing`), and print their `fields`.
+
+mod accounts;
+mod allocation;
+mod batch;
+mod dependencies;
+mod fields;
+mod host;
+mod job;
+mod json;
+mod listing;
+mod options;
+mod project;
+mod sacct;
+mod sbatch;
+mod scancel;
+mod scontrol;
+mod selection;
+mod sinfo;
+mod spool;
+mod squeue;
+mod srun;
+mod table;
+mod values;
+
+use std::env;
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, bail};
+use clap::Parser;
+use clap::error::{ContextKind, ErrorKind};
+use muster_report::escape::escape_lines;
+
+/// The commands of Slurm that this program is when it is started under their names.
+pub const NAMES: [&str; 9] = [
+    "sbatch", "squeue", "scancel", "sacct", "srun", "sinfo", "scontrol", "sacctmgr", "sshare",
+];
+/// The argument behind which the program names one of these commands to itself.
+const INTERNAL: &str = "__slurm";
+
+/// Runs the command that the arguments of this process name, and returns its exit code; none if it is none of Slurm's.
+pub fn run(mut words: Vec<OsString>) -> Option<u8> {
+    let is_internal = words.get(1).is_some_and(|word| word == INTERNAL);
+    if is_internal {
+        words.drain(..2);
+    }
+    let name = Path::new(words.first()?).file_name()?.to_str()?.to_owned();
+    if !is_internal && !NAMES.contains(&name.as_str()) {
+        return None;
+    }
+    let words: Vec<String> = words.iter().map(host::text_of).collect();
+    Some(dispatch(&name, &words).unwrap_or_else(|error| report(&name, &error)))
+}
+
+/// Returns the program to start for a command of a batch system. For those of Slurm, links to Muster in the search path are skipped.
+///
+/// # Errors
+/// There is no other.
+pub fn real_program(name: &str, search_path: Option<&str>) -> io::Result<PathBuf> {
+    if !NAMES.contains(&name) {
+        return Ok(name.into());
+    }
+    let search_path = search_path
+        .map(OsString::from)
+        .or_else(|| env::var_os("PATH"))
+        .unwrap_or_default();
+    let own = env::current_exe()?;
+    let is_real = |path: &PathBuf| {
+        path.canonicalize()
+            .is_ok_and(|found| found != own && !found.ends_with("muster"))
+    };
+    let found = env::split_paths(&search_path)
+        .map(|dir| dir.join(name))
+        .find(is_real);
+    found.ok_or_else(|| io::Error::from_raw_os_error(libc::ENOENT))
+}
+
+fn dispatch(name: &str, words: &[String]) -> Result<u8> {
+    if words
+        .get(1)
+        .is_some_and(|word| word == "-V" || word == "--version")
+    {
+        return table::print(&format!("slurm {SLURM_VERSION}\n"));
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        match name {
+            "sbatch" => sbatch::sbatch(words).await,
+            "squeue" => squeue::squeue(parse(words)?).await,
+            "scancel" => scancel::scancel(parse(words)?).await,
+            "sacct" => sacct::sacct(parse(words)?).await,
+            "srun" => srun::srun(words).await,
+            "sinfo" => sinfo::sinfo(parse(words)?).await,
+            "scontrol" => scontrol::scontrol(parse(words)?).await,
+            "sacctmgr" => accounts::sacctmgr(&parse(words)?),
+            "sshare" => accounts::sshare(&parse(words)?),
+            batch::NAME => batch::run(words).await,
+            _ => bail!("there is no such command"),
+        }
+    })
+}
+
+/// Parses options as Slurm does: the last of two counts, long ones may be shortened, and `-h` is not help.
+fn parse<T: Parser>(words: &[String]) -> Result<T, clap::Error> {
+    let help = clap::Arg::new("help")
+        .long("help")
+        .action(clap::ArgAction::Help)
+        .help("Print help");
+    let command = T::command()
+        .args_override_self(true)
+        .infer_long_args(true)
+        .disable_help_flag(true)
+        .arg(help);
+    T::from_arg_matches(&command.try_get_matches_from(words)?)
+}
+
+/// Prints an error, and returns Slurm's exit code for it.
+fn report(name: &str, error: &anyhow::Error) -> u8 {
+    let Some(usage) = error.downcast_ref::<clap::Error>() else {
+        eprintln!("{name}: error: {}", escape_lines(&format!("{error:#}")));
+        return 1;
+    };
+    match usage.get(ContextKind::InvalidArg) {
+        _ if !usage.use_stderr() => return usage.print().is_err().into(),
+        Some(option) if usage.kind() == ErrorKind::UnknownArgument => {
+            let option = escape_lines(&option.to_string());
+            eprintln!(
+                "{name}: unrecognized option '{option}'\nThis {name} is Muster's. \"{name} --help\" lists the options that it has."
+            );
+        }
+        _ => eprint!("{name}: {}", escape_lines(&usage.to_string())),
+    }
+    if matches!(name, "sbatch" | "srun") {
+        255
+    } else {
+        1
+    }
+}
+
+/// The release of Slurm whose formats the commands have.
+const SLURM_VERSION: &str = "22.05.8";
+/// The name of the cluster, and of its partition.
+const CLUSTER: &str = "muster";

@@ -1,0 +1,238 @@
+//! Reads jobs from a master's records of tasks, and gives them the states of Slurm.
+
+use std::cell::OnceCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use anyhow::{Context as _, Result};
+use muster_client::Client;
+use muster_proto::TaskId;
+use muster_proto::outcome::{Failure, Resource};
+use muster_proto::task_record::{TaskRecord, TaskState};
+
+use crate::allocation::Allocation;
+use crate::batch::ScriptEnd;
+use crate::host::now_s;
+use crate::job::{Element, Job};
+use crate::spool::Run;
+
+/// A job with its state.
+#[derive(Debug)]
+pub struct ListedJob {
+    pub allocation: Allocation,
+    /// The record of its latest task.
+    pub record: TaskRecord,
+    run: OnceCell<Option<Run>>,
+}
+
+/// A state of Slurm: its name and its abbreviation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct State(pub &'static str, pub &'static str);
+
+impl State {
+    pub const PENDING: State = State("PENDING", "PD");
+    pub const RUNNING: State = State("RUNNING", "R");
+    pub const COMPLETED: State = State("COMPLETED", "CD");
+    pub const FAILED: State = State("FAILED", "F");
+    pub const CANCELLED: State = State("CANCELLED", "CA");
+    pub const TIMEOUT: State = State("TIMEOUT", "TO");
+    pub const OUT_OF_MEMORY: State = State("OUT_OF_MEMORY", "OOM");
+    pub const NODE_FAIL: State = State("NODE_FAIL", "NF");
+}
+
+/// Returns the known jobs from a number on, in order.
+pub async fn list_from(client: &Client, first: u64) -> Result<Vec<ListedJob>> {
+    Ok(jobs_of(records(client, first, u64::MAX).await?))
+}
+
+/// Returns the jobs that have not ended, and some that have. It reads back only as far as the oldest open task.
+pub async fn list_open(client: &Client) -> Result<Vec<ListedJob>> {
+    let tasks = client.status().await?.tasks;
+    let (mut found, mut last, mut missing) =
+        (Vec::new(), tasks.submitted, tasks.waiting + tasks.leased);
+    while missing > 0 && last > 0 {
+        let before = last.saturating_sub(PAGE_TASKS);
+        let page = records(client, before + 1, last).await?;
+        missing =
+            missing.saturating_sub(page.iter().filter(|record| is_open(record)).count() as u64);
+        found.push(page);
+        last = before;
+    }
+    Ok(jobs_of(found.into_iter().rev().flatten()))
+}
+
+/// Returns the records of a range. Those of ended tasks that are no jobs are left out.
+async fn records(client: &Client, mut first: u64, last: u64) -> Result<Vec<TaskRecord>> {
+    let mut found = Vec::new();
+    while first <= last {
+        let page = client.list_tasks(TaskId(first), TaskId(last)).await?;
+        let page = page.context("the master is of an earlier release: restart it with this one")?;
+        let Some(end) = page.last() else { break };
+        first = end.task.0 + 1;
+        found.extend(
+            page.into_iter()
+                .filter(|record| record.batch_job.is_some() || is_open(record)),
+        );
+    }
+    Ok(found)
+}
+
+fn jobs_of(records: impl IntoIterator<Item = TaskRecord>) -> Vec<ListedJob> {
+    let (mut jobs, oldest_s) = (BTreeMap::new(), now_s().saturating_sub(KNOWN_S));
+    // The jobs of an array follow each other, and share one description.
+    let mut latest: (String, Option<Rc<Job>>) = Default::default();
+    for mut record in records {
+        let Some(description) = record.batch_job.take() else {
+            continue;
+        };
+        if description != latest.0 {
+            (latest.1, latest.0) = (serde_json::from_str(&description).ok(), description);
+        }
+        let Some(job) = latest.1.clone() else {
+            continue;
+        };
+        let number = job.number.unwrap_or(record.task.0);
+        let allocation = Allocation {
+            number,
+            element: Element::of_command(&record.command),
+            job,
+        };
+        jobs.insert(
+            number,
+            ListedJob {
+                allocation,
+                record,
+                run: OnceCell::new(),
+            },
+        );
+    }
+    jobs.into_values()
+        .filter(|job| job.end_s().is_none_or(|end_s| end_s >= oldest_s))
+        .collect()
+}
+
+fn is_open(record: &TaskRecord) -> bool {
+    matches!(record.state, TaskState::Waiting | TaskState::Running)
+}
+
+impl ListedJob {
+    pub fn job(&self) -> &Job {
+        &self.allocation.job
+    }
+
+    pub fn is_open(&self) -> bool {
+        is_open(&self.record)
+    }
+
+    /// Its latest run, if there was one and this user may read it.
+    pub fn run(&self) -> Option<&Run> {
+        self.run
+            .get_or_init(|| self.allocation.files().run())
+            .as_ref()
+    }
+
+    pub fn state(&self) -> State {
+        // Workers hold tasks ahead, so the job says when it has begun. Those of other users cannot.
+        let has_begun = || {
+            self.run().map_or_else(
+                || !self.allocation.files().script().exists(),
+                |run| run.is_running,
+            )
+        };
+        match (self.record.state, &self.record.failure) {
+            (TaskState::Running, _) if has_begun() => State::RUNNING,
+            (TaskState::Waiting | TaskState::Running, _) => State::PENDING,
+            (TaskState::Done, _) => State::COMPLETED,
+            (TaskState::Cancelled, _) | (_, Some(Failure::Dependency(_))) => State::CANCELLED,
+            (_, Some(Failure::TimeLimit)) => State::TIMEOUT,
+            (
+                _,
+                Some(Failure::Exhausted {
+                    resource: Resource::Memory,
+                    ..
+                }),
+            ) => State::OUT_OF_MEMORY,
+            (_, Some(Failure::LostTooOften)) => State::NODE_FAIL,
+            _ if ScriptEnd::of_line(&self.record.stderr) == Some(ScriptEnd::Interrupted) => {
+                State::NODE_FAIL
+            }
+            _ => State::FAILED,
+        }
+    }
+
+    /// The exit code of its script, and the signal that ended it.
+    pub fn exit(&self) -> (i32, i32) {
+        match (self.state(), ScriptEnd::of_line(&self.record.stderr)) {
+            (State::FAILED, Some(ScriptEnd::Exit(code))) => (code, 0),
+            (State::FAILED, Some(ScriptEnd::Signal(signal))) => (0, signal),
+            (State::FAILED | State::NODE_FAIL, _) => (1, 0),
+            (State::OUT_OF_MEMORY, _) => (0, 125),
+            _ => (0, 0),
+        }
+    }
+
+    pub fn reason(&self) -> &'static str {
+        match self.state() {
+            State::PENDING
+                if self.job().dependency.is_some() && self.record.state == TaskState::Waiting =>
+            {
+                "Dependency"
+            }
+            State::PENDING => "Resources",
+            State::CANCELLED if self.record.state == TaskState::Failed => {
+                "DependencyNeverSatisfied"
+            }
+            State::FAILED if ScriptEnd::of_line(&self.record.stderr).is_none() => {
+                "JobLaunchFailure"
+            }
+            State::FAILED => "NonZeroExitCode",
+            State::TIMEOUT => "TimeLimit",
+            State::OUT_OF_MEMORY => "OutOfMemory",
+            State::NODE_FAIL => "NodeDown",
+            _ => "None",
+        }
+    }
+
+    /// The host on which it runs or ran.
+    pub fn host(&self) -> Option<&str> {
+        let host = self.run().map_or(&self.record.host, |run| &run.host);
+        (self.state() != State::PENDING && !host.is_empty()).then_some(host)
+    }
+
+    pub fn submit_s(&self) -> Option<u64> {
+        self.record.submitted_ms.map(|ms| ms / 1_000)
+    }
+
+    pub fn start_s(&self) -> Option<u64> {
+        match self.state() {
+            State::RUNNING => self.run().map(|run| run.start_s),
+            _ if self.record.host.is_empty() => None,
+            _ => self
+                .end_s()
+                .map(|end_s| end_s.saturating_sub(self.record.wall.0 / 1_000_000)),
+        }
+    }
+
+    pub fn end_s(&self) -> Option<u64> {
+        // An end that was logged again after a crash has no time.
+        let ended_ms = self.record.ended_ms.or(self.record.submitted_ms);
+        ended_ms.filter(|_| !self.is_open()).map(|ms| ms / 1_000)
+    }
+
+    pub fn elapsed_s(&self) -> u64 {
+        self.start_s().map_or(0, |start_s| {
+            self.end_s().unwrap_or_else(now_s).saturating_sub(start_s)
+        })
+    }
+
+    /// Whether `squeue` and `scontrol` list it without being asked for its number.
+    pub fn is_recent(&self) -> bool {
+        self.end_s().is_none_or(|end_s| end_s + RECENT_S >= now_s())
+    }
+}
+
+/// The time for which an ended job is known.
+pub const KNOWN_S: u64 = 7 * 86_400;
+/// The time for which it is recent: Slurm's `MinJobAge`.
+pub const RECENT_S: u64 = 300;
+const PAGE_TASKS: u64 = 1_000;

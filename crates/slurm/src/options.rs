@@ -1,0 +1,222 @@
+//! The options that `sbatch` and `srun` share.
+
+use std::collections::BTreeMap;
+use std::env;
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use serde::Serialize;
+
+use crate::host::{host_name, text_of, user_id, user_name};
+use crate::job::Job;
+use crate::values::{parse_gpus, parse_gres, parse_mebibytes, parse_minutes};
+
+#[derive(Args, Debug)]
+pub struct JobOptions {
+    /// Name of the job
+    #[arg(short = 'J', long)]
+    pub job_name: Option<String>,
+    /// File for standard output, with %j %J %A %a %x %t %u %N
+    #[arg(short = 'o', long)]
+    pub output: Option<String>,
+    /// File for standard error [default: that for standard output]
+    #[arg(short = 'e', long)]
+    pub error: Option<String>,
+    /// File for standard input
+    #[arg(short = 'i', long)]
+    pub input: Option<String>,
+    /// Whether these files keep their contents
+    #[arg(long, value_parser = ["append", "truncate"])]
+    pub open_mode: Option<String>,
+    /// Working directory
+    #[arg(short = 'D', long, alias = "workdir")]
+    pub chdir: Option<String>,
+    /// Variables of the environment: ALL, NONE, NAME, NAME=VALUE
+    #[arg(long)]
+    pub export: Option<String>,
+    /// Number of nodes, which must be 1
+    #[arg(short = 'N', long)]
+    pub nodes: Option<String>,
+    /// Number of tasks
+    #[arg(short = 'n', long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub ntasks: Option<u32>,
+    /// Number of tasks, unless --ntasks says it
+    #[arg(long, alias = "tasks-per-node", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub ntasks_per_node: Option<u32>,
+    /// Tasks for each GPU
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub ntasks_per_gpu: Option<u32>,
+    /// Cores of each task
+    #[arg(short = 'c', long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub cpus_per_task: Option<u32>,
+    /// Cores for each GPU
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub cpus_per_gpu: Option<u32>,
+    /// Limit of memory
+    #[arg(long, value_parser = parse_mebibytes, overrides_with = "mem_per_cpu")]
+    pub mem: Option<u64>,
+    /// Limit of memory for each core
+    #[arg(long, value_parser = parse_mebibytes)]
+    pub mem_per_cpu: Option<u64>,
+    /// Time limit
+    #[arg(short = 't', long, value_parser = parse_minutes)]
+    pub time: Option<u64>,
+    /// GPUs, as gpu[:TYPE][:COUNT]
+    #[arg(long, value_parser = parse_gres)]
+    pub gres: Option<u32>,
+    /// GPUs, as [TYPE:]COUNT
+    #[arg(short = 'G', long, alias = "gpus-per-node", value_parser = parse_gpus)]
+    pub gpus: Option<u32>,
+    /// GPUs of each task
+    #[arg(long, value_parser = parse_gpus)]
+    pub gpus_per_task: Option<u32>,
+    /// Print errors only
+    #[arg(short = 'Q', long)]
+    pub quiet: bool,
+    #[command(flatten)]
+    labels: Labels,
+}
+
+#[derive(Args, Debug, Serialize)]
+#[command(next_help_heading = "Kept and shown, without an effect")]
+struct Labels {
+    /// Partition
+    #[arg(short = 'p', long)]
+    pub partition: Option<String>,
+    /// Account
+    #[arg(short = 'A', long)]
+    pub account: Option<String>,
+    /// Quality of service
+    #[arg(short = 'q', long)]
+    pub qos: Option<String>,
+    /// Features of nodes
+    #[arg(short = 'C', long)]
+    pub constraint: Option<String>,
+    /// Clusters
+    #[arg(short = 'M', long, alias = "cluster")]
+    pub clusters: Option<String>,
+    /// Reservation
+    #[arg(long)]
+    pub reservation: Option<String>,
+    /// Nodes to avoid
+    #[arg(short = 'x', long)]
+    pub exclude: Option<String>,
+    /// A node of its own
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "yes")]
+    pub exclusive: Option<String>,
+    /// Events for mail
+    #[arg(long)]
+    pub mail_type: Option<String>,
+    /// Address for mail
+    #[arg(long)]
+    pub mail_user: Option<String>,
+    /// Key for accounting
+    #[arg(long)]
+    pub wckey: Option<String>,
+    /// Comment
+    #[arg(long)]
+    pub comment: Option<String>,
+}
+
+impl JobOptions {
+    /// Returns the job that the options describe, in the current directory. `command` gives its default name.
+    pub fn job(&self, command: &str) -> Result<Job> {
+        let least_nodes = self
+            .nodes
+            .as_deref()
+            .and_then(|nodes| nodes.split('-').next());
+        let is_spread = self
+            .ntasks_per_node
+            .is_some_and(|each| self.ntasks > Some(each));
+        ensure!(
+            least_nodes.is_none_or(|least| least == "1") && !is_spread,
+            "--nodes: a job of Muster runs on one node"
+        );
+        let gpus = self.gpus.or(self.gres);
+        let for_gpus = |each: Option<u32>| Some(each?.saturating_mul(gpus?).max(1));
+        let tasks = self
+            .ntasks
+            .or(self.ntasks_per_node)
+            .or(for_gpus(self.ntasks_per_gpu));
+        let labels: BTreeMap<String, Option<String>> =
+            serde_json::from_value(serde_json::to_value(&self.labels)?)?;
+        let mut job = Job {
+            name: self
+                .job_name
+                .as_deref()
+                .or(command.rsplit('/').next())
+                .unwrap_or(command)
+                .to_owned(),
+            user: user_name(),
+            uid: user_id(),
+            submit_host: host_name(),
+            directory: text_of(env::current_dir()?),
+            output: self.output.clone(),
+            error: self.error.clone(),
+            input: self.input.clone(),
+            appends: self.open_mode.as_deref() == Some("append"),
+            tasks,
+            cpus_per_task: self
+                .cpus_per_task
+                .or(for_gpus(self.cpus_per_gpu).map(|cpus| cpus.div_ceil(tasks.unwrap_or(1)))),
+            gpus: gpus.unwrap_or(
+                self.gpus_per_task
+                    .unwrap_or(0)
+                    .saturating_mul(tasks.unwrap_or(1)),
+            ),
+            limit_minutes: self.time.filter(|minutes| *minutes > 0),
+            labels: labels
+                .into_iter()
+                .filter_map(|(name, value)| Some((name, value.filter(|value| !value.is_empty())?)))
+                .collect(),
+            ..Job::default()
+        };
+        ensure!(
+            job.cores() <= CORES_MAX,
+            "a job has at most {CORES_MAX} cores"
+        );
+        job.memory_mib = self.mem.unwrap_or(
+            self.mem_per_cpu
+                .unwrap_or(0)
+                .saturating_mul(job.cores().into()),
+        );
+        Ok(job)
+    }
+
+    /// Returns the variables that `--export` selects. Those by which programs and the master are found always go along.
+    pub fn environment(&self) -> BTreeMap<String, String> {
+        let items = split_unquoted(self.export.as_deref().unwrap_or("ALL"));
+        let is_selected = |name: &str| {
+            ["PATH", "HOME", "USER", "LOGNAME"].contains(&name)
+                || ["MUSTER_", "XDG_", "SLURM_"]
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix))
+                || items
+                    .iter()
+                    .any(|item| item == name || item.eq_ignore_ascii_case("ALL"))
+        };
+        let here = env::vars_os().map(|(name, value)| (text_of(name), text_of(value)));
+        let given = items.iter().filter_map(|item| item.split_once('='));
+        let given = given.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        here.filter(|(name, _)| is_selected(name))
+            .chain(given)
+            .collect()
+    }
+}
+
+/// Splits a list at commas that are not within quotes, and removes the quotes.
+fn split_unquoted(list: &str) -> Vec<String> {
+    let (mut items, mut item, mut quote) = (Vec::new(), String::new(), None);
+    for letter in list.chars() {
+        match (letter, quote) {
+            (',', None) => items.push(std::mem::take(&mut item)),
+            ('"' | '\'', None) if item.is_empty() || item.ends_with('=') => quote = Some(letter),
+            _ if quote == Some(letter) => quote = None,
+            _ => item.push(letter),
+        }
+    }
+    items.push(item);
+    items
+}
+
+const CORES_MAX: u32 = 1_000_000;

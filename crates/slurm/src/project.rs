@@ -1,0 +1,62 @@
+//! Finds the master that stands for the cluster.
+
+use std::env;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail};
+use muster_client::Client;
+use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
+use muster_client::queue::catalog_addresses;
+
+/// Returns `MUSTER_PROJECT`, or else the project of the only master of this host; none if it has none.
+pub fn find_name() -> Result<Option<String>> {
+    if let Some(name) = env::var("MUSTER_PROJECT")
+        .ok()
+        .filter(|name| !name.is_empty())
+    {
+        return Ok(Some(name));
+    }
+    let mut names = projects_here().map_err(|error| anyhow!("{error}"))?;
+    if names.len() > 1 {
+        bail!(
+            "several masters run: set MUSTER_PROJECT to one of {}",
+            names.join(", ")
+        );
+    }
+    Ok(names.pop())
+}
+
+/// The same where there must be one.
+pub fn name() -> Result<String> {
+    find_name()?.ok_or_else(|| {
+        anyhow!(
+            "no master runs: start one with `muster master --project NAME`, or set MUSTER_PROJECT"
+        )
+    })
+}
+
+/// Connects, runs `action`, and disconnects.
+pub async fn with_client<T>(action: impl AsyncFnOnce(&Client) -> Result<T>) -> Result<T> {
+    with_patient_client(CONNECT_TIMEOUT, action).await
+}
+
+/// The same with a master that may be away for this time.
+pub async fn with_patient_client<T>(
+    reconnect_timeout: Duration,
+    action: impl AsyncFnOnce(&Client) -> Result<T>,
+) -> Result<T> {
+    let location = MasterLocation {
+        project: Some(name()?),
+        address: None,
+        catalog: Some(catalog_addresses(None)).filter(|addresses| !addresses.is_empty()),
+        keys: None,
+        includes_runs: false,
+    };
+    let client = location
+        .connect(reconnect_timeout)
+        .await
+        .map_err(|error| anyhow!("{error}"))?;
+    let result = action(&client).await;
+    client.close().await;
+    result
+}

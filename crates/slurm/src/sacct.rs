@@ -1,0 +1,279 @@
+//! `sacct`: lists jobs and their steps, those that have ended included.
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+use std::rc::Rc;
+
+use anyhow::Result;
+use clap::Parser;
+
+use crate::fields::{date, long_time, memory, resources, time_limit};
+use crate::host::{now_s, parse_date};
+use crate::listing::{ListedJob, State};
+use crate::project::with_client;
+use crate::selection::{JobIds, Selection, parse_state};
+use crate::table::{Field, Layout, ListStyle, named, print};
+use crate::{CLUSTER, json};
+
+/// List the jobs of the last seven days at a master of Muster
+#[derive(Parser, Debug)]
+pub struct Args {
+    /// Only these jobs, or steps such as 12.batch
+    #[arg(short, long)]
+    jobs: Vec<String>,
+    /// Only those with these names
+    #[arg(long, value_delimiter = ',')]
+    name: Vec<String>,
+    /// Only those in these states
+    #[arg(short = 's', long, value_parser = parse_state, value_delimiter = ',')]
+    state: Vec<String>,
+    /// Only those of these partitions
+    #[arg(short = 'r', long, value_delimiter = ',')]
+    partition: Vec<String>,
+    /// Only those of these users
+    #[arg(short = 'u', long, alias = "users", value_delimiter = ',')]
+    user: Vec<String>,
+    /// Only those of these accounts
+    #[arg(short = 'A', long, alias = "accounts", value_delimiter = ',')]
+    account: Vec<String>,
+    /// There is one cluster
+    #[arg(short = 'M', long = "clusters", alias = "cluster")]
+    _clusters: Option<String>,
+    /// The jobs of all users are listed
+    #[arg(short = 'a', long = "allusers")]
+    _allusers: bool,
+    /// There is one cluster
+    #[arg(short = 'L', long = "allclusters")]
+    _allclusters: bool,
+    /// Only those that had not ended by then [default: midnight, unless --jobs]
+    #[arg(short = 'S', long, value_parser = parse_date)]
+    starttime: Option<u64>,
+    /// Only those that were submitted by then
+    #[arg(short = 'E', long, value_parser = parse_date)]
+    endtime: Option<u64>,
+    /// No steps
+    #[arg(short = 'X', long)]
+    allocations: bool,
+    /// Print id, state and exit code
+    #[arg(short = 'b', long)]
+    brief: bool,
+    /// Fields, such as JobID,State%20
+    #[arg(short = 'o', long, alias = "fields", value_delimiter = ',')]
+    format: Vec<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    style: ListStyle,
+}
+
+/// A job or a step.
+#[derive(Clone)]
+struct Row {
+    listed: Rc<ListedJob>,
+    step: Option<String>,
+    name: String,
+    state: State,
+    exit: (i32, i32),
+    cores: u32,
+    start_s: Option<u64>,
+    end_s: Option<u64>,
+}
+
+pub async fn sacct(mut args: Args) -> Result<u8> {
+    args.format
+        .extend(args.brief.then(|| "JobID,State,ExitCode".to_owned()));
+    let layout = Layout::of_list(
+        &if args.format.is_empty() {
+            USUAL.to_owned()
+        } else {
+            args.format.join(",")
+        },
+        FIELDS,
+    )?;
+    let selection = Selection {
+        ids: JobIds::parse(&args.jobs)?,
+        names: args.name,
+        users: args.user,
+        partitions: args.partition,
+        accounts: args.account,
+        states: args.state,
+    };
+    let since_s = args.starttime.unwrap_or(if selection.ids.is_empty() {
+        parse_date("midnight")?
+    } else {
+        0
+    });
+    let mut jobs = with_client(async |client| selection.candidates(client).await).await?;
+    jobs.retain(|job| {
+        selection.allows(job)
+            && job.end_s().is_none_or(|end_s| end_s >= since_s)
+            && job.submit_s() <= args.endtime.or(Some(u64::MAX))
+    });
+    if args.json {
+        return print(&json::document(jobs.iter().map(json::of_accounting)));
+    }
+    let mut rows = Vec::new();
+    for job in jobs.into_iter().map(Row::of_job) {
+        let steps = if args.allocations {
+            Vec::new()
+        } else {
+            job.steps()
+        };
+        let is_named = |row: &Row| {
+            selection.ids.is_empty()
+                || selection
+                    .ids
+                    .naming(&row.listed.allocation)
+                    .any(|id| id.step.is_none() || id.step == row.step)
+        };
+        rows.extend([job].into_iter().chain(steps).filter(is_named));
+    }
+    print(&layout.list(&rows, &args.style))
+}
+
+impl Row {
+    fn of_job(listed: ListedJob) -> Row {
+        Row {
+            step: None,
+            name: listed.job().name.clone(),
+            state: listed.state(),
+            exit: listed.exit(),
+            cores: listed.job().cores(),
+            start_s: listed.start_s(),
+            end_s: listed.end_s(),
+            listed: listed.into(),
+        }
+    }
+
+    /// Returns the script and the steps of a job that has begun.
+    fn steps(&self) -> Vec<Row> {
+        if self.start_s.is_none() {
+            return Vec::new();
+        }
+        let mut script = Row {
+            step: Some(SCRIPT.to_owned()),
+            name: SCRIPT.to_owned(),
+            ..self.clone()
+        };
+        if matches!(self.state, State::CANCELLED | State::TIMEOUT) {
+            (script.state, script.exit) = (State::CANCELLED, (0, libc::SIGTERM));
+        }
+        let files = self.listed.allocation.files();
+        let steps = files.steps().map(|(number, step)| {
+            let status = step.end.map(|(_, status)| ExitStatus::from_raw(status));
+            let (state, exit) = match status.map(|status| (status.code(), status.signal())) {
+                None if self.listed.is_open() => (State::RUNNING, (0, 0)),
+                None => (State::CANCELLED, (0, libc::SIGKILL)),
+                Some((Some(0), _)) => (State::COMPLETED, (0, 0)),
+                Some((Some(code), _)) => (State::FAILED, (code, 0)),
+                Some((None, signal)) => (State::CANCELLED, (0, signal.unwrap_or(0))),
+            };
+            Row {
+                listed: Rc::clone(&self.listed),
+                step: Some(number.to_string()),
+                name: step.name,
+                state,
+                exit,
+                cores: step.cores,
+                start_s: Some(step.start_s),
+                end_s: step.end.map(|(end_s, _)| end_s).or(self.end_s),
+            }
+        });
+        [script].into_iter().chain(steps).collect()
+    }
+
+    fn with_step(&self, id: String) -> String {
+        self.step.iter().fold(id, |id, step| format!("{id}.{step}"))
+    }
+
+    /// Returns a value that steps do not have.
+    fn for_job(&self, value: impl ToString) -> String {
+        if self.step.is_none() {
+            value.to_string()
+        } else {
+            String::new()
+        }
+    }
+
+    fn label(&self, name: &str) -> String {
+        self.for_job(self.listed.job().label(name))
+    }
+
+    fn elapsed_s(&self) -> u64 {
+        self.start_s.map_or(0, |start_s| {
+            self.end_s.unwrap_or_else(now_s).saturating_sub(start_s)
+        })
+    }
+
+    /// The most memory of the whole job, which its script stands for.
+    fn memory_used(&self) -> String {
+        match self.step.as_deref() == Some(SCRIPT) && self.end_s.is_some() {
+            true => format!("{}K", self.listed.record.memory_bytes >> 10),
+            false => String::new(),
+        }
+    }
+
+    fn processor_time(&self) -> String {
+        let is_measured = self.step.as_deref().is_none_or(|step| step == SCRIPT);
+        match if is_measured {
+            self.listed.record.cpu.0 / 1_000
+        } else {
+            0
+        } {
+            ms @ 1..3_600_000 => format!(
+                "{:02}:{:02}.{:03}",
+                ms / 60_000,
+                ms / 1_000 % 60,
+                ms % 1_000
+            ),
+            ms => long_time(ms / 1_000),
+        }
+    }
+}
+
+/// The step that is the script itself.
+const SCRIPT: &str = "batch";
+const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
+
+#[rustfmt::skip]
+const FIELDS: &[Field<Row>] = &[
+    named("JobID", -12, |row| row.with_step(row.listed.allocation.id())),
+    named("JobIDRaw", -12, |row| row.with_step(row.listed.allocation.number.to_string())),
+    named("JobName", 10, |row| row.name.clone()),
+    named("User", 9, |row| row.for_job(&row.listed.job().user)),
+    named("UID", 6, |row| row.for_job(row.listed.job().uid)),
+    named("State", 10, |row| row.state.0.to_owned()),
+    named("ExitCode", 8, |row| format!("{}:{}", row.exit.0, row.exit.1)),
+    named("Reason", 22, |row| row.listed.reason().to_owned()),
+    named("Submit", 19, |row| date(row.listed.submit_s(), "Unknown")),
+    named("Start", 19, |row| date(row.start_s, "Unknown")),
+    named("End", 19, |row| date(row.end_s, "Unknown")),
+    named("Elapsed", 10, |row| long_time(row.elapsed_s())),
+    named("ElapsedRaw", 10, |row| row.elapsed_s().to_string()),
+    named("CPUTime", 10, |row| long_time(row.elapsed_s().saturating_mul(row.cores.into()))),
+    named("CPUTimeRAW", 10, |row| row.elapsed_s().saturating_mul(row.cores.into()).to_string()),
+    named("TotalCPU", 10, Row::processor_time),
+    named("Timelimit", 10, |row| row.for_job(time_limit(row.listed.job(), long_time))),
+    named("TimelimitRaw", 10, |row| row.for_job(time_limit(row.listed.job(), |seconds| (seconds / 60).to_string()))),
+    named("MaxRSS", 10, Row::memory_used),
+    named("ReqMem", 10, |row| row.for_job(memory(row.listed.job()))),
+    named("AllocCPUS", 10, |row| row.cores.to_string()),
+    named("NCPUS", 10, |row| row.cores.to_string()),
+    named("ReqCPUS", 8, |row| row.cores.to_string()),
+    named("NTasks", 8, |row| row.listed.job().tasks.unwrap_or(1).to_string()),
+    named("AllocTRES", 10, |row| resources(row.listed.job())),
+    named("ReqTRES", 10, |row| row.for_job(resources(row.listed.job()))),
+    named("NNodes", 8, |_| "1".to_owned()),
+    named("AllocNodes", 10, |_| "1".to_owned()),
+    named("NodeList", 15, |row| row.listed.host().unwrap_or("None assigned").to_owned()),
+    named("WorkDir", 20, |row| row.for_job(&row.listed.job().directory)),
+    named("Cluster", 10, |row| row.listed.job().labels.get("clusters").map_or(CLUSTER, String::as_str).to_owned()),
+    named("Account", 10, |row| row.listed.job().label("account").to_owned()),
+    named("Partition", 10, |row| row.label("partition")),
+    named("QOS", 10, |row| row.label("qos")),
+    named("Constraints", 19, |row| row.label("constraint")),
+    named("Comment", 14, |row| row.label("comment")),
+    named("Reservation", 20, |row| row.label("reservation")),
+    named("WCKey", 10, |row| row.label("wckey")),
+];

@@ -1,0 +1,339 @@
+//! `sbatch`: submits a script.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::env;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::{self, Path};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
+use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_client::{Client, TaskRange};
+use muster_proto::limits::BODY_BYTES_MAX;
+use muster_proto::os_text;
+use muster_proto::task::TaskBody;
+
+use crate::dependencies::Dependencies;
+use crate::host::{now_s, os_string, text_of};
+use crate::job::{Element, Job, task_command};
+use crate::listing::{KNOWN_S, State, list_from};
+use crate::options::JobOptions;
+use crate::project::{self, with_client, with_patient_client};
+use crate::spool::{self, Launch};
+use crate::table::print;
+use crate::values::{ArraySpec, Warning, parse_array, parse_warning};
+
+/// Submit a script as a job to a master of Muster
+#[derive(Parser, Debug)]
+struct Args {
+    /// The script and its arguments [default: standard input]
+    #[arg(trailing_var_arg = true, conflicts_with = "wrap")]
+    script: Vec<String>,
+    /// A line for sh instead of a script
+    #[arg(long, allow_hyphen_values = true)]
+    wrap: Option<String>,
+    /// Indexes of a job array, such as 1-100%10
+    #[arg(short = 'a', long, value_parser = parse_array)]
+    array: Option<ArraySpec>,
+    /// Jobs to wait for: afterok, afternotok, afterany, aftercorr, singleton
+    #[arg(short = 'd', long)]
+    dependency: Option<String>,
+    /// A job that would wait for ever is cancelled in any case
+    #[arg(long = "kill-on-invalid-dep", value_parser = ["yes"])]
+    _kill_on_invalid_dep: Option<String>,
+    /// Signal before the time limit: [B:]SIGNAL[@SECONDS]
+    #[arg(long, value_parser = parse_warning)]
+    signal: Option<Warning>,
+    /// Run after jobs with a smaller number
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "100")]
+    nice: Option<i32>,
+    /// Run again after the loss of a worker [default]
+    #[arg(long = "requeue", overrides_with = "no_requeue")]
+    _requeue: bool,
+    /// Never run again
+    #[arg(long)]
+    no_requeue: bool,
+    /// Print the job's number alone
+    #[arg(long)]
+    parsable: bool,
+    /// Wait for the job, and end with its exit code
+    #[arg(short = 'W', long)]
+    wait: bool,
+    #[command(flatten)]
+    options: JobOptions,
+}
+
+pub async fn sbatch(words: &[String]) -> Result<u8> {
+    let given: Args = crate::parse(words)?;
+    let script = read_script(&given)?;
+    let directives = if given.wrap.is_some() {
+        Vec::new()
+    } else {
+        directives(&os_text::encode(&script))?
+    };
+    let of_script: Args = crate::parse(&[&words[..1], &directives].concat())?;
+    ensure!(
+        of_script.script.is_empty(),
+        "Invalid directive found in batch script: {}",
+        of_script.script[0]
+    );
+    let args: Args = crate::parse(
+        &[
+            &words[..1],
+            &directives,
+            &options_of_environment(),
+            &words[1..],
+        ]
+        .concat(),
+    )?;
+    let tasks = with_client(async |client| submit(client, &args, &script).await)
+        .await
+        .context("Batch job submission failed")?;
+    if !args.options.quiet {
+        print(&format!(
+            "{}{}\n",
+            if args.parsable {
+                ""
+            } else {
+                "Submitted batch job "
+            },
+            tasks.0.0
+        ))?;
+    }
+    match args.wait {
+        true => {
+            with_patient_client(RECONNECT_TIMEOUT, async |client| wait(client, tasks).await).await
+        }
+        false => Ok(0),
+    }
+}
+
+async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange> {
+    let environment = environment(args)?;
+    let path = args
+        .script
+        .first()
+        .map(|path| path::absolute(os_string(path)))
+        .transpose()?;
+    if let Some(directory) = &args.options.chdir {
+        env::set_current_dir(os_string(directory))
+            .with_context(|| format!("--chdir {directory}"))?;
+    }
+    let (_marker, place) = DirectoryMarker::create(MarkerLifetime::Queue)
+        .context("no private directory can be made beside the working directory")?;
+    let base = Path::new(&os_string(&place.marker)).join(format!("jobs-{}", project::name()?));
+    remove_forgotten(client, &base).await?;
+    let launch = Launch {
+        arguments: args.script.iter().skip(1).cloned().collect(),
+        environment,
+        place,
+    };
+    let spool = spool::save(&base, script, &launch)
+        .with_context(|| format!("cannot write to {}", base.display()))?;
+    let usual_name = if args.wrap.is_some() {
+        "wrap"
+    } else {
+        "sbatch"
+    };
+    let job = Job {
+        spool: text_of(spool.path()),
+        command: path.map(text_of).unwrap_or_default(),
+        warning: args.signal,
+        nice: args.nice.unwrap_or(0),
+        is_never_requeued: args.no_requeue,
+        dependency: args
+            .dependency
+            .as_ref()
+            .map(|text| text.chars().take(DEPENDENCY_SHOWN_MAX).collect()),
+        running_max: args.array.as_ref().and_then(|array| array.running_max),
+        ..args
+            .options
+            .job(args.script.first().map_or(usual_name, String::as_str))?
+    };
+    let template = job.template(launch.place)?;
+    let dependencies =
+        Dependencies::find(client, args.dependency.as_deref().unwrap_or_default(), &job).await?;
+    let bodies = task_bodies(args, &dependencies, template.weight())?;
+    // A master that does not answer may have the job all the same.
+    let _kept = spool.keep();
+    client
+        .submit(&template, bodies)
+        .await?
+        .pop()
+        .context("the master has named no task")
+}
+
+/// Returns the tasks of a job. They fit one message, so that their numbers follow each other.
+fn task_bodies(
+    args: &Args,
+    dependencies: &Dependencies,
+    template_bytes: usize,
+) -> Result<Vec<TaskBody>> {
+    let elements = match &args.array {
+        Some(array) => (0..)
+            .zip(&array.indexes)
+            .map(|(position, &index)| Some(Element { position, index }))
+            .collect(),
+        None => vec![None],
+    };
+    let (mut bodies, mut bytes) = (Vec::new(), template_bytes);
+    for element in elements {
+        let body = TaskBody {
+            argv: task_command(element)?,
+            inputs: dependencies.inputs(element)?,
+            ..TaskBody::default()
+        };
+        bytes += body.weight();
+        ensure!(
+            bytes <= BODY_BYTES_MAX,
+            "with these dependencies an array has at most {} jobs",
+            bodies.len()
+        );
+        bodies.push(body);
+    }
+    Ok(bodies)
+}
+
+/// Returns the greatest exit code of the jobs.
+async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
+    let mut outcomes = client.watch(vec![tasks]).await?;
+    while outcomes
+        .next()
+        .await?
+        .is_some_and(|outcomes| outcomes.open > 0)
+    {}
+    let jobs = list_from(client, tasks.0.0)
+        .await?
+        .into_iter()
+        .filter(|job| job.record.task <= tasks.1);
+    let codes = jobs.map(|job| (job.exit().0 as u8).max((job.state() != State::COMPLETED).into()));
+    Ok(codes.max().unwrap_or(1))
+}
+
+/// Removes the files of jobs that are not known any more.
+async fn remove_forgotten(client: &Client, base: &Path) -> Result<()> {
+    let old = spool::find_unchanged(base, now_s().saturating_sub(KNOWN_S));
+    if !old.is_empty() {
+        let jobs = list_from(client, 1).await?;
+        let used: BTreeSet<&String> = jobs.iter().map(|job| &job.job().spool).collect();
+        for path in old.iter().filter(|path| !used.contains(&text_of(path))) {
+            // It is tried again tomorrow.
+            fs::remove_dir_all(path).ok();
+        }
+    }
+    Ok(())
+}
+
+/// Returns the variables that all jobs of the submit have, without those of a job from which it is made.
+fn environment(args: &Args) -> Result<BTreeMap<String, String>> {
+    let mut variables = args.options.environment();
+    variables.retain(|name, _| !name.starts_with("SLURM") || name == "SLURM_CONF");
+    variables.insert("MUSTER_PROJECT".to_owned(), project::name()?);
+    variables.insert("SLURM_SUBMIT_DIR".to_owned(), text_of(env::current_dir()?));
+    if let Some(mebibytes) = args.options.mem_per_cpu {
+        variables.insert("SLURM_MEM_PER_CPU".to_owned(), mebibytes.to_string());
+    }
+    let indexes: Vec<u32> = args
+        .array
+        .iter()
+        .flat_map(|array| &array.indexes)
+        .copied()
+        .collect();
+    if let (Some(&first), Some(&last)) = (indexes.first(), indexes.last()) {
+        let steps: BTreeSet<u32> = indexes.windows(2).map(|pair| pair[1] - pair[0]).collect();
+        let step = steps
+            .first()
+            .filter(|_| steps.len() == 1)
+            .copied()
+            .unwrap_or(1);
+        for (name, value) in [
+            ("MIN", first),
+            ("MAX", last),
+            ("STEP", step),
+            ("COUNT", indexes.len() as u32),
+        ] {
+            variables.insert(format!("SLURM_ARRAY_TASK_{name}"), value.to_string());
+        }
+    }
+    Ok(variables)
+}
+
+fn read_script(args: &Args) -> Result<Vec<u8>> {
+    let source: Box<dyn Read> = match (&args.wrap, args.script.first()) {
+        (Some(line), _) => return Ok(os_text::decode(&format!("#!/bin/sh\n{line}\n")).into_owned()),
+        (None, Some(path)) => Box::new(
+            File::open(os_string(path)).with_context(|| format!("Unable to open file {path}"))?,
+        ),
+        (None, None) => Box::new(io::stdin()),
+    };
+    let mut script = Vec::new();
+    source.take(SCRIPT_BYTES_MAX + 1).read_to_end(&mut script)?;
+    ensure!(
+        script.len() as u64 <= SCRIPT_BYTES_MAX,
+        "a script has at most {SCRIPT_BYTES_MAX} bytes"
+    );
+    ensure!(
+        script.starts_with(b"#!"),
+        "This does not look like a batch script. Its first line must name an interpreter, such as #!/bin/sh"
+    );
+    ensure!(
+        !script.windows(2).any(|pair| pair == b"\r\n"),
+        "Batch script contains DOS line breaks: convert it with dos2unix"
+    );
+    Ok(script)
+}
+
+/// Returns the words of the `#SBATCH` lines before the first command.
+fn directives(script: &str) -> Result<Vec<String>> {
+    let head = script.lines().take_while(|line| {
+        line.trim_start()
+            .chars()
+            .next()
+            .is_none_or(|first| first == '#')
+    });
+    let mut words = Vec::new();
+    for line in head.filter_map(|line| line.strip_prefix("#SBATCH")) {
+        words.extend(
+            shlex::split(line)
+                .with_context(|| format!("a quote is not closed in #SBATCH{line}"))?,
+        );
+    }
+    Ok(words)
+}
+
+/// Returns the options that variables such as `SBATCH_ACCOUNT` give.
+fn options_of_environment() -> Vec<String> {
+    let same = [
+        "account",
+        "partition",
+        "qos",
+        "constraint",
+        "job-name",
+        "export",
+        "gres",
+        "mem-per-cpu",
+        "output",
+        "error",
+    ];
+    let same = same.map(|option| (option.to_uppercase().replace('-', "_"), option));
+    let others = [
+        ("TIMELIMIT".to_owned(), "time"),
+        ("MEM_PER_NODE".to_owned(), "mem"),
+    ];
+    let options = same.into_iter().chain(others).filter_map(|(name, option)| {
+        let value = env::var(format!("SBATCH_{name}"))
+            .ok()
+            .filter(|value| !value.is_empty())?;
+        Some(format!("--{option}={value}"))
+    });
+    options.collect()
+}
+
+/// As in Slurm.
+const SCRIPT_BYTES_MAX: u64 = 4 << 20;
+/// Letters of `--dependency` that lists show.
+const DEPENDENCY_SHOWN_MAX: usize = 200;
+/// The time for which `--wait` bears with a master whose host restarts.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(900);

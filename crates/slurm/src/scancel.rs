@@ -1,0 +1,139 @@
+//! `scancel`: cancels jobs, or sends them a signal.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
+use muster_client::to_ranges;
+use muster_proto::limits::RANGES_MAX;
+use tokio::time::timeout;
+
+use crate::host::user_name;
+use crate::listing::State;
+use crate::project::with_client;
+use crate::selection::{JobIds, Selection, or_open, parse_state};
+use crate::spool::Request;
+use crate::values::parse_signal;
+
+/// Cancel jobs at a master of Muster, or send them a signal
+#[derive(Parser, Debug)]
+pub struct Args {
+    /// Jobs or steps
+    jobs: Vec<String>,
+    /// Only those with these names
+    #[arg(short = 'n', long, alias = "jobname", value_delimiter = ',')]
+    name: Vec<String>,
+    /// Only those in these states
+    #[arg(short = 't', long, value_parser = parse_state, value_delimiter = ',')]
+    state: Vec<String>,
+    /// Only those of these partitions
+    #[arg(short = 'p', long, value_delimiter = ',')]
+    partition: Vec<String>,
+    /// Only yours
+    #[arg(long)]
+    me: bool,
+    /// Only those of these users
+    #[arg(short = 'u', long, alias = "users", value_delimiter = ',')]
+    user: Vec<String>,
+    /// Only those of these accounts
+    #[arg(short = 'A', long, alias = "accounts", value_delimiter = ',')]
+    account: Vec<String>,
+    /// There is one cluster
+    #[arg(short = 'M', long = "clusters", alias = "cluster")]
+    _clusters: Option<String>,
+    /// Send this signal to their steps instead
+    #[arg(short = 's', long, value_parser = parse_signal)]
+    signal: Option<i32>,
+    /// Send it to the script alone
+    #[arg(short = 'b', long)]
+    batch: bool,
+    /// Send it to the script, its children and its steps
+    #[arg(short = 'f', long)]
+    full: bool,
+    /// Jobs that have ended are no error
+    #[arg(short = 'Q', long = "quiet")]
+    _quiet: bool,
+}
+
+pub async fn scancel(mut args: Args) -> Result<u8> {
+    args.user.extend(args.me.then(user_name));
+    let conditions = [
+        &args.jobs,
+        &args.name,
+        &args.state,
+        &args.partition,
+        &args.user,
+        &args.account,
+    ];
+    ensure!(
+        conditions.iter().any(|list| !list.is_empty()),
+        "No job identification provided"
+    );
+    let selection = Selection {
+        ids: JobIds::parse(&args.jobs)?,
+        names: args.name.clone(),
+        users: args.user.clone(),
+        partitions: args.partition.clone(),
+        accounts: args.account.clone(),
+        states: or_open(args.state.clone()),
+    };
+    with_client(async |client| {
+        let mut cancelled = BTreeSet::new();
+        for job in selection
+            .candidates(client)
+            .await?
+            .iter()
+            .filter(|job| selection.allows(job))
+        {
+            let steps = selection
+                .ids
+                .naming(&job.allocation)
+                .map(|id| id.step.as_deref());
+            for step in steps.chain(selection.ids.is_empty().then_some(None)) {
+                match args.request(step)? {
+                    None => drop(cancelled.insert(job.record.task)),
+                    Some(request) if job.state() == State::RUNNING => {
+                        job.allocation
+                            .files()
+                            .add_request(request)
+                            .with_context(|| {
+                                format!("job {} gets no signal", job.allocation.id())
+                            })?;
+                    }
+                    Some(_) => eprintln!(
+                        "scancel: job {} gets no signal: it does not run",
+                        job.allocation.id()
+                    ),
+                }
+            }
+        }
+        for ranges in to_ranges(cancelled).chunks(RANGES_MAX) {
+            // The master goes on with jobs that take their time to exit.
+            timeout(EXIT_TIMEOUT, client.stop(ranges.to_vec()))
+                .await
+                .ok()
+                .transpose()?;
+        }
+        Ok(0)
+    })
+    .await
+}
+
+impl Args {
+    /// Returns what a job or its step is asked to do; none if the job is cancelled.
+    fn request(&self, step: Option<&str>) -> Result<Option<Request>> {
+        Ok(Some(match (self.signal.unwrap_or(libc::SIGKILL), step) {
+            (libc::SIGKILL, None) => return Ok(None),
+            (signal, Some("batch")) => Request::SignalScript(signal),
+            (signal, Some(step)) => {
+                Request::SignalSteps(signal, Some(step.parse().context("Invalid job step id")?))
+            }
+            (signal, None) if self.full => Request::SignalAll(signal),
+            (signal, None) if self.batch => Request::SignalScript(signal),
+            (signal, None) => Request::SignalSteps(signal, None),
+        }))
+    }
+}
+
+const EXIT_TIMEOUT: Duration = Duration::from_secs(1);

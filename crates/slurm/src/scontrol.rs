@@ -1,0 +1,245 @@
+//! `scontrol`: shows jobs and settings, and requeues jobs.
+
+use std::env;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Parser;
+use muster_client::Client;
+use muster_client::status_json::worker_count;
+use muster_proto::task::{GRACE_DEFAULT, TaskBody};
+
+use crate::fields::{date, long_time, memory, or_null, resources, time_limit};
+use crate::job::{Job, task_command};
+use crate::listing::{ListedJob, RECENT_S, State};
+use crate::project::with_client;
+use crate::selection::{JobIds, Selection};
+use crate::spool::{Request, Run};
+use crate::table::{print, shown};
+use crate::values::{ARRAY_MAX, expand_hosts};
+use crate::{CLUSTER, SLURM_VERSION, json};
+
+/// Show jobs and settings of a master of Muster, or requeue jobs
+#[derive(Parser, Debug)]
+pub struct Args {
+    /// show job [ID] | show config | show partition | show hostnames [LIST] | requeue ID
+    #[arg(required = true)]
+    words: Vec<String>,
+    /// A line for each job
+    #[arg(short = 'o', long)]
+    oneliner: bool,
+    /// Print jobs as JSON
+    #[arg(long)]
+    json: bool,
+    /// All details are shown
+    #[arg(short = 'd', long = "details")]
+    _details: bool,
+    /// There is one cluster
+    #[arg(short = 'M', long = "clusters", alias = "cluster")]
+    _clusters: Option<String>,
+}
+
+pub async fn scontrol(args: Args) -> Result<u8> {
+    let words: Vec<&str> = args
+        .words
+        .iter()
+        .flat_map(|word| word.splitn(2, '='))
+        .collect();
+    let block = |lines: Vec<String>| {
+        let lines: Vec<String> = lines.iter().map(|line| shown(line)).collect();
+        if args.oneliner {
+            lines.join(" ") + "\n"
+        } else {
+            lines.join("\n   ") + "\n\n"
+        }
+    };
+    print(&match words[..] {
+        ["show", "job" | "jobs" | "jobid" | "JobId", ref ids @ ..] => {
+            match with_client(async |client| find(client, ids).await).await? {
+                jobs if args.json => json::document(jobs.iter().map(json::of_queue)),
+                jobs if jobs.is_empty() => "No jobs in the system\n".to_owned(),
+                jobs => jobs.iter().map(describe_job).map(block).collect(),
+            }
+        }
+        ["show", "config" | "conf"] => describe_config(),
+        ["show", "partition" | "partitions" | "part", ref name @ ..] => {
+            block(describe_partition(name.first().unwrap_or(&CLUSTER)).await?)
+        }
+        ["show", "hostnames" | "hostname", ref list @ ..] => {
+            let list = list
+                .first()
+                .map(ToString::to_string)
+                .or_else(|| env::var("SLURM_JOB_NODELIST").ok());
+            expand_hosts(&list.context("host list is empty")?)?
+                .iter()
+                .map(|host| shown(host) + "\n")
+                .collect()
+        }
+        ["requeue", _, ..] => {
+            return with_client(async |client| requeue(client, &words[1..]).await).await;
+        }
+        _ => bail!(
+            "Muster has no `{}`, only show job|config|partition|hostnames and requeue",
+            args.words.join(" ")
+        ),
+    })
+}
+
+/// Returns the jobs with these ids; without any, the recent ones.
+async fn find(client: &Client, ids: &[&str]) -> Result<Vec<ListedJob>> {
+    let mut jobs = Selection {
+        ids: JobIds::parse(ids)?,
+        ..Selection::default()
+    }
+    .candidates(client)
+    .await?;
+    ensure!(
+        ids.is_empty() || !jobs.is_empty(),
+        "Invalid job id specified"
+    );
+    jobs.retain(|job| !ids.is_empty() || job.is_recent());
+    Ok(jobs)
+}
+
+/// Makes running jobs begin again, and submits ended ones again under their numbers.
+async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
+    let mut jobs = find(client, ids).await?;
+    // The first job of an array has the number of the whole. When it names itself, it does not mean the others.
+    if env::var("SLURM_JOB_ID").is_ok_and(|own| ids == [own.as_str()]) {
+        jobs.truncate(1);
+    }
+    for listed in jobs {
+        let (allocation, files) = (&listed.allocation, listed.allocation.files());
+        ensure!(
+            !listed.job().is_never_requeued,
+            "job {} was submitted with --no-requeue",
+            allocation.id()
+        );
+        let launch = files
+            .launch()
+            .with_context(|| format!("the script of job {} cannot be read", allocation.id()))?;
+        if listed.state() == State::RUNNING {
+            files.add_request(Request::Requeue)?;
+        } else if !listed.is_open() {
+            files
+                .run()
+                .map(|run| {
+                    files.write_run(&Run {
+                        is_running: false,
+                        ..run
+                    })
+                })
+                .transpose()?;
+            let job = Job {
+                number: Some(allocation.number),
+                dependency: None,
+                ..listed.job().clone()
+            };
+            let body = TaskBody {
+                argv: task_command(allocation.element)?,
+                ..TaskBody::default()
+            };
+            client
+                .submit(&job.template(launch.place)?, vec![body])
+                .await?;
+        }
+    }
+    Ok(0)
+}
+
+fn describe_job(listed: &ListedJob) -> Vec<String> {
+    let (allocation, job) = (&listed.allocation, listed.job());
+    let array = allocation.element.map(|element| {
+        format!(
+            " ArrayJobId={} ArrayTaskId={}",
+            allocation.array_number(),
+            element.index
+        )
+    });
+    let [account, qos, partition, features, excluded] =
+        ["account", "qos", "partition", "constraint", "exclude"]
+            .map(|name| or_null(job.label(name)));
+    let [submit, start, end] =
+        [listed.submit_s(), listed.start_s(), listed.end_s()].map(|at_s| date(at_s, "Unknown"));
+    let [input, output, error] = allocation.stream_paths();
+    let ((code, signal), restarts) = (listed.exit(), listed.run().map_or(0, |run| run.restarts));
+    let (state, reason, requeue) = (
+        listed.state().0,
+        listed.reason(),
+        u8::from(!job.is_never_requeued),
+    );
+    let [host, dependency] =
+        [listed.host(), job.dependency.as_deref()].map(|text| or_null(text.unwrap_or("")));
+    let (cores, tasks, each) = (
+        job.cores(),
+        job.tasks.unwrap_or(1),
+        job.cpus_per_task.unwrap_or(1),
+    );
+    let (elapsed, limit) = (long_time(listed.elapsed_s()), time_limit(job, long_time));
+    let (number, array) = (allocation.number, array.unwrap_or_default());
+    let mut lines = vec![
+        format!("JobId={number}{array} JobName={}", job.name),
+        format!("UserId={}({})", job.user, job.uid),
+        format!("Nice={} Account={account} QOS={qos}", job.nice),
+        format!("JobState={state} Reason={reason} Dependency={dependency}"),
+        format!("Requeue={requeue} Restarts={restarts} BatchFlag=1 ExitCode={code}:{signal}"),
+        format!("RunTime={elapsed} TimeLimit={limit}"),
+        format!("SubmitTime={submit} StartTime={start} EndTime={end}"),
+        format!("Partition={partition} ExcNodeList={excluded}"),
+        format!("NodeList={host}"),
+        format!("BatchHost={host}"),
+        format!("NumNodes=1 NumCPUs={cores} NumTasks={tasks} CPUs/Task={each}"),
+        format!("TRES={}", resources(job)),
+        format!("MinMemoryNode={} Features={features}", memory(job)),
+        format!("Command={}", or_null(&job.command)),
+        format!("WorkDir={}", job.directory),
+        format!("StdErr={}", error.display()),
+        format!("StdIn={}", input.display()),
+        format!("StdOut={}", output.display()),
+    ];
+    let labels = OTHER_LABELS
+        .iter()
+        .filter_map(|(name, label)| Some(format!("{name}={}", job.labels.get(*label)?)));
+    lines.extend(labels);
+    lines
+}
+
+fn describe_config() -> String {
+    let settings = [
+        ("ClusterName", CLUSTER.to_owned()),
+        ("JobRequeue", "1".to_owned()),
+        ("KillWait", format!("{} sec", GRACE_DEFAULT.as_secs_f64())),
+        ("MaxArraySize", ARRAY_MAX.to_string()),
+        ("MinJobAge", format!("{RECENT_S} sec")),
+        ("SLURM_VERSION", SLURM_VERSION.to_owned()),
+    ];
+    settings
+        .map(|(name, value)| format!("{name:<23} = {value}\n"))
+        .concat()
+}
+
+/// Describes the one partition, which has any name.
+async fn describe_partition(name: &str) -> Result<Vec<String>> {
+    let status = with_client(async |client| Ok(client.status().await?)).await?;
+    let cores: u64 = status.links.iter().map(|link| u64::from(link.slots)).sum();
+    Ok(vec![
+        format!("PartitionName={name}"),
+        "AllowGroups=ALL AllowAccounts=ALL AllowQos=ALL Default=YES".to_owned(),
+        "DefaultTime=NONE MaxNodes=1 MaxTime=UNLIMITED MaxCPUsPerNode=UNLIMITED".to_owned(),
+        format!(
+            "State=UP TotalCPUs={cores} TotalNodes={}",
+            worker_count(&status)
+        ),
+        "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
+    ])
+}
+
+/// Options that are shown only if they were given.
+const OTHER_LABELS: [(&str, &str); 7] = [
+    ("Comment", "comment"),
+    ("Reservation", "reservation"),
+    ("WCKey", "wckey"),
+    ("Clusters", "clusters"),
+    ("Exclusive", "exclusive"),
+    ("MailUser", "mail_user"),
+    ("MailType", "mail_type"),
+];

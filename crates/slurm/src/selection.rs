@@ -1,0 +1,157 @@
+//! Chooses jobs by their numbers, names, users and states.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::str::FromStr;
+
+use anyhow::{Context as _, Result, ensure};
+use muster_client::Client;
+
+use crate::allocation::Allocation;
+use crate::listing::{ListedJob, State, list_from, list_open};
+use crate::values::parse_array;
+
+/// Such as `12`, `12_3`, `12_[1-4]` or `12.batch`. The number of an array means all its jobs.
+#[derive(Clone, Debug)]
+pub struct JobId {
+    pub number: u64,
+    indexes: Option<BTreeSet<u32>>,
+    pub step: Option<String>,
+}
+
+/// Ids by their numbers.
+#[derive(Debug, Default)]
+pub struct JobIds(BTreeMap<u64, Vec<JobId>>);
+
+/// The conditions of a command. An empty list allows all.
+#[derive(Debug, Default)]
+pub struct Selection {
+    pub ids: JobIds,
+    pub names: Vec<String>,
+    pub users: Vec<String>,
+    pub partitions: Vec<String>,
+    pub accounts: Vec<String>,
+    pub states: Vec<String>,
+}
+
+impl FromStr for JobId {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<JobId> {
+        let (job, step) = text
+            .split_once('.')
+            .map_or((text, None), |(job, step)| (job, Some(step.to_owned())));
+        let (number, indexes) = job.split_once('_').unwrap_or((job, "*"));
+        let indexes = (indexes != "*")
+            .then(|| parse_array(indexes.trim_matches(['[', ']'])))
+            .transpose()?;
+        Ok(JobId {
+            number: number.parse()?,
+            indexes: indexes.map(|array| array.indexes),
+            step,
+        })
+    }
+}
+
+impl JobIds {
+    /// Reads words, each a list with commas.
+    pub fn parse(words: &[impl AsRef<str>]) -> Result<JobIds> {
+        let mut ids = JobIds::default();
+        for word in words {
+            let mut is_in_brackets = false;
+            let parts = word.as_ref().split(|letter| {
+                is_in_brackets = letter == '[' || is_in_brackets && letter != ']';
+                letter == ',' && !is_in_brackets
+            });
+            for part in parts.filter(|part| !part.is_empty()) {
+                let id: JobId = part
+                    .parse()
+                    .ok()
+                    .with_context(|| format!("Invalid job id {part}"))?;
+                ids.0.entry(id.number).or_default().push(id);
+            }
+        }
+        ensure!(
+            words.is_empty() || !ids.is_empty(),
+            "Invalid job id: it is empty"
+        );
+        Ok(ids)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The numbers that were named, in order.
+    pub fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.0.keys().copied()
+    }
+
+    /// Returns the ids that name a job.
+    pub fn naming(&self, job: &Allocation) -> impl Iterator<Item = &JobId> {
+        let index = job.element.map(|element| element.index);
+        let of_array = self.0.get(&job.array_number()).into_iter().flatten();
+        let of_array = of_array.filter(move |id| {
+            id.indexes
+                .as_ref()
+                .is_none_or(|all| index.is_some_and(|index| all.contains(&index)))
+        });
+        let own = self
+            .0
+            .get(&job.number)
+            .filter(|_| job.number != job.array_number());
+        of_array.chain(own.into_iter().flatten().filter(|id| id.indexes.is_none()))
+    }
+}
+
+impl Selection {
+    /// Returns the jobs that have one of the ids; without ids, all that the states may allow.
+    pub async fn candidates(&self, client: &Client) -> Result<Vec<ListedJob>> {
+        let is_open = |name: &String| ["PENDING", "PD", "RUNNING", "R"].contains(&name.as_str());
+        let Some(first) = self.ids.numbers().next() else {
+            return match !self.states.is_empty() && self.states.iter().all(is_open) {
+                true => list_open(client).await,
+                false => list_from(client, 1).await,
+            };
+        };
+        let mut jobs = list_from(client, first).await?;
+        jobs.retain(|job| self.ids.naming(&job.allocation).next().is_some());
+        Ok(jobs)
+    }
+
+    /// Whether a candidate meets the other conditions.
+    pub fn allows(&self, listed: &ListedJob) -> bool {
+        let has = |list: &[String], values: &[&str]| {
+            list.is_empty() || list.iter().any(|item| values.contains(&item.as_str()))
+        };
+        let (job, State(state, abbreviation)) = (listed.job(), listed.state());
+        has(&self.names, &[&job.name])
+            && has(&self.users, &[&job.user, &job.uid.to_string()])
+            && has(
+                &self.partitions,
+                &job.label("partition").split(',').collect::<Vec<_>>(),
+            )
+            && has(&self.accounts, &[job.label("account")])
+            && has(&self.states, &[state, abbreviation, "ALL"])
+    }
+}
+
+/// Returns the states, or without any those of jobs that have not ended.
+pub fn or_open(states: Vec<String>) -> Vec<String> {
+    if states.is_empty() {
+        vec!["PD".to_owned(), "R".to_owned()]
+    } else {
+        states
+    }
+}
+
+/// Reads a state of Slurm, also one that no job has here.
+pub fn parse_state(text: &str) -> Result<String> {
+    const KNOWN: &str = "ALL PENDING PD RUNNING R COMPLETED CD FAILED F CANCELLED CA TIMEOUT TO OUT_OF_MEMORY OOM NODE_FAIL NF SUSPENDED S \
+        COMPLETING CG CONFIGURING CF PREEMPTED PR REQUEUED RQ RESIZING RS BOOT_FAIL BF DEADLINE DL STOPPED ST REVOKED RV";
+    let name = text.to_uppercase();
+    ensure!(
+        KNOWN.split(' ').any(|known| known == name),
+        "Invalid job state specified"
+    );
+    Ok(name)
+}

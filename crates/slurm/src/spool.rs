@@ -1,0 +1,191 @@
+//! The files that a job shares with the commands: its script, its state, its steps, and requests to it.
+//!
+//! Each `sbatch` has a directory within the marker of the working directory. Only the user can read that, and each worker that can run
+//! the job sees it. So neither scripts nor environments reach the master.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use muster_proto::task::InPlace;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+
+use crate::host::{now_s, os_string};
+
+/// What a script is started with.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Launch {
+    pub arguments: Vec<String>,
+    pub environment: BTreeMap<String, String>,
+    pub place: InPlace,
+}
+
+/// The latest run of a job.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Run {
+    pub host: String,
+    pub start_s: u64,
+    pub restarts: u32,
+    pub is_running: bool,
+}
+
+/// A step that `srun` has started.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Step {
+    pub name: String,
+    pub cores: u32,
+    pub start_s: u64,
+    /// The process groups of its tasks.
+    pub groups: Vec<u32>,
+    /// The time of its end, and its status as `wait` returns it.
+    pub end: Option<(u64, i32)>,
+}
+
+/// A request of a command to a running job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    Requeue,
+    /// A signal for the process of the script alone.
+    SignalScript(i32),
+    /// A signal for the script, its children, and the steps.
+    SignalAll(i32),
+    /// A signal for one step, or for all.
+    SignalSteps(i32, Option<u32>),
+}
+
+/// The files of one job.
+#[derive(Debug)]
+pub struct JobFiles {
+    spool: PathBuf,
+    own: PathBuf,
+}
+
+/// Saves a script in a new directory below `base`, which is removed unless it is kept.
+pub fn save(base: &Path, script: &[u8], launch: &Launch) -> io::Result<TempDir> {
+    fs::create_dir_all(base)?;
+    let spool = tempfile::Builder::new().prefix("job-").tempdir_in(base)?;
+    for (name, bytes) in [(SCRIPT, script), (LAUNCH, &serde_json::to_vec(launch)?)] {
+        let mut file = File::options()
+            .create_new(true)
+            .write(true)
+            .mode(0o700)
+            .open(spool.path().join(name))?;
+        file.write_all(bytes)?;
+        file.sync_all()?;
+    }
+    File::open(spool.path())?.sync_all()?;
+    Ok(spool)
+}
+
+/// Returns the directories below `base` that have not changed since a time. It looks once a day.
+pub fn find_unchanged(base: &Path, since_s: u64) -> Vec<PathBuf> {
+    let is_newer = |path: &Path, at_s: u64| {
+        path.metadata()
+            .is_ok_and(|file| file.mtime() >= at_s.cast_signed())
+    };
+    let stamp = base.join("cleaned");
+    if is_newer(&stamp, now_s() - 86_400) || fs::write(&stamp, "\n").is_err() {
+        return Vec::new();
+    }
+    let entries = fs::read_dir(base).into_iter().flatten().flatten();
+    entries
+        .map(|entry| entry.path())
+        .filter(|path| !is_newer(path, since_s))
+        .collect()
+}
+
+impl JobFiles {
+    pub fn new(spool: &str, number: u64) -> JobFiles {
+        let spool = PathBuf::from(os_string(spool));
+        JobFiles {
+            own: spool.join(number.to_string()),
+            spool,
+        }
+    }
+
+    pub fn script(&self) -> PathBuf {
+        self.spool.join(SCRIPT)
+    }
+
+    pub fn launch(&self) -> io::Result<Launch> {
+        read(&self.spool.join(LAUNCH))
+    }
+
+    pub fn run(&self) -> Option<Run> {
+        read(&self.own.join(RUN)).ok()
+    }
+
+    /// Removes the steps and requests of an earlier run.
+    pub fn clear(&self) -> io::Result<()> {
+        fs::create_dir_all(&self.own)?;
+        fs::read_dir(&self.own)?.try_for_each(|entry| fs::remove_file(entry?.path()))?;
+        // Clients of NFS remember for a while that a file is missing.
+        fs::write(self.own.join(REQUESTS), "")
+    }
+
+    pub fn write_run(&self, run: &Run) -> io::Result<()> {
+        replace(&self.own.join(RUN), run)
+    }
+
+    /// Returns the steps with their numbers.
+    pub fn steps(&self) -> impl Iterator<Item = (u32, Step)> {
+        let numbers = (0..).take_while(|number| self.step_path(*number).exists());
+        numbers.filter_map(|number| Some((number, read(&self.step_path(number)).ok()?)))
+    }
+
+    /// Returns the number of a new step.
+    pub fn reserve_step(&self) -> io::Result<u32> {
+        let mut count = File::options()
+            .create(true)
+            .append(true)
+            .open(self.own.join("steps"))?;
+        count.write_all(b".")?;
+        let number = io::Seek::stream_position(&mut count)? as u32 - 1;
+        File::create(self.step_path(number))?;
+        Ok(number)
+    }
+
+    pub fn write_step(&self, number: u32, step: &Step) -> io::Result<()> {
+        replace(&self.step_path(number), step)
+    }
+
+    pub fn add_request(&self, request: Request) -> io::Result<()> {
+        let line = serde_json::to_string(&request)? + "\n";
+        File::options()
+            .append(true)
+            .open(self.own.join(REQUESTS))?
+            .write_all(line.as_bytes())
+    }
+
+    /// Returns all requests to the present run, the oldest first.
+    pub fn requests(&self) -> Vec<Request> {
+        let lines = fs::read_to_string(self.own.join(REQUESTS)).unwrap_or_default();
+        lines
+            .lines()
+            .filter_map(|line| serde_json::from_str(line).ok())
+            .collect()
+    }
+
+    fn step_path(&self, number: u32) -> PathBuf {
+        self.own.join(format!("step-{number}"))
+    }
+}
+
+fn read<T: DeserializeOwned>(path: &Path) -> io::Result<T> {
+    Ok(serde_json::from_slice(&fs::read(path)?)?)
+}
+
+fn replace(path: &Path, value: &impl Serialize) -> io::Result<()> {
+    let draft = path.with_extension("new");
+    fs::write(&draft, serde_json::to_vec(value)?)?;
+    fs::rename(draft, path)
+}
+
+const SCRIPT: &str = "slurm_script";
+const LAUNCH: &str = "launch";
+const RUN: &str = "run";
+const REQUESTS: &str = "requests";

@@ -1,0 +1,211 @@
+//! `squeue`: lists jobs that wait or run.
+
+use anyhow::{Result, ensure};
+use clap::Parser;
+use muster_client::to_ranges;
+use muster_proto::TaskId;
+
+use crate::fields::{date, memory, or_null, short_time, time_limit};
+use crate::host::user_name;
+use crate::json;
+use crate::listing::{ListedJob, State};
+use crate::project::with_client;
+use crate::selection::{JobIds, Selection, or_open, parse_state};
+use crate::table::{Field, Layout, lettered, named, print};
+
+/// List the jobs that wait or run at a master of Muster
+#[derive(Parser, Debug)]
+pub struct Args {
+    /// Only these jobs
+    #[arg(short, long)]
+    jobs: Vec<String>,
+    /// Only those with these names
+    #[arg(short = 'n', long, value_delimiter = ',')]
+    name: Vec<String>,
+    /// Only those in these states, or all
+    #[arg(short = 't', long, value_parser = parse_state, value_delimiter = ',')]
+    states: Vec<String>,
+    /// Only those of these partitions
+    #[arg(short = 'p', long, value_delimiter = ',')]
+    partition: Vec<String>,
+    /// Only yours
+    #[arg(long)]
+    me: bool,
+    /// Only those of these users
+    #[arg(short = 'u', long, alias = "users", value_delimiter = ',')]
+    user: Vec<String>,
+    /// Only those of these accounts
+    #[arg(short = 'A', long, alias = "accounts", value_delimiter = ',')]
+    account: Vec<String>,
+    /// There is one cluster
+    #[arg(short = 'M', long = "clusters", alias = "cluster")]
+    _clusters: Option<String>,
+    /// No partition is hidden
+    #[arg(short = 'a', long = "all")]
+    _all: bool,
+    /// A line for each waiting job of an array
+    #[arg(short = 'r', long)]
+    array: bool,
+    /// Print no heading
+    #[arg(short = 'h', long)]
+    noheader: bool,
+    /// Print more fields
+    #[arg(short = 'l', long)]
+    long: bool,
+    /// Fields as a pattern, such as "%.10i %j %T"
+    #[arg(short = 'o', long)]
+    format: Option<String>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Fields by name, such as JobID,State
+    #[arg(short = 'O', long = "Format")]
+    names: Option<String>,
+}
+
+/// A job, or the waiting jobs of an array.
+struct Row {
+    listed: ListedJob,
+    /// The indexes of such jobs.
+    indexes: Vec<u32>,
+}
+
+pub async fn squeue(mut args: Args) -> Result<u8> {
+    let layout = match &args.names {
+        Some(names) => Layout::of_names(names, FIELDS)?,
+        None => Layout::of_pattern(
+            args.format
+                .as_deref()
+                .unwrap_or(if args.long { LONG } else { USUAL }),
+            FIELDS,
+        )?,
+    };
+    args.user.extend(args.me.then(user_name));
+    let selection = Selection {
+        ids: JobIds::parse(&args.jobs)?,
+        names: args.name,
+        users: args.user,
+        partitions: args.partition,
+        accounts: args.account,
+        states: or_open(args.states),
+    };
+    let mut jobs = with_client(async |client| selection.candidates(client).await).await?;
+    ensure!(
+        !jobs.is_empty() || selection.ids.numbers().count() != 1,
+        "Invalid job id specified"
+    );
+    jobs.retain(|job| selection.allows(job) && (job.is_recent() || !selection.ids.is_empty()));
+    if args.json {
+        return print(&json::document(jobs.iter().map(json::of_queue)));
+    }
+    jobs.sort_by_key(|job| job.state() != State::PENDING);
+    let mut rows: Vec<Row> = Vec::new();
+    for listed in jobs {
+        let element = listed
+            .allocation
+            .element
+            .filter(|_| !args.array && listed.state() == State::PENDING);
+        let index = element.map(|element| element.index);
+        match rows.last_mut() {
+            Some(last)
+                if index.is_some()
+                    && last.listed.allocation.array_number()
+                        == listed.allocation.array_number() =>
+            {
+                last.indexes.extend(index)
+            }
+            _ => rows.push(Row {
+                listed,
+                indexes: index.into_iter().collect(),
+            }),
+        }
+    }
+    let heading = (!args.noheader).then(|| layout.heading());
+    print(
+        &heading
+            .into_iter()
+            .chain(rows.iter().map(|row| layout.row(row)))
+            .collect::<String>(),
+    )
+}
+
+impl Row {
+    fn id(&self) -> String {
+        match self.indexes.is_empty() {
+            true => self.listed.allocation.id(),
+            false => format!(
+                "{}_[{}]",
+                self.listed.allocation.array_number(),
+                self.index_list()
+            ),
+        }
+    }
+
+    fn index_list(&self) -> String {
+        if self.indexes.is_empty() {
+            return self
+                .listed
+                .allocation
+                .element
+                .map_or("N/A".to_owned(), |element| element.index.to_string());
+        }
+        let ranges =
+            to_ranges(self.indexes.iter().map(|index| TaskId((*index).into()))).into_iter();
+        let ranges = ranges.map(|(TaskId(first), TaskId(last))| {
+            if first == last {
+                first.to_string()
+            } else {
+                format!("{first}-{last}")
+            }
+        });
+        let limit = self.listed.job().running_max.map(|most| format!("%{most}"));
+        ranges.collect::<Vec<_>>().join(",") + &limit.unwrap_or_default()
+    }
+
+    fn label(&self, name: &str) -> String {
+        or_null(self.listed.job().label(name))
+    }
+}
+
+const USUAL: &str = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R";
+const LONG: &str = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R";
+
+#[rustfmt::skip]
+const FIELDS: &[Field<Row>] = &[
+    lettered('i', "JobArrayID", "JOBID", Row::id),
+    lettered('A', "JobID", "JOBID", |row| row.listed.allocation.number.to_string()),
+    lettered('F', "ArrayJobID", "ARRAY_JOB_ID", |row| row.listed.allocation.array_number().to_string()),
+    lettered('K', "ArrayTaskID", "ARRAY_TASK_ID", Row::index_list),
+    lettered('j', "Name", "NAME", |row| row.listed.job().name.clone()),
+    lettered('u', "UserName", "USER", |row| row.listed.job().user.clone()),
+    lettered('U', "UserID", "UID", |row| row.listed.job().uid.to_string()),
+    lettered('T', "State", "STATE", |row| row.listed.state().0.to_owned()),
+    lettered('t', "StateCompact", "ST", |row| row.listed.state().1.to_owned()),
+    lettered('r', "Reason", "REASON", |row| row.listed.reason().to_owned()),
+    lettered('R', "ReasonList", "NODELIST(REASON)", |row| row.listed.host().map_or(format!("({})", row.listed.reason()), str::to_owned)),
+    lettered('N', "NodeList", "NODELIST", |row| row.listed.host().unwrap_or("").to_owned()),
+    lettered('B', "BatchHost", "EXEC_HOST", |row| row.listed.host().unwrap_or("n/a").to_owned()),
+    lettered('M', "TimeUsed", "TIME", |row| short_time(row.listed.elapsed_s())),
+    lettered('l', "TimeLimit", "TIME_LIMIT", |row| time_limit(row.listed.job(), short_time)),
+    lettered('L', "TimeLeft", "TIME_LEFT", |row| time_limit(row.listed.job(), |all| short_time(all.saturating_sub(row.listed.elapsed_s())))),
+    lettered('V', "SubmitTime", "SUBMIT_TIME", |row| date(row.listed.submit_s(), "N/A")),
+    lettered('S', "StartTime", "START_TIME", |row| date(row.listed.start_s(), "N/A")),
+    lettered('e', "EndTime", "END_TIME", |row| date(row.listed.end_s(), "N/A")),
+    lettered('D', "NumNodes", "NODES", |_| "1".to_owned()),
+    lettered('C', "NumCPUs", "CPUS", |row| row.listed.job().cores().to_string()),
+    lettered('c', "MinCPUs", "MIN_CPUS", |row| row.listed.job().cpus_per_task.unwrap_or(1).to_string()),
+    lettered('m', "MinMemory", "MIN_MEMORY", |row| memory(row.listed.job())),
+    lettered('b', "tres-per-node", "TRES_PER_NODE", |row| match row.listed.job().gpus { 0 => "N/A".to_owned(), gpus => format!("gres:gpu:{gpus}") }),
+    lettered('y', "Nice", "NICE", |row| row.listed.job().nice.to_string()),
+    lettered('E', "Dependency", "DEPENDENCY", |row| or_null(row.listed.job().dependency.as_deref().unwrap_or(""))),
+    lettered('Z', "WorkDir", "WORK_DIR", |row| row.listed.job().directory.clone()),
+    lettered('o', "Command", "COMMAND", |row| or_null(&row.listed.job().command)),
+    lettered('P', "Partition", "PARTITION", |row| row.label("partition")),
+    lettered('a', "Account", "ACCOUNT", |row| row.label("account")),
+    lettered('q', "QOS", "QOS", |row| row.label("qos")),
+    lettered('f', "Feature", "FEATURES", |row| row.label("constraint")),
+    lettered('k', "Comment", "COMMENT", |row| row.label("comment")),
+    lettered('v', "Reservation", "RESERVATION", |row| row.label("reservation")),
+    lettered('w', "WCKey", "WCKEY", |row| row.label("wckey")),
+    named("EXIT_CODE", 0, |row| (row.listed.exit().0 << 8 | row.listed.exit().1).to_string()),
+];

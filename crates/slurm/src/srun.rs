@@ -1,0 +1,289 @@
+//! `srun`: runs a step at once within its job. Outside of a job it first gets a place by `muster exec`.
+
+use std::env;
+use std::fs::File;
+use std::future::poll_fn;
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::fd::AsFd;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::task::Poll;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::sleep;
+
+use crate::allocation::{self, Allocation, StepTask, open_output};
+use crate::batch::signal_group;
+use crate::host::{now_s, os_string};
+use crate::job::Job;
+use crate::options::JobOptions;
+use crate::spool::Step;
+use crate::{INTERNAL, project};
+
+/// Run a command within the present job, or at a worker of Muster
+#[derive(Parser, Debug)]
+struct Args {
+    /// The program and its arguments
+    #[arg(trailing_var_arg = true, required = true)]
+    command: Vec<String>,
+    /// Begin each line of output with the number of its task
+    #[arg(short = 'l', long)]
+    label: bool,
+    /// End all tasks when one fails
+    #[arg(short = 'K', long, num_args = 0..=1, require_equals = true, default_missing_value = "1")]
+    kill_on_bad_exit: Option<u8>,
+    /// Output is never buffered
+    #[arg(short = 'u', long = "unbuffered")]
+    _unbuffered: bool,
+    /// Steps always share the cores of their job
+    #[arg(long = "overlap", alias = "exact")]
+    _overlap: bool,
+    /// Tasks are never bound to cores
+    #[arg(long = "cpu-bind", alias = "cpu_bind", value_parser = ["q", "quiet", "no", "none"])]
+    _cpu_bind: Option<String>,
+    /// Tasks are started without MPI
+    #[arg(long = "mpi", value_parser = ["none"])]
+    _mpi: Option<String>,
+    #[command(flatten)]
+    options: JobOptions,
+}
+
+pub async fn srun(words: &[String]) -> Result<u8> {
+    let args: Args = crate::parse(words)?;
+    let mut step = args.options.job(&args.command[0])?;
+    let Ok(allocation) = env::var(allocation::VARIABLE) else {
+        return run_at_worker(step, words);
+    };
+    let mut allocation: Allocation = serde_json::from_str(&allocation)?;
+    let job = &allocation.job;
+    (step.tasks, step.appends) = (
+        step.tasks.or(job.tasks),
+        step.appends || job.appends && args.options.open_mode.is_none(),
+    );
+    ensure!(
+        step.cores() <= job.cores(),
+        "Unable to create step for job {}: More processors requested than permitted",
+        allocation.number
+    );
+    if let Some(directory) = &args.options.chdir {
+        env::set_current_dir(os_string(directory))
+            .with_context(|| format!("--chdir {directory}"))?;
+    }
+    if job.spool.is_empty() {
+        allocation.number = env::var("MUSTER_TASK_ID")?.parse()?;
+    }
+    run_step(&args, &allocation, &step).await
+}
+
+/// Runs the tasks of a step on this host, and records it if the job has files.
+async fn run_step(args: &Args, allocation: &Allocation, step: &Job) -> Result<u8> {
+    let files = (!allocation.job.spool.is_empty()).then(|| allocation.files());
+    let number = files.as_ref().map_or(Ok(0), |files| files.reserve_step())?;
+    let write = |record: &Step| {
+        files
+            .as_ref()
+            .map_or(Ok(()), |files| files.write_step(number, record))
+    };
+    let signals = SIGNALS
+        .iter()
+        .map(|number| signal(SignalKind::from_raw(*number)))
+        .collect::<io::Result<_>>()?;
+    let (mut commands, mut labellers) = (Vec::new(), Vec::new());
+    // All files are emptied before a task writes to one.
+    for rank in 0..step.tasks.unwrap_or(1) {
+        commands.push(task_command(
+            args,
+            allocation,
+            step,
+            StepTask { step: number, rank },
+            &mut labellers,
+        )?);
+    }
+    let tasks: io::Result<Vec<Child>> = commands
+        .into_iter()
+        .map(|mut command| command.spawn())
+        .collect();
+    let mut record = Step {
+        name: step.name.clone(),
+        cores: step.cores(),
+        start_s: now_s(),
+        ..Step::default()
+    };
+    let status = match tasks {
+        Ok(tasks) => {
+            record.groups = tasks.iter().map(Child::id).collect();
+            write(&record)?;
+            wait(tasks, signals, args).await?
+        }
+        Err(error) => {
+            eprintln!("srun: error: {}: {error}", args.command[0].escape_debug());
+            ExitStatus::from_raw(error.raw_os_error().unwrap_or(1) << 8)
+        }
+    };
+    labellers.into_iter().for_each(|thread| drop(thread.join()));
+    write(&Step {
+        end: Some((now_s(), status.into_raw())),
+        ..record
+    })?;
+    Ok(exit_code(status))
+}
+
+/// Becomes `muster exec`, which runs this command again within a job of its size.
+fn run_at_worker(job: Job, words: &[String]) -> Result<u8> {
+    let program = env::current_exe()?;
+    let mut command = Command::new(&program);
+    command
+        .arg("exec")
+        .arg(format!("--cores={}", job.cores()))
+        .arg(format!("--gpus={}", job.gpus));
+    command.args(project::find_name()?.map(|name| format!("--on={name}")));
+    command.args((job.memory_mib > 0).then(|| format!("--memory={}MiB", job.memory_mib)));
+    command.args(
+        job.limit_minutes
+            .map(|minutes| format!("--time-limit={}s", 60 * minutes)),
+    );
+    let allocation = serde_json::to_string(&Allocation {
+        number: 0,
+        element: None,
+        job: job.into(),
+    })?;
+    command
+        .env(allocation::VARIABLE, allocation)
+        .arg("--")
+        .arg(program)
+        .arg(INTERNAL)
+        .args(words.iter().map(os_string));
+    Err(command.exec().into())
+}
+
+fn task_command(
+    args: &Args,
+    allocation: &Allocation,
+    step: &Job,
+    task: StepTask,
+    labellers: &mut Vec<JoinHandle<()>>,
+) -> Result<Command> {
+    let mut variables = args.options.environment();
+    if allocation.job.spool.is_empty() {
+        // They are those of the worker's own job.
+        variables.retain(|name, _| !name.starts_with("SLURM"));
+    }
+    variables.extend(allocation.variables()?);
+    let own = [
+        ("STEP_ID STEPID", task.step),
+        ("PROCID LOCALID", task.rank),
+        ("NTASKS NPROCS STEP_NUM_TASKS", step.tasks.unwrap_or(1)),
+    ];
+    for (names, value) in own
+        .into_iter()
+        .chain(step.cpus_per_task.map(|cpus| ("CPUS_PER_TASK", cpus)))
+    {
+        variables.extend(
+            names
+                .split(' ')
+                .map(|name| (format!("SLURM_{name}"), value.to_string())),
+        );
+    }
+    let mut command = Command::new(os_string(&args.command[0]));
+    command
+        .args(args.command[1..].iter().map(os_string))
+        .process_group(0);
+    command.env_clear().envs(
+        variables
+            .iter()
+            .map(|(name, value)| (os_string(name), os_string(value))),
+    );
+    let mut open = |pattern: Option<&String>, inherited: &dyn AsFd| -> Result<Stdio> {
+        let file = match pattern {
+            Some(pattern) => open_output(&allocation.expand(pattern, Some(task)), step)?,
+            None => inherited.as_fd().try_clone_to_owned()?.into(),
+        };
+        if !args.label {
+            return Ok(file.into());
+        }
+        let (reader, writer) = io::pipe()?;
+        labellers.push(thread::spawn(move || {
+            drop(copy_with_label(reader, file, task.rank))
+        }));
+        Ok(writer.into())
+    };
+    command.stdout(open(step.output.as_ref(), &io::stdout())?);
+    command.stderr(open(
+        step.error.as_ref().or(step.output.as_ref()),
+        &io::stderr(),
+    )?);
+    command.stdin(match &step.input {
+        Some(pattern) => File::open(allocation.expand(pattern, Some(task)))
+            .with_context(|| format!("--input {pattern}"))?
+            .into(),
+        None if task.rank == 0 => Stdio::inherit(),
+        None => Stdio::null(),
+    });
+    Ok(command)
+}
+
+fn copy_with_label(reader: io::PipeReader, mut file: File, rank: u32) -> io::Result<()> {
+    let label = format!("{rank}: ");
+    let mut lines = BufReader::new(reader).split(b'\n');
+    lines.try_for_each(|line| file.write_all(&[label.as_bytes(), &line?, b"\n"].concat()))
+}
+
+/// Waits for all tasks, and passes signals on to them. Returns the status with the greatest exit code.
+async fn wait(mut tasks: Vec<Child>, mut signals: Vec<Signal>, args: &Args) -> Result<ExitStatus> {
+    let limit = args.options.time.filter(|minutes| *minutes > 0);
+    let mut time_is_over = std::pin::pin!(sleep(
+        limit.map_or(Duration::MAX, |minutes| Duration::from_secs(60 * minutes))
+    ));
+    let (mut worst, mut is_killed) = (ExitStatus::default(), false);
+    while !tasks.is_empty() {
+        let next_signal = poll_fn(|context| {
+            let place = signals
+                .iter_mut()
+                .position(|signal| signal.poll_recv(context).is_ready());
+            place.map_or(Poll::Pending, |place| Poll::Ready(SIGNALS[place]))
+        });
+        let mut number = tokio::select! {
+            number = next_signal => number,
+            () = &mut time_is_over, if !is_killed => libc::SIGKILL,
+        };
+        for mut task in std::mem::take(&mut tasks) {
+            match task.try_wait()? {
+                Some(status) => {
+                    // What a task leaves behind ends with it.
+                    signal_group(task.id(), libc::SIGKILL);
+                    worst = std::cmp::max_by_key(worst, status, |status| exit_code(*status));
+                }
+                None => tasks.push(task),
+            }
+        }
+        if !worst.success() && args.kill_on_bad_exit > Some(0) {
+            number = libc::SIGKILL;
+        }
+        is_killed |= number == libc::SIGKILL;
+        if number != libc::SIGCHLD {
+            tasks
+                .iter()
+                .for_each(|task| signal_group(task.id(), number));
+        }
+    }
+    Ok(worst)
+}
+
+fn exit_code(status: ExitStatus) -> u8 {
+    status.code().unwrap_or(128 + status.signal().unwrap_or(0)) as u8
+}
+
+/// The end of a task, and the signals that are passed on.
+const SIGNALS: [i32; 7] = [
+    libc::SIGCHLD,
+    libc::SIGTERM,
+    libc::SIGINT,
+    libc::SIGHUP,
+    libc::SIGQUIT,
+    libc::SIGUSR1,
+    libc::SIGUSR2,
+];

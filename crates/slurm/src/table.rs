@@ -1,0 +1,246 @@
+//! The two ways in which Slurm prints tables: by a pattern such as `%.10i %j`, and by a list of fields such as `JobID,State%20`.
+
+use std::io::{self, Write};
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+use muster_proto::os_text;
+use muster_report::escape::escape_control;
+
+/// A field of rows of type `R`: a column that a format can ask for.
+pub struct Field<R> {
+    /// Its letter in patterns.
+    letter: Option<char>,
+    name: &'static str,
+    heading: &'static str,
+    /// Its usual width in lists. Below 0: it is aligned left.
+    width: i16,
+    value: fn(&R) -> String,
+}
+
+/// A field of `squeue` or `sinfo`.
+pub const fn lettered<R>(
+    letter: char,
+    name: &'static str,
+    heading: &'static str,
+    value: fn(&R) -> String,
+) -> Field<R> {
+    Field {
+        letter: Some(letter),
+        name,
+        heading,
+        width: 0,
+        value,
+    }
+}
+
+/// A field of the commands of accounting.
+pub const fn named<R>(name: &'static str, width: i16, value: fn(&R) -> String) -> Field<R> {
+    Field {
+        letter: None,
+        name,
+        heading: name,
+        width,
+        value,
+    }
+}
+
+/// Fields with their widths, and the text between them.
+pub struct Layout<'a, R> {
+    prefix: String,
+    columns: Vec<Column<'a, R>>,
+}
+
+struct Column<'a, R> {
+    field: &'a Field<R>,
+    /// 0: as wide as the value.
+    width: i16,
+    suffix: String,
+}
+
+#[derive(Args, Debug)]
+pub struct ListStyle {
+    /// Print no heading
+    #[arg(short = 'n', long)]
+    noheader: bool,
+    /// End each field with the delimiter
+    #[arg(short = 'p', long)]
+    parsable: bool,
+    /// Separate fields by the delimiter
+    #[arg(short = 'P', long)]
+    parsable2: bool,
+    /// The delimiter
+    #[arg(long, default_value = "|")]
+    delimiter: String,
+}
+
+impl<'a, R> Layout<'a, R> {
+    /// Reads a pattern, as `--format` of `squeue` takes it.
+    pub fn of_pattern(pattern: &str, fields: &'a [Field<R>]) -> Result<Self> {
+        let mut parts = pattern.split('%');
+        let prefix = parts.next().unwrap_or_default().to_owned();
+        let columns = parts.map(|part| {
+            let (width, rest) = split_width(part);
+            let mut letters = rest.chars();
+            let letter = letters.next().filter(|_| rest != "all");
+            let field = fields
+                .iter()
+                .find(|field| letter.is_some() && field.letter == letter)
+                .with_context(|| format!("Invalid format specification: Muster has no %{part}"))?;
+            Ok(Column {
+                field,
+                width,
+                suffix: letters.collect(),
+            })
+        });
+        Ok(Layout {
+            prefix,
+            columns: columns.collect::<Result<_>>()?,
+        })
+    }
+
+    /// Reads such as `JobID:.10,State:|`, as `--Format` of `squeue` takes it.
+    pub fn of_names(list: &str, fields: &'a [Field<R>]) -> Result<Self> {
+        let columns = list.split(',').map(|item| {
+            let (name, rest) = item.split_once(':').unwrap_or((item, "20"));
+            let (width, suffix) = split_width(rest);
+            Ok(Column {
+                field: find(name, fields)?,
+                width,
+                suffix: suffix.to_owned(),
+            })
+        });
+        Ok(Layout {
+            prefix: String::new(),
+            columns: columns.collect::<Result<_>>()?,
+        })
+    }
+
+    /// Reads a list, as `--format` of `sacct` takes it.
+    pub fn of_list(list: &str, fields: &'a [Field<R>]) -> Result<Self> {
+        let columns = list
+            .split([',', ' '])
+            .filter(|item| !item.is_empty())
+            .map(|item| {
+                let (name, width) = item.split_once('%').unwrap_or((item, ""));
+                let field = find(name, fields)?;
+                Ok(Column {
+                    field,
+                    width: width.parse().unwrap_or(field.width),
+                    suffix: " ".to_owned(),
+                })
+            });
+        Ok(Layout {
+            prefix: String::new(),
+            columns: columns.collect::<Result<_>>()?,
+        })
+    }
+
+    pub fn heading(&self) -> String {
+        self.line(|column| column.field.heading.to_owned())
+    }
+
+    pub fn row(&self, row: &R) -> String {
+        self.line(|column| column.value(row))
+    }
+
+    /// Returns a table as the commands of accounting print it.
+    pub fn list(&self, rows: &[R], style: &ListStyle) -> String {
+        let mut text = String::new();
+        if style.parsable || style.parsable2 {
+            let heading = (!style.noheader).then(|| {
+                self.columns
+                    .iter()
+                    .map(|column| column.field.heading.to_owned())
+                    .collect()
+            });
+            let rows = rows.iter().map(|row| {
+                self.columns
+                    .iter()
+                    .map(|column| column.value(row))
+                    .collect::<Vec<_>>()
+            });
+            let end = if style.parsable2 {
+                ""
+            } else {
+                &style.delimiter
+            };
+            return heading
+                .into_iter()
+                .chain(rows)
+                .map(|cells| cells.join(&style.delimiter) + end + "\n")
+                .collect();
+        }
+        if !style.noheader {
+            text = self.heading() + &self.line(|column| "-".repeat(column.letters()));
+        }
+        for row in rows {
+            text += &self.line(|column| match (column.value(row), column.letters()) {
+                (value, most @ 1..) if value.chars().count() > most => {
+                    value.chars().take(most - 1).chain(['+']).collect()
+                }
+                (value, _) => value,
+            });
+        }
+        text
+    }
+
+    fn line(&self, cell: impl Fn(&Column<'_, R>) -> String) -> String {
+        let mut line = self.prefix.clone();
+        for column in &self.columns {
+            let (text, letters) = (cell(column), column.letters());
+            line += &match column.width {
+                0 => text,
+                ..0 => format!("{text:<letters$.letters$}"),
+                1.. => format!("{text:>letters$.letters$}"),
+            };
+            line += &column.suffix;
+        }
+        line + "\n"
+    }
+}
+
+impl<R> Column<'_, R> {
+    fn letters(&self) -> usize {
+        self.width.unsigned_abs().into()
+    }
+
+    fn value(&self, row: &R) -> String {
+        shown(&(self.field.value)(row))
+    }
+}
+
+/// Returns a user's text within one line.
+pub fn shown(text: &str) -> String {
+    escape_control(&os_text::display(text))
+}
+
+/// Prints to standard output, whose reader may have left. Returns the exit code 0.
+pub fn print(text: &str) -> Result<u8> {
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
+        _ => Ok(0),
+    }
+}
+
+/// Finds a field by its name, or else by the beginning of it.
+fn find<'a, R>(name: &str, fields: &'a [Field<R>]) -> Result<&'a Field<R>> {
+    let wanted = name.to_lowercase();
+    let exact = fields
+        .iter()
+        .find(|field| field.name.to_lowercase() == wanted);
+    let found = exact.or_else(|| {
+        fields
+            .iter()
+            .find(|field| field.name.to_lowercase().starts_with(&wanted))
+    });
+    found.with_context(|| format!("Invalid field requested: Muster has no \"{name}\""))
+}
+
+/// Splits off a width: `.8` aligns right, `8` left.
+fn split_width(text: &str) -> (i16, &str) {
+    let digits = text.trim_start_matches(['.', '-']);
+    let rest = digits.trim_start_matches(|letter: char| letter.is_ascii_digit());
+    let width: i16 = digits[..digits.len() - rest.len()].parse().unwrap_or(0);
+    (if text.starts_with('.') { width } else { -width }, rest)
+}

@@ -1,0 +1,230 @@
+//! The values of options, as Slurm writes them.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use muster_proto::limits::BATCH_MAX;
+use serde::{Deserialize, Serialize};
+
+/// The indexes of a job array.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArraySpec {
+    pub indexes: BTreeSet<u32>,
+    /// The number of its jobs that may run at once.
+    pub running_max: Option<u32>,
+}
+
+/// A signal that announces the time limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    pub signal: i32,
+    pub before_s: u64,
+    /// Whether the script gets it, and not its steps.
+    pub is_for_script: bool,
+}
+
+/// Reads a time limit, and rounds it up to minutes; 0: none. A lone number is minutes, behind days it is hours.
+pub fn parse_minutes(text: &str) -> Result<u64> {
+    if ["infinite", "unlimited", "-1"].contains(&text.to_lowercase().as_str()) {
+        return Ok(0);
+    }
+    let parts: Vec<u32> = text
+        .replacen('-', ":", 1)
+        .split(':')
+        .map(str::parse)
+        .collect::<Result<_, _>>()?;
+    let units: &[u64] = match (text.contains('-'), parts.len()) {
+        (true, 2..=4) => &[86_400, 3_600, 60, 1],
+        (false, 1 | 2) => &[60, 1],
+        (false, 3) => &[3_600, 60, 1],
+        _ => bail!("give MINUTES, HOURS:MINUTES:SECONDS or DAYS-HOURS"),
+    };
+    let seconds: u64 = parts
+        .iter()
+        .zip(units)
+        .map(|(part, unit)| u64::from(*part) * unit)
+        .sum();
+    ensure!(seconds <= u32::MAX.into(), "it is more than a century");
+    Ok(seconds.div_ceil(60))
+}
+
+/// Reads a size in MiB. The suffixes are K, M, G and T.
+pub fn parse_mebibytes(text: &str) -> Result<u64> {
+    let number = text.trim_end_matches(char::is_alphabetic);
+    let shift = match text[number.len()..].to_uppercase().as_str() {
+        "K" | "KB" => 0,
+        "" | "M" | "MB" => 10,
+        "G" | "GB" => 20,
+        "T" | "TB" => 30,
+        _ => bail!("give a whole number with K, M, G or T"),
+    };
+    Ok((u64::from(number.parse::<u32>()?) << shift).div_ceil(1 << 10))
+}
+
+/// Reads such as `1,3,10-20:2%4`.
+pub fn parse_array(text: &str) -> Result<ArraySpec> {
+    let (list, running_max) = text.split_once('%').unwrap_or((text, "0"));
+    let mut indexes = BTreeSet::new();
+    for part in list.trim_matches(['[', ']']).split(',') {
+        let (range, step) = part.split_once(':').unwrap_or((part, "1"));
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let (first, last, step): (u32, u32, usize) = (first.parse()?, last.parse()?, step.parse()?);
+        ensure!(first <= last && step > 0, "{part} is empty");
+        indexes.extend((first..=last).step_by(step).take(ARRAY_MAX + 1));
+        ensure!(
+            indexes.len() <= ARRAY_MAX,
+            "an array has at most {ARRAY_MAX} jobs"
+        );
+    }
+    Ok(ArraySpec {
+        indexes,
+        running_max: Some(running_max.parse()?).filter(|most| *most > 0),
+    })
+}
+
+/// Reads `[B:]SIGNAL[@SECONDS]`.
+pub fn parse_warning(text: &str) -> Result<Warning> {
+    let (flags, rest) = text.split_once(':').unwrap_or(("", text));
+    ensure!(
+        flags.chars().all(|flag| "BR".contains(flag)),
+        "give [B:]SIGNAL[@SECONDS]"
+    );
+    let (signal, before_s) = rest.split_once('@').unwrap_or((rest, "60"));
+    Ok(Warning {
+        signal: parse_signal(signal)?,
+        before_s: before_s.parse()?,
+        is_for_script: flags.contains('B'),
+    })
+}
+
+/// Reads the name or number of a signal.
+pub fn parse_signal(text: &str) -> Result<i32> {
+    let name = text.to_uppercase();
+    let mut known = (1..).zip(SIGNALS.split(' '));
+    let found = known.find(|(number, known)| {
+        *known == name.trim_start_matches("SIG") || number.to_string() == name
+    });
+    Ok(found.context("there is no such signal")?.0)
+}
+
+/// Reads `[TYPE:]COUNT`.
+pub fn parse_gpus(text: &str) -> Result<u32> {
+    Ok(text.rsplit(':').next().unwrap_or(text).parse()?)
+}
+
+/// Returns the GPUs of `gpu[:TYPE][:COUNT]`.
+pub fn parse_gres(text: &str) -> Result<u32> {
+    let mut gpus = 0_u32;
+    for part in text.split(',').filter(|part| *part != "none") {
+        ensure!(
+            part.split(':').next() == Some("gpu"),
+            "of generic resources Muster has only gpu"
+        );
+        gpus = gpus.saturating_add(parse_gpus(part).unwrap_or(1));
+    }
+    Ok(gpus)
+}
+
+/// Returns the names of a list such as `n[01-03,7],login`.
+pub fn expand_hosts(list: &str) -> Result<Vec<String>> {
+    let (mut hosts, mut begun, mut rest) = (Vec::new(), vec![String::new()], list);
+    while !rest.is_empty() {
+        let (text, after) = rest.split_at(rest.find([',', '[']).unwrap_or(rest.len()));
+        begun.iter_mut().for_each(|name| name.push_str(text));
+        rest = after.get(1..).unwrap_or_default();
+        if after.starts_with('[') {
+            let ranges;
+            (ranges, rest) = rest.split_once(']').context("a ] is missing")?;
+            let numbers = expand_numbers(ranges)?;
+            ensure!(
+                hosts.len() + begun.len() * numbers.len() <= HOSTS_MAX,
+                "a list has at most {HOSTS_MAX} hosts"
+            );
+            begun = begun
+                .iter()
+                .flat_map(|name| numbers.iter().map(move |number| format!("{name}{number}")))
+                .collect();
+        } else {
+            hosts.append(&mut begun);
+            begun.push(String::new());
+        }
+    }
+    Ok(hosts
+        .into_iter()
+        .chain(begun)
+        .filter(|name| !name.is_empty())
+        .collect())
+}
+
+/// Returns the numbers of ranges with their leading zeros, up to one more than a list may have.
+fn expand_numbers(ranges: &str) -> Result<Vec<String>> {
+    let mut numbers = Vec::new();
+    for range in ranges.split(',') {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        let all = (first.parse::<u64>()?..=last.parse()?).take(HOSTS_MAX + 1 - numbers.len());
+        numbers.extend(all.map(|number| format!("{number:0width$}", width = first.len().min(20))));
+    }
+    Ok(numbers)
+}
+
+/// Jobs of an array. They are submitted in one frame, so their numbers are consecutive.
+pub const ARRAY_MAX: usize = BATCH_MAX;
+const HOSTS_MAX: usize = 1 << 16;
+/// The signals of Linux, from 1 on.
+const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU URG XCPU";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_and_sizes_have_the_units_of_slurm() {
+        let times = [
+            "5",
+            "0:61",
+            "1:02:00",
+            "1-2",
+            "1-2:3",
+            "1-0:0:1",
+            "UNLIMITED",
+        ];
+        assert_eq!(
+            times.map(|text| parse_minutes(text).unwrap()),
+            [5, 2, 62, 1_560, 1_563, 1_441, 0]
+        );
+        assert_eq!(
+            ["100", "2g", "1GB", "1K"].map(|text| parse_mebibytes(text).unwrap()),
+            [100, 2_048, 1_024, 1]
+        );
+        assert!(parse_minutes("1h").is_err() && parse_mebibytes("1.5G").is_err());
+    }
+
+    #[test]
+    fn lists_are_expanded_within_their_limits() {
+        assert_eq!(
+            parse_array("9,1-5:2%2").unwrap(),
+            ArraySpec {
+                indexes: [1, 3, 5, 9].into(),
+                running_max: Some(2)
+            }
+        );
+        assert_eq!(
+            expand_hosts("n[09-10,3]x,a,r[1-2]c[1]").unwrap().join(" "),
+            "n09x n10x n3x a r1c1 r2c1"
+        );
+        assert!(
+            ["0-4000000000", "3-1", "1-2:0", ""]
+                .iter()
+                .all(|text| parse_array(text).is_err())
+        );
+        assert!(expand_hosts("n[1-99999999999]").is_err());
+    }
+
+    #[test]
+    fn signals_have_the_numbers_of_this_system() {
+        assert_eq!(
+            ["usr2", "SIGXCPU", "15"].map(|text| parse_signal(text).unwrap()),
+            [libc::SIGUSR2, libc::SIGXCPU, libc::SIGTERM]
+        );
+    }
+}
