@@ -1,10 +1,10 @@
-//! The developer commands of this workspace: `cargo xtask tidy|test|soak|compare|package`.
+//! The developer commands of this workspace: `cargo xtask tidy|test|integrations|soak|compare|package`.
 //!
 //! `tidy` checks what neither the compiler nor clippy can see: dependencies between crates, IO in crates without IO, and documents
 //! that must match the code. It is also a test. `test` runs every check, as the continuous integration does, or with a crate's name
 //! those that a change in this crate needs. `soak` repeats chaos tests and process tests for a night. `compare` measures Muster beside a
 //! bare loop and similar systems on one machine; with `--files`, beside `cp` and systems that move files; with `--python`, beside
-//! systems that run Python functions. `package` makes archives for hosts without Rust.
+//! systems that run Python functions. `package` makes archives for hosts without Rust. `integrations` tests workflow systems from PyPI.
 //!
 //! This package has few dependencies, because it is compiled before everything else.
 
@@ -22,6 +22,7 @@ mod tidy;
 const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask test            every check
        cargo xtask test CRATE      the checks that a change in one crate needs, in a minute
+       cargo xtask integrations [PYTEST_OPTION...]   Snakemake, Toil, Parsl and others on Muster
        cargo xtask package [PROCESSOR...]   archives of the program, by default for x86_64
        cargo xtask soak [--seeds N] [--rounds N]
        cargo xtask compare [--tasks N] [--workers N]
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
     let ended = match words.as_slice() {
         ["tidy"] => tidy::run(),
         ["test", names @ ..] => suite::run(names),
+        ["integrations", options @ ..] => suite::run_integrations(options),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),
         ["package", processors @ ..] => python::package(processors),

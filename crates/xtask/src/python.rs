@@ -28,16 +28,7 @@ const TESTS_AT_ONCE: &str = "4";
 
 /// Installs the packages from what cargo has built, checks their types and runs their tests. Returns the line that sums these up.
 pub fn test(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
-    let venv = environment("test")?;
-    steps.run("python: tools", pip_install(&venv).args(TOOLS))?;
-    steps.run(
-        "python: install",
-        pip_install(&venv)
-            .arg("--no-build-isolation")
-            .args(package_paths())
-            .env("MUSTER_BIN", &artifacts.muster)
-            .env("MUSTER_EXTENSION", &artifacts.extension),
-    )?;
+    let venv = install(steps, artifacts, "test")?;
     steps.run(
         "python: linter",
         python(&venv).args([
@@ -58,6 +49,10 @@ pub fn test(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
             .args(["-m", "mypy", "python"])
             .current_dir(&here),
     )?;
+    steps.run(
+        "plug-ins: types",
+        python(&venv).args(["-m", "mypy", "--config-file", "integrations/mypy.ini"]),
+    )?;
     let lines = steps.read(
         "python: tests",
         python(&venv)
@@ -69,18 +64,77 @@ pub fn test(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
     Ok(summary("python", &lines))
 }
 
+/// Installs the tools and what cargo has built into the environment of this name.
+fn install(steps: &mut Steps, artifacts: &Artifacts, name: &str) -> Result<PathBuf, Stop> {
+    let venv = environment(name)?;
+    steps.run("python: tools", pip_install(&venv).args(TOOLS))?;
+    steps.run(
+        "python: install",
+        pip_install(&venv)
+            .arg("--no-build-isolation")
+            .args(package_paths())
+            .env("MUSTER_BIN", &artifacts.muster)
+            .env("MUSTER_EXTENSION", &artifacts.extension),
+    )?;
+    Ok(venv)
+}
+
 /// Installs the C libraries from what cargo has built, and runs programs in C, Perl and Lua against them.
 pub fn test_libraries(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
     let venv = environment("test")?;
     steps.run("libraries: tools", pip_install(&venv).args(TOOLS))?;
-    let mut pytest = python(&venv);
+    run_pytest(steps, "libraries", &venv, artifacts, &["crates/capi/tests"])
+}
+
+/// Runs `sbatch` and the other commands against a master.
+pub fn test_slurm_commands(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
+    let venv = environment("test")?;
+    steps.run("slurm: tools", pip_install(&venv).args(TOOLS))?;
+    let words = [
+        "--numprocesses",
+        TESTS_AT_ONCE,
+        "integrations/tests/test_commands.py",
+    ];
+    run_pytest(steps, "slurm", &venv, artifacts, &words)
+}
+
+/// Installs workflow systems and the plug-ins for them, and runs workflows.
+pub fn test_integrations(
+    steps: &mut Steps,
+    artifacts: &Artifacts,
+    options: &[&str],
+) -> Result<String, Stop> {
+    let venv = install(steps, artifacts, "integrations")?;
+    let requirements = ["--requirement", "integrations/tests/requirements.txt"];
+    steps.run(
+        "integrations: install",
+        pip_install(&venv).args(requirements),
+    )?;
+    run_pytest(
+        steps,
+        "integrations",
+        &venv,
+        artifacts,
+        &[&["integrations/tests"], options].concat(),
+    )
+}
+
+fn run_pytest(
+    steps: &mut Steps,
+    name: &'static str,
+    venv: &Path,
+    artifacts: &Artifacts,
+    words: &[&str],
+) -> Result<String, Stop> {
+    let mut pytest = python(venv);
     pytest
-        .args(["-m", "pytest", "-q", "crates/capi/tests"])
+        .args(["-m", "pytest", "-q"])
+        .args(words)
         .env("MUSTER_BIN", &artifacts.muster);
-    add_tools(&mut pytest, &venv);
+    add_tools(&mut pytest, venv);
     Ok(summary(
-        "libraries",
-        &steps.read("libraries: tests", &mut pytest, Report::Stdout)?,
+        name,
+        &steps.read(name, &mut pytest, Report::Stdout)?,
     ))
 }
 

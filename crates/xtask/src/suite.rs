@@ -21,6 +21,8 @@ const QUICK_PROCESS_TESTS: &str = "topologies::";
 const EXTENSION: &str = "muster-python";
 /// The package of the C libraries.
 const LIBRARIES: &str = "muster-capi";
+/// The package of `sbatch` and the other commands of Slurm.
+const SLURM_COMMANDS: &str = "muster-slurm";
 
 /// Runs all steps, or those for the one crate that is named, and ends with a summary of the tests.
 pub fn run(names: &[&str]) -> Result<ExitCode> {
@@ -32,6 +34,21 @@ pub fn run(names: &[&str]) -> Result<ExitCode> {
         [name] => test_crate(&mut steps, &artifacts, name),
         _ => bail!("name one crate, or none for everything"),
     };
+    finish(&steps, ended)
+}
+
+/// Runs the tests with workflow systems from PyPI.
+pub fn run_integrations(options: &[&str]) -> Result<ExitCode> {
+    let artifacts = cargo::artifacts()?;
+    let mut steps = Steps::default();
+    let words = ["build", "--workspace", "--lib", "--bins", "--examples"];
+    let ended = steps
+        .run("build", &mut cargo::command(&words))
+        .and_then(|()| python::test_integrations(&mut steps, &artifacts, options));
+    finish(&steps, ended)
+}
+
+fn finish(steps: &Steps, ended: Result<String, Stop>) -> Result<ExitCode> {
     steps.print_times();
     match ended {
         Ok(summary) => {
@@ -115,6 +132,7 @@ fn test_workspace(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, St
     }
     summaries.insert(0, python::test(steps, artifacts)?);
     summaries.insert(0, python::test_libraries(steps, artifacts)?);
+    summaries.insert(0, python::test_slurm_commands(steps, artifacts)?);
     Ok(summaries.join("\n"))
 }
 
@@ -136,6 +154,11 @@ fn test_crate(steps: &mut Steps, artifacts: &Artifacts, name: &str) -> Result<St
         }
         run_tests(steps, &selection, artifacts, Faults::Short)?;
         return python::test_libraries(steps, artifacts);
+    }
+    if package == SLURM_COMMANDS {
+        build_binary(steps)?;
+        run_tests(steps, &selection, artifacts, Faults::Short)?;
+        return python::test_slurm_commands(steps, artifacts);
     }
     if package == PROCESS_TESTS {
         build_binary(steps)?;

@@ -280,6 +280,11 @@ class Queue:
             numbers = [n for n, task in list(self._mailbox.tasks.items()) if tag is None or task.tag == tag]
         return self._core.cancel(numbers) if numbers else 0
 
+    def running(self) -> list[Task]:
+        """Returns the tasks of this process that a worker has."""
+        tasks = dict(self._mailbox.tasks)
+        return [tasks[number] for number in self._core.find_running(list(tasks))] if tasks else []
+
     def empty(self) -> bool:
         """Whether every task has come back."""
         return len(self._mailbox) == 0
