@@ -125,13 +125,13 @@ fn parse<T: Parser>(words: &[String]) -> Result<T, clap::Error> {
 /// Prints an error, and returns Slurm's exit code for it.
 fn report(name: &str, error: &anyhow::Error) -> u8 {
     let Some(usage) = error.downcast_ref::<clap::Error>() else {
-        eprintln!("{name}: error: {}", escape_lines(&format!("{error:#}")));
+        eprint!("{name}: error: {}", escape_lines(&format!("{error:#}")));
         return 1;
     };
     match usage.get(ContextKind::InvalidArg) {
         _ if !usage.use_stderr() => return usage.print().is_err().into(),
         Some(option) if usage.kind() == ErrorKind::UnknownArgument => {
-            let option = escape_lines(&option.to_string());
+            let option = option.to_string().escape_debug().to_string();
             eprintln!(
                 "{name}: unrecognized option '{option}'\nThis {name} is Muster's. \"{name} --help\" lists the options that it has."
             );

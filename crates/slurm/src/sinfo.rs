@@ -27,6 +27,9 @@ pub struct Args {
     /// Fields as a pattern, such as "%P %c"
     #[arg(short = 'o', long)]
     format: Option<String>,
+    /// Also print the cores
+    #[arg(short = 'l', long)]
+    long: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -45,10 +48,11 @@ struct Row {
 }
 
 pub async fn sinfo(args: Args) -> Result<u8> {
-    let usual = if args.by_node {
-        "%20N %.6D %9P %6t"
-    } else {
-        "%9P %.5a %.10l %.6D %.6t %N"
+    let usual = match (args.by_node, args.long) {
+        (true, true) => "%20N %.6D %9P %.11T %C",
+        (true, false) => "%20N %.6D %9P %6t",
+        (false, true) => "%9P %.5a %.10l %.6D %.11T %.15C %N",
+        (false, false) => "%9P %.5a %.10l %.6D %.6t %N",
     };
     let layout = match &args.names {
         Some(names) => Layout::of_names(names, FIELDS)?,
