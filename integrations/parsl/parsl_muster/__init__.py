@@ -78,7 +78,7 @@ class MusterExecutor(ParslExecutor, RepresentationMixin):
 
     def shutdown(self) -> None:
         for executor in self._executors.values():
-            executor.shutdown(wait=False, cancel_futures=True)
+            executor.kill_workers()
         if self._queue is not None:
             self._queue.close()
         super().shutdown()
