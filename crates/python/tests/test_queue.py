@@ -119,6 +119,21 @@ def test_tasks_run_in_place(federation: Federation, monkeypatch: pytest.MonkeyPa
     assert (federation.submit("true", allow_unchanged=True, **task) and federation.wait(20)).ok
 
 
+def test_running_leaves_out_a_task_that_waits(federation: Federation) -> None:
+    first = federation.submit("sleep 1000")
+    federation.submit("true", after=first)
+    until("it runs", lambda: federation.running() == [first])
+    assert federation.cancel(first) == 1 and len(list(federation.as_completed())) == 2
+    assert federation.running() == []
+
+
+def test_a_name_that_the_master_would_not_take_leaves_the_queue_open(federation: Federation) -> None:
+    for fields in [{"category": "x" * 65}, {"category": "a\nb"}, {"prefer": "a\nb"}, {"env": {"a\nb": ""}}]:
+        with pytest.raises(ValueError):
+            federation.submit("true", **fields)
+    assert federation.wait_for(federation.submit(["x" * 100]), 20).status == "not_found"
+
+
 def test_a_cancelled_task_brings_what_it_saves(federation: Federation) -> None:
     script = "trap 'echo saved > out; exit' TERM; touch $HERE/began; while :; do sleep 0.01; done"
     federation.submit(script, outputs=["out"], env={"HERE": str(Path.cwd())})

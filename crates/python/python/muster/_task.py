@@ -163,7 +163,7 @@ class Task(_files.Maker):
         category = self.category
         if category is None:
             program = self.words[0] if len(self.words) == 1 else _program(self.command)
-            category = program.rpartition("/")[2].encode(errors="replace")[:64].decode(errors="ignore") or "task"
+            category = _category_of(program)
         return template(
             env={**environment(), **self.env} if self.in_place else self.env,
             place=os.getcwd() if self.in_place else None,
@@ -466,6 +466,13 @@ def _path(word: Any) -> str:
     if not isinstance(path, str):
         raise TypeError(f"a word of a command is a text, not {type(path).__name__}")
     return path
+
+
+@functools.lru_cache(maxsize=64)
+def _category_of(program: str) -> str:
+    """Returns the name of a program, as far as it fits the limits of a category."""
+    name = "".join(filter(str.isprintable, program.rpartition("/")[2]))
+    return name.encode()[:64].decode(errors="ignore") or "task"
 
 
 def _program(command: str | Sequence[str]) -> str:
