@@ -1,6 +1,8 @@
 """The commands of Slurm, and make. Tests without "muster" in their name also pass with --real-slurm."""
 
 import json
+import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -112,3 +114,15 @@ def test_the_calls_of_nextflow_work():
     wait_until(lambda: f"{job} R" in sh(listing).splitlines())
     sh(f"scancel {job}")
     wait_until(lambda: f"{job} CA" in sh(listing).splitlines())
+
+
+def test_a_pool_of_muster_skips_the_links(monkeypatch):
+    sh("mkdir site; printf '#!/bin/sh\necho answer of the site\n' > site/sbatch; chmod +x site/sbatch; ln -s /bin/true site/squeue")
+    monkeypatch.setenv("PATH", os.environ["PATH"].replace("/links:", f"/links:{Path.cwd()}/site:"))
+    line = f"muster foreman --site campus --listen 127.0.0.1:0 --port-file ready --parent 127.0.0.1:{read('../port')}"
+    with subprocess.Popen(line.split()) as foreman:
+        try:
+            wait_until(Path("ready").exists)
+            assert "answer of the site" in sh("muster pool add slurm --max-workers 1; muster pool try slurm 2>&1")
+        finally:
+            foreman.terminate()
