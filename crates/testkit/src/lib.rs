@@ -1,4 +1,4 @@
-//! Helpers for tests: golden files, sample values, and a directory tree that must not change.
+//! Helpers for tests: skips, golden files, sample values, and a directory tree that must not change.
 //!
 //! The tree is outside of all directories that a test uses. It has secrets, programs, links, pipes, files with several names, and
 //! directories with names that Muster removes elsewhere. `docs/hostile.md` lists the cases, and [`assert_listed`] compares the
@@ -6,6 +6,7 @@
 
 pub mod golden;
 pub mod samples;
+mod skips;
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, Permissions};
@@ -13,6 +14,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps, XattrFlags};
+
+pub use crate::skips::{require_program, require_root, require_unprivileged, skip};
 
 /// The tree, with its state at its creation.
 #[derive(Debug)]
@@ -228,11 +231,6 @@ fn rows() -> impl Iterator<Item = (usize, &'static str)> {
         let (number, rest) = line.strip_prefix("| ")?.split_once(" | `")?;
         Some((number.parse().ok()?, rest.split_once('`')?.0))
     })
-}
-
-/// Prints that a case is skipped, and why.
-pub fn skip(case: &str, why: &str) {
-    println!("skipped: {case}: {why}");
 }
 
 #[cfg(test)]
