@@ -392,7 +392,7 @@ mod tests {
         assert_ne!(take("home", small, 8), file(&home, small));
         assert_eq!(take("a", small, 8), file(&host.stores[0], small));
         assert_eq!(take("a", small, 8), file(&host.stores[0], small), "again");
-        let is_root = rustix::process::geteuid().is_root();
+        let is_root = muster_testkit::require_root("root copies large files");
         let is_same = take("a", large, 100_000) == file(&host.stores[0], large);
         assert_eq!(is_same, !is_root, "root's tasks could write to it");
         let foreman = ContentStore::open(&host.dir.path().join("foreman")).unwrap();

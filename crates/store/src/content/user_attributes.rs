@@ -177,8 +177,10 @@ mod tests {
         writer.write_all(b"contents").unwrap();
         let (digest, _) = writer.finish(None).unwrap();
         let Some(path) = store.give_attributes(digest, ATTRIBUTES).unwrap() else {
-            println!("skipped: no extended attributes here");
-            return;
+            return muster_testkit::skip(
+                "attributes",
+                "the file system has no extended attributes",
+            );
         };
         let found = std::fs::metadata(&path).unwrap();
         assert_eq!(found.mode() & 0o777, 0o640);

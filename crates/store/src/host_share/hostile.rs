@@ -3,7 +3,7 @@
 use std::os::unix::fs::{PermissionsExt, symlink};
 
 use muster_proto::Digest;
-use muster_testkit::{ProtectedTree, assert_listed, skip};
+use muster_testkit::{ProtectedTree, assert_listed, require_root};
 use rustix::fs::{CWD, FileType, Mode};
 
 use super::*;
@@ -24,8 +24,7 @@ fn other_stores_are_not_trusted_and_hostile_entries_hide_none() {
     let cases: Vec<Case> = [entries(), contents(), claims()].concat();
     for (case, plant, wanted) in &cases {
         let takes_root = case.ends_with("another-user") || case.ends_with("device");
-        if takes_root && !rustix::process::geteuid().is_root() {
-            skip(case, "it takes root");
+        if takes_root && !require_root(case) {
             continue;
         }
         let host = Host::new();
@@ -88,11 +87,9 @@ fn joins() {
         );
     }
     fs::set_permissions(&alone, fs::Permissions::from_mode(0o700)).unwrap();
-    if rustix::process::geteuid().is_root() {
+    if require_root("share/directory-of-another-user") {
         std::os::unix::fs::chown(&alone, Some(12_345), None).unwrap();
         assert!(HostShare::register(&alone, &host.own, "x", StoreOwner::Worker).is_err());
-    } else {
-        skip("share/directory-of-another-user", "it takes root");
     }
     host.protected.assert_untouched("a directory to be joined");
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::os::unix::net::UnixListener;
 
 use muster_proto::task::FileRef;
-use muster_testkit::{ProtectedTree, assert_listed, skip};
+use muster_testkit::{ProtectedTree, assert_listed, require_root};
 use rustix::fs::{FileType, mkfifoat, mknodat};
 
 use super::*;
@@ -27,8 +27,7 @@ enum Expected {
 fn a_result_is_placed_under_its_own_name_or_not_at_all() {
     let cases: Vec<Case> = [links(), others(), ways()].concat();
     for &(case, plant, name, expected) in &cases {
-        if case.ends_with("device") && !rustix::process::geteuid().is_root() {
-            skip(case, "it takes root");
+        if case.ends_with("device") && !require_root(case) {
             continue;
         }
         let dir = tempfile::tempdir().expect("a directory");

@@ -8,7 +8,7 @@
 use std::os::unix::net::UnixListener;
 use std::sync::Arc;
 
-use muster_testkit::{ProtectedTree, assert_listed, skip};
+use muster_testkit::{ProtectedTree, assert_listed, require_root};
 use rustix::fs::{CWD, FileType, Mode};
 
 use super::*;
@@ -29,8 +29,7 @@ fn a_store_changes_nothing_but_its_own_files() {
     ]
     .concat();
     for (case, attempt) in &cases {
-        if case.ends_with("device") && !rustix::process::geteuid().is_root() {
-            skip(case, "it takes root");
+        if case.ends_with("device") && !require_root(case) {
             continue;
         }
         let world = World::new();
