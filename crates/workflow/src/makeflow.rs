@@ -9,6 +9,7 @@ mod forecast;
 mod graph;
 mod json;
 pub mod jx;
+pub mod limits;
 pub mod log;
 mod parse;
 mod schedule;
@@ -61,7 +62,7 @@ pub struct Rule {
 }
 
 /// What a rule does.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// A command for a shell.
     Command(String),
@@ -222,5 +223,7 @@ impl Makeflow {
 /// The category of rules that name none.
 pub const DEFAULT_CATEGORY: &str = "default";
 
+#[cfg(test)]
+mod limit_tests;
 #[cfg(test)]
 mod tests;

@@ -8,6 +8,8 @@ mod clean;
 mod engine;
 mod file_log;
 mod job;
+mod nesting;
+mod nesting_check;
 mod options;
 mod project;
 mod source;
@@ -30,6 +32,7 @@ pub use viz::{VizArgs, viz};
 
 use engine::Engine;
 use file_log::FileLog;
+use nesting::Nesting;
 pub use source::read_workflow;
 
 /// A workflow that cannot run.
@@ -87,7 +90,11 @@ pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         return clean::clean(&makeflow, &graph, &log_path, what);
     }
     check_inputs(&makeflow, &graph)?;
-    let log = FileLog::open(&log_path, &makeflow, &graph)?;
+    let nesting = Nesting::of_this_process(&file, &log_path, &makeflow);
+    if nesting_check::is_too_deep(&makeflow, nesting.depth()) {
+        return Err(nesting.refusal().into());
+    }
+    let log = FileLog::open(&log_path, &makeflow, &graph, &nesting)?;
     let mut schedule = Schedule::new(&makeflow, &graph, log.complete(), args.collection());
     if let Some(limit) = args.storage_limit() {
         let limited = schedule.limit_storage(&makeflow, &graph, limit);
@@ -95,7 +102,12 @@ pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     }
     let (events, received) = mpsc::channel();
     send_interrupts(events.clone())?;
-    let local = LocalJobs::new(args.place.max_local(), &events)?;
+    let slots = if nesting.is_repeated() {
+        1
+    } else {
+        args.place.max_local()
+    };
+    let local = LocalJobs::new(slots, &events)?;
     let [waiting, ..] = schedule.counts();
     let manager = match waiting {
         0 => None,
@@ -105,6 +117,7 @@ pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         args,
         makeflow: &makeflow,
         graph: &graph,
+        nesting,
         schedule,
         log,
         local,

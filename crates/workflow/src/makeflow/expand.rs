@@ -3,9 +3,12 @@
 //! Variables are `$NAME`, `$(NAME)` and `${NAME}`, and none in single quotes. A backslash is taken away, and what follows stands for
 //! itself. So a `$` for the shell is written `\$`.
 
+use std::borrow::Cow;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use super::SyntaxError;
+use super::limits::{COPIED_BYTES, EXPANDED_BYTES, RULE_FILES, TEXT_BYTES};
 
 /// The variables that a text may name.
 #[derive(Clone, Copy)]
@@ -16,13 +19,37 @@ pub(super) struct Scope<'a> {
     pub workflow: &'a BTreeMap<String, String>,
     /// Those of the process.
     pub process: &'a dyn Fn(&str) -> Option<String>,
+    /// Counts what their values add.
+    pub budget: &'a ExpansionBudget,
 }
 
-impl Scope<'_> {
-    pub fn get(&self, name: &str) -> Option<String> {
+impl<'a> Scope<'a> {
+    pub fn get(&self, name: &str) -> Option<Cow<'a, str>> {
         let own = self.rule.and_then(|variables| variables.get(name));
-        let known = own.or_else(|| self.workflow.get(name)).cloned();
-        known.or_else(|| (self.process)(name))
+        let known = own.or_else(|| self.workflow.get(name)).map(Cow::from);
+        known.or_else(|| (self.process)(name).map(Cow::from))
+    }
+}
+
+/// Counts the bytes that the values of variables add to a workflow.
+#[derive(Default)]
+pub(super) struct ExpansionBudget {
+    held: Cell<u64>,
+    copied: Cell<u64>,
+}
+
+impl ExpansionBudget {
+    /// Counts bytes that are about to be copied.
+    pub fn charge(&self, bytes: usize) -> Result<(), String> {
+        self.held.set(self.held.get() + bytes as u64);
+        self.copied.set(self.copied.get() + bytes as u64);
+        EXPANDED_BYTES.check(self.held.get())?;
+        COPIED_BYTES.check(self.copied.get())
+    }
+
+    /// Counts bytes that are freed.
+    pub fn release(&self, bytes: usize) {
+        self.held.set(self.held.get().saturating_sub(bytes as u64));
     }
 }
 
@@ -88,8 +115,12 @@ impl<'a> Part<'a> {
                 (Quote::None | Quote::Double, '$') => {
                     at = match self.variable(next) {
                         Some((name, end)) => {
-                            let value = scope.get(name);
-                            expanded += &value.ok_or_else(|| self.unknown(at, name))?;
+                            let value = scope.get(name).ok_or_else(|| self.unknown(at, name))?;
+                            TEXT_BYTES
+                                .check(expanded.len() + value.len())
+                                .and_then(|()| scope.budget.charge(value.len()))
+                                .map_err(|message| self.error(at, message))?;
+                            expanded += &value;
                             end
                         }
                         None => {
@@ -225,7 +256,13 @@ impl Words {
                     if let Some((name, behind)) = part.variable(next) {
                         let value = scope.and_then(|scope| scope.get(name));
                         let value = value.ok_or_else(|| part.unknown(at, name))?;
+                        let before = self.found.len();
                         self.add_value(&value, inside)
+                            .and_then(|()| {
+                                let bytes =
+                                    value.len() + (self.found.len() - before) * size_of::<Word>();
+                                scope.map_or(Ok(()), |scope| scope.budget.charge(bytes))
+                            })
                             .map_err(|message| part.error(at, message))?;
                         end = behind;
                     } else {
@@ -243,6 +280,9 @@ impl Words {
                     }
                 }
             }
+            RULE_FILES
+                .check(self.found.len())
+                .map_err(|message| part.error(at, message))?;
             at = end;
         }
         match quote.0 {
@@ -252,6 +292,7 @@ impl Words {
     }
 
     fn add_value(&mut self, value: &str, quote: Quote) -> Result<(), String> {
+        TEXT_BYTES.check(self.open.as_ref().map_or(0, String::len) + value.len())?;
         if quote != Quote::None {
             value.chars().for_each(|c| self.push(c));
             return Ok(());

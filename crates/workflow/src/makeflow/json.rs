@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use super::expand::ExpansionBudget;
 use super::{Action, DEFAULT_CATEGORY, Makeflow, Rule, RuleFile, RuleResources};
 
 /// A value that is no part of a workflow.
@@ -56,16 +57,32 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
     let usual: Arc<str> = usual.unwrap_or(DEFAULT_CATEGORY).into();
     let rules = workflow.get("rules").and_then(Value::as_array);
     let rules = rules.ok_or_else(|| invalid("rules", "there must be a list of rules"))?;
+    let budget = ExpansionBudget::default();
+    // The own variables of each category's last rule, and the environment that the next may share.
+    let mut last = BTreeMap::new();
     for (number, value) in rules.iter().enumerate() {
         let place = format!("rules[{number}]");
         let (category, own) = rule(&place, value, &usual, &mut makeflow)?;
-        let of_category = categories.get(category.as_ref());
-        let mut all = common.clone();
-        all.extend(of_category.cloned().unwrap_or_default());
-        all.insert("CATEGORY".to_owned(), category.to_string());
-        all.extend(own);
+        if last.get(&category).is_none_or(|(known, _)| *known != own) {
+            let mut all = common.clone();
+            all.extend(
+                categories
+                    .get(category.as_ref())
+                    .cloned()
+                    .unwrap_or_default(),
+            );
+            all.insert("CATEGORY".to_owned(), category.to_string());
+            all.extend(own.clone());
+            let bytes = all
+                .iter()
+                .map(|(name, value)| size_of::<(String, String)>() + name.len() + value.len());
+            budget
+                .charge(bytes.sum())
+                .map_err(|message| invalid(&place, message))?;
+            last.insert(Arc::clone(&category), (own, Arc::from_iter(all)));
+        }
         if let Some(rule) = makeflow.rules.last_mut() {
-            rule.environment = all.into_iter().collect();
+            rule.environment = Arc::clone(&last[&category].1);
         }
     }
     Ok(makeflow)

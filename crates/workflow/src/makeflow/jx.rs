@@ -2,17 +2,22 @@
 //!
 //! [`evaluate`] returns plain JSON. A workflow's own `define` has variables for all that follows.
 
+mod estimate;
 mod functions;
+mod operators;
 mod parse;
 mod value;
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use serde_json::{Map, Value};
+use serde_json::Value as Json;
 
 use super::SyntaxError;
+use super::limits::{JX_BYTES, JX_DEPTH, JX_ITEMS, JX_RECURSION, JX_STEPS, Limit};
 
-pub use parse::{Expression, parse};
+use parse::{Expression, Item, Operation, parse};
+use value::{SLOT_BYTES, Value};
 
 /// What an expression may read beside its variables.
 pub trait External {
@@ -30,97 +35,113 @@ pub trait External {
 }
 
 /// Variables by name.
-pub type Variables = BTreeMap<String, Value>;
+pub type Variables = BTreeMap<String, Json>;
 
 /// Evaluates a workflow in JX, with the variables of its `define`. Those in `given` take their place.
 ///
 /// # Errors
-/// The text cannot be read or evaluated.
+/// The text cannot be read or evaluated, or exceeds one of the [limits](super::limits).
 pub fn evaluate(
     text: &str,
     given: &Variables,
     external: &dyn External,
-) -> Result<Value, SyntaxError> {
-    let expression = parse(text)?;
-    let mut evaluator = Evaluator {
+) -> Result<Json, SyntaxError> {
+    let variables = given
+        .iter()
+        .map(|(name, value)| (name.as_str().into(), Value::from_json(value)));
+    let value = Evaluator {
         text,
+        at: 0,
         external,
-        variables: given.clone(),
-        steps: 0,
-    };
-    if let Expression::Object(fields) = &expression {
-        let is_definition = |name: &Expression| *name == Expression::Value("define".into());
-        let definitions = fields.iter().find(|(name, _)| is_definition(name));
-        if let Some((_, Expression::Object(definitions))) = definitions {
-            for (name, value) in definitions {
-                let Value::String(name) = evaluator.value(name)? else {
-                    continue;
-                };
-                if !given.contains_key(&name) {
-                    let value = evaluator.value(value)?;
-                    evaluator.variables.insert(name, value);
-                }
-            }
-        }
+        variables: variables.collect(),
+        fetch_depth: 0,
+        usage: Usage::default(),
     }
-    evaluator.value(&expression)
+    .document()?;
+    Ok(value.into_json())
 }
 
-pub(super) struct Evaluator<'a> {
+/// Evaluates one file.
+struct Evaluator<'a> {
     text: &'a str,
+    /// The place of the last variable, operator or loop, at which an exceeded limit is reported.
+    at: usize,
     external: &'a dyn External,
-    variables: Variables,
+    variables: BTreeMap<Rc<str>, Value>,
+    /// The number of files that are fetching this one.
+    fetch_depth: u32,
+    usage: Usage,
+}
+
+/// What an evaluation has used of its limits, in all of its files.
+#[derive(Clone, Copy, Default)]
+struct Usage {
     steps: u64,
+    recursion: u32,
+    /// An estimate of the memory of the values that are alive.
+    held_bytes: u64,
+}
+
+impl Usage {
+    /// Counts the time that copying or comparing takes: a step for 256 bytes.
+    fn count_copy(&mut self, bytes: u64) {
+        self.steps += bytes / 256;
+    }
 }
 
 impl Evaluator<'_> {
-    fn error(&self, at: usize, message: impl Into<String>) -> SyntaxError {
-        SyntaxError::at(self.text, at, message)
+    /// Evaluates the text. Variables that exist take the place of those in its `define`.
+    fn document(&mut self) -> Result<Value, SyntaxError> {
+        let expression = parse(self.text)?;
+        if let Expression::Object(fields) = &expression {
+            let is_definition = |name: &Expression| *name == Expression::Value("define".into());
+            let definitions = fields.iter().find(|(name, _)| is_definition(name));
+            if let Some((_, Expression::Object(definitions))) = definitions {
+                let given = self.variables.clone();
+                for (name, value) in definitions {
+                    if let Value::String(name) = self.value(name)?
+                        && !given.contains_key(&name)
+                    {
+                        let value = self.value(value)?;
+                        self.variables.insert(name, value);
+                    }
+                }
+            }
+        }
+        self.value(&expression)
     }
 
+    /// Evaluates an expression. Every value passes here, so none is beyond a limit.
     fn value(&mut self, expression: &Expression) -> Result<Value, SyntaxError> {
-        self.steps += 1;
-        if self.steps > STEPS_MAX {
-            return Err(self.error(0, "this takes too many steps"));
-        }
+        self.usage.steps += 1;
+        self.usage.recursion += 1;
+        self.check(JX_STEPS, self.usage.steps)?;
+        self.check(JX_RECURSION, self.usage.recursion.into())?;
+        let before = self.usage.held_bytes;
+        let value = self.compute(expression)?;
+        self.usage.recursion -= 1;
+        self.keep_only(before, &value)?;
+        Ok(value)
+    }
+
+    fn compute(&mut self, expression: &Expression) -> Result<Value, SyntaxError> {
         match expression {
             Expression::Value(value) => Ok(value.clone()),
             Expression::Name(at, name) => {
-                let value = self.variables.get(name).cloned();
+                self.at = *at;
+                let value = self.variables.get(name.as_str()).cloned();
                 value.ok_or_else(|| self.error(*at, format!("there is no variable {name}")))
             }
-            Expression::Object(fields) => {
-                let mut object = Map::new();
-                for (name, value) in fields {
-                    let name = self.value(name)?;
-                    object.insert(value::text_of(&name), self.value(value)?);
-                }
-                Ok(Value::Object(object))
-            }
-            Expression::List(items) => {
-                let mut list = Vec::new();
-                for item in items {
-                    self.add_items(&item.value, &item.loops, &mut list)?;
-                }
-                Ok(Value::Array(list))
-            }
+            Expression::Object(fields) => self.object(fields),
+            Expression::List(items) => self.list(items),
             Expression::Unary(at, operator, operand) => {
                 let operand = self.value(operand)?;
-                value::unary(operator, &operand).map_err(|message| self.error(*at, message))
+                self.count_result(*at, operators::unary(operator, &operand))
             }
-            Expression::Binary(at, operator, sides) => {
-                let left = self.value(&sides.0)?;
-                // The right side may make sense only if the left one holds.
-                match (*operator, &left) {
-                    ("and", Value::Bool(false)) | ("or", Value::Bool(true)) => return Ok(left),
-                    _ => {}
-                }
-                let right = self.value(&sides.1)?;
-                value::binary(operator, &left, &right).map_err(|message| self.error(*at, message))
-            }
+            Expression::Chain(first, operations) => self.chain(first, operations),
             Expression::Index(at, parts) => {
                 let (whole, index) = (self.value(&parts.0)?, self.value(&parts.1)?);
-                value::index(&whole, &index).map_err(|message| self.error(*at, message))
+                operators::index(&whole, &index).map_err(|message| self.error(*at, message))
             }
             Expression::Slice(at, whole, ends) => {
                 let whole = self.value(whole)?;
@@ -128,43 +149,146 @@ impl Evaluator<'_> {
                 for (bound, end) in bounds.iter_mut().zip(ends.iter()) {
                     *bound = end.as_ref().map(|end| self.value(end)).transpose()?;
                 }
-                value::slice(&whole, &bounds).map_err(|message| self.error(*at, message))
+                self.count_result(*at, operators::slice(&whole, &bounds))
             }
             Expression::Call(at, name, arguments) => self.call(*at, name, arguments),
         }
     }
 
-    /// Adds the values of an item of a list, once for each turn of its loops.
+    fn chain(
+        &mut self,
+        first: &Expression,
+        operations: &[Operation],
+    ) -> Result<Value, SyntaxError> {
+        let before = self.usage.held_bytes;
+        let mut left = self.value(first)?;
+        for Operation {
+            at,
+            operator,
+            right,
+        } in operations
+        {
+            // The right side may make sense only if the left one holds.
+            if let ("and", Value::Bool(false)) | ("or", Value::Bool(true)) = (*operator, &left) {
+                break;
+            }
+            let right = self.value(right)?;
+            self.usage.count_copy(left.bytes().min(right.bytes()));
+            left = self.count_result(*at, operators::binary(operator, &left, &right))?;
+            self.keep_only(before, &left)?;
+        }
+        Ok(left)
+    }
+
+    fn object(&mut self, fields: &[(Expression, Expression)]) -> Result<Value, SyntaxError> {
+        let mut object = BTreeMap::new();
+        for (name, value) in fields {
+            let name = self.value(name)?;
+            let name = if let Value::String(name) = name {
+                name
+            } else {
+                let text = value::text_of(&name).map_err(|message| self.error(self.at, message))?;
+                self.usage.count_copy(name.bytes());
+                self.usage.held_bytes += text.len() as u64;
+                text.into()
+            };
+            object.insert(name, self.value(value)?);
+        }
+        self.count_result(self.at, Ok(Value::object(object)))
+    }
+
+    fn list(&mut self, items: &[Item]) -> Result<Value, SyntaxError> {
+        let mut list = Vec::with_capacity(items.len());
+        for item in items {
+            if let Some(first) = item.loops.first() {
+                self.at = first.at;
+                let least = estimate::least_size(item, &self.variables);
+                self.check(JX_ITEMS, least.items)?;
+                self.check(JX_BYTES, least.bytes)?;
+            }
+            self.add_items(&item.value, &item.loops, &mut list)?;
+        }
+        self.count_result(self.at, Ok(list.into()))
+    }
+
+    /// Adds the values of an item of a list, once for each turn of its loops. Returns their size.
     fn add_items(
         &mut self,
         item: &Expression,
         loops: &[parse::Loop],
         list: &mut Vec<Value>,
-    ) -> Result<(), SyntaxError> {
+    ) -> Result<u64, SyntaxError> {
         let Some((first, rest)) = loops.split_first() else {
+            self.check(JX_ITEMS, list.len() as u64 + 1)?;
             list.push(self.value(item)?);
-            return Ok(());
+            return Ok(list.last().map_or(0, Value::bytes));
         };
+        let before = self.usage.held_bytes;
         let Value::Array(turns) = self.value(&first.list)? else {
             return Err(self.error(first.at, "what follows `in` is no list"));
         };
-        let hidden = self.variables.remove(&first.name);
-        for turn in turns {
-            self.variables.insert(first.name.clone(), turn);
-            let holds = match &first.condition {
-                Some(condition) => self.value(condition)? == Value::Bool(true),
-                None => true,
-            };
-            if holds {
-                self.add_items(item, rest, list)?;
+        self.usage.recursion += 1;
+        let hidden = self.bind(&first.name, None);
+        let mut added = 0;
+        for turn in turns.iter() {
+            self.bind(&first.name, Some(turn.clone()));
+            if self.holds(first.condition.as_ref())? {
+                added += self.add_items(item, rest, list)?;
+                self.check(JX_BYTES, added)?;
             }
         }
-        self.variables.remove(&first.name);
-        self.variables
-            .extend(hidden.map(|value| (first.name.clone(), value)));
-        Ok(())
+        self.bind(&first.name, hidden);
+        self.usage.recursion -= 1;
+        self.usage.held_bytes = self.usage.held_bytes.min(before + added);
+        Ok(added)
+    }
+
+    /// Returns whether a loop has no condition, or a true one.
+    fn holds(&mut self, condition: Option<&Expression>) -> Result<bool, SyntaxError> {
+        let before = self.usage.held_bytes;
+        let value = condition
+            .map(|condition| self.value(condition))
+            .transpose()?;
+        self.usage.held_bytes = before;
+        Ok(matches!(value, None | Some(Value::Bool(true))))
+    }
+
+    /// Sets or removes a variable, and returns its former value.
+    fn bind(&mut self, name: &Rc<str>, value: Option<Value>) -> Option<Value> {
+        match value {
+            Some(value) => self.variables.insert(Rc::clone(name), value),
+            None => self.variables.remove(name),
+        }
+    }
+
+    /// Counts the time and memory of a value that the operation at `at` has created.
+    fn count_result(
+        &mut self,
+        at: usize,
+        result: Result<Value, String>,
+    ) -> Result<Value, SyntaxError> {
+        self.at = at;
+        let value = result.map_err(|message| self.error(at, message))?;
+        self.usage.count_copy(value.shallow_bytes());
+        self.usage.held_bytes += value.shallow_bytes();
+        Ok(value)
+    }
+
+    /// Notes that only `value` is left of what was created since `before` bytes were held, and
+    /// checks its limits.
+    fn keep_only(&mut self, before: u64, value: &Value) -> Result<(), SyntaxError> {
+        self.usage.held_bytes = (self.usage.held_bytes + SLOT_BYTES).min(before + value.bytes());
+        self.check(JX_DEPTH, value.depth().into())?;
+        self.check(JX_BYTES, value.bytes().max(self.usage.held_bytes))
+    }
+
+    fn check(&self, limit: Limit, amount: u64) -> Result<(), SyntaxError> {
+        limit
+            .check(amount)
+            .map_err(|message| self.error(self.at, message))
+    }
+
+    fn error(&self, at: usize, message: impl Into<String>) -> SyntaxError {
+        SyntaxError::at(self.text, at, message)
     }
 }
-
-/// Steps of an evaluation: far beyond a workflow of a million rules, and a matter of seconds.
-const STEPS_MAX: u64 = 200_000_000;

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::error::floor_boundary;
-use super::expand::{Part, Scope, Word};
+use super::expand::{ExpansionBudget, Part, Scope, Word};
+use super::limits::TEXT_BYTES;
 use super::{Action, DEFAULT_CATEGORY, Makeflow, Rule, RuleFile, RuleResources, SyntaxError};
 
 /// Reads a workflow. `process` returns variables of the process, which count if the workflow has none of that name.
@@ -22,6 +23,7 @@ pub fn parse(
         lines: 0,
         process,
         variables: BTreeMap::new(),
+        budget: ExpansionBudget::default(),
         exported: BTreeSet::new(),
         category: DEFAULT_CATEGORY.into(),
         last_environment: Arc::new([]),
@@ -43,6 +45,7 @@ pub fn parse(
             rule: None,
             workflow: &none,
             process: &|_| None,
+            budget: &parser.budget,
         };
         let names = whole.words(scope)?.into_iter();
         let names = names.filter_map(|word| match word {
@@ -63,6 +66,7 @@ struct Parser<'a> {
     lines: u32,
     process: &'a dyn Fn(&str) -> Option<String>,
     variables: BTreeMap<String, String>,
+    budget: ExpansionBudget,
     /// The variables that processes get.
     exported: BTreeSet<String>,
     category: Arc<str>,
@@ -117,6 +121,7 @@ impl<'a> Parser<'a> {
             rule,
             workflow: &self.variables,
             process: self.process,
+            budget: &self.budget,
         }
     }
 
@@ -176,8 +181,11 @@ impl<'a> Parser<'a> {
     }
 
     fn assign(&mut self, assignment: &Assignment<'a>) -> Result<(), SyntaxError> {
-        let value = self.value(assignment, None)?;
         let name = assignment.name;
+        let added = assignment.value.expand(self.scope(None))?;
+        // The old value is moved, so that a million `+=` take linear time.
+        let before = self.variables.remove(name).or_else(|| (self.process)(name));
+        let value = self.combine(assignment, before.unwrap_or_default(), &added)?;
         if name == "CATEGORY" {
             self.category = unquoted(&value).into();
         }
@@ -198,18 +206,39 @@ impl<'a> Parser<'a> {
         Ok(true)
     }
 
-    fn value(
+    /// Returns the value of a rule's own variable.
+    fn rule_value(
         &self,
         assignment: &Assignment<'a>,
-        rule: Option<&BTreeMap<String, String>>,
+        rule: &BTreeMap<String, String>,
     ) -> Result<String, SyntaxError> {
-        let scope = self.scope(rule);
-        let value = assignment.value.expand(scope)?.trim().to_owned();
-        let before = assignment.adds.then(|| scope.get(assignment.name));
-        Ok(match before.flatten() {
-            Some(before) if !before.is_empty() => format!("{before} {value}"),
-            Some(_) | None => value,
-        })
+        let scope = self.scope(Some(rule));
+        let added = assignment.value.expand(scope)?;
+        let before = scope
+            .get(assignment.name)
+            .filter(|_| assignment.adds)
+            .unwrap_or_default();
+        self.budget
+            .charge(before.len())
+            .map_err(|message| self.error(assignment.value.start, message))?;
+        self.combine(assignment, before.into_owned(), &added)
+    }
+
+    /// Returns the value that an assignment of the expanded text `added` makes of `before`.
+    fn combine(
+        &self,
+        assignment: &Assignment<'a>,
+        before: String,
+        added: &str,
+    ) -> Result<String, SyntaxError> {
+        if !assignment.adds || before.is_empty() {
+            self.budget.release(before.len());
+            return Ok(added.trim().to_owned());
+        }
+        TEXT_BYTES
+            .check(before.len() + added.len())
+            .map_err(|message| self.error(assignment.value.start, message))?;
+        Ok(before + " " + added.trim())
     }
 
     fn read_directive(&mut self, part: Part<'a>) -> Result<(), SyntaxError> {
@@ -299,7 +328,7 @@ impl<'a> Parser<'a> {
             }
             match self.assignment(content)? {
                 Some(assignment) => {
-                    let value = self.value(&assignment, Some(&own))?;
+                    let value = self.rule_value(&assignment, &own)?;
                     own.insert(assignment.name.to_owned(), value);
                 }
                 None => return Err(self.error(line.start, "this rule has no command")),
@@ -319,7 +348,9 @@ impl<'a> Parser<'a> {
         let (is_local, action) = action(text.trim());
         let is_always_local = own.get("BATCH_LOCAL").map(|value| unquoted(value));
         let is_always_local = is_always_local.is_some_and(|value| ["1", "TRUE"].contains(&value));
-        let environment = self.environment(&own, resources);
+        let environment = self
+            .environment(&own, resources)
+            .map_err(|message| self.error(line.start, message))?;
         self.makeflow.rules.push(Rule {
             line: number,
             action,
@@ -359,7 +390,7 @@ impl<'a> Parser<'a> {
         &mut self,
         own: &BTreeMap<String, String>,
         resources: RuleResources,
-    ) -> Arc<[(String, String)]> {
+    ) -> Result<Arc<[(String, String)]>, String> {
         let category = &own["CATEGORY"];
         let known = self.makeflow.categories.get(category.as_str()).copied();
         let mut resources = resources.or(known.unwrap_or_default());
@@ -368,16 +399,22 @@ impl<'a> Parser<'a> {
             let value = resources.get_mut(name).and_then(|resource| *resource);
             environment.extend(value.map(|value| (name.to_owned(), value.to_string())));
         }
+        let mut bytes = 0;
         for name in &self.exported {
             let value = own.get(name).or_else(|| self.variables.get(name));
             let value = value.map(|value| unquoted(value).to_owned());
             let value = value.or_else(|| (self.process)(name));
+            let length = value.as_ref().map_or(0, String::len);
+            self.budget.charge(length)?;
+            bytes += length;
             environment.extend(value.map(|value| (name.clone(), value)));
         }
-        if *self.last_environment != *environment {
+        if *self.last_environment == *environment {
+            self.budget.release(bytes);
+        } else {
             self.last_environment = environment.into();
         }
-        Arc::clone(&self.last_environment)
+        Ok(Arc::clone(&self.last_environment))
     }
 }
 

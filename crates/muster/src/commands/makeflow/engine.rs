@@ -15,6 +15,7 @@ use rustix::process::Signal;
 
 use super::clean::{failed_directory, remove};
 use super::file_log::FileLog;
+use super::nesting::Nesting;
 use super::options::MakeflowArgs;
 use crate::error::SystemError;
 use crate::jobs::{JobEnd, JobEvent, JobManager, LocalJobs};
@@ -24,6 +25,7 @@ pub struct Engine<'a> {
     pub args: &'a MakeflowArgs,
     pub makeflow: &'a Makeflow,
     pub graph: &'a Graph,
+    pub nesting: Nesting,
     pub schedule: Schedule,
     pub log: FileLog,
     pub local: LocalJobs,
@@ -64,9 +66,20 @@ impl Engine<'_> {
             match self.received.recv_timeout(PROGRESS_INTERVAL) {
                 Ok(JobEvent::Ended(end)) => {
                     let task = end.task;
-                    self.ended(end)?;
+                    let is_too_deep = end.failure.is_some() && Nesting::is_refusal(&end.stderr);
+                    if is_too_deep {
+                        self.local.free(end.number);
+                    } else {
+                        self.ended(end)?;
+                    }
                     if let Some(manager) = &self.manager {
                         manager.accept(task);
+                    }
+                    // Other rules and second tries would descend again, from every level.
+                    if is_too_deep {
+                        self.stop_local_jobs();
+                        self.log.end("FAILED")?;
+                        return Err(self.nesting.refusal().into());
                     }
                 }
                 Ok(JobEvent::Interrupted) => return self.interrupt(),
@@ -244,7 +257,7 @@ impl Engine<'_> {
     }
 
     /// Ends all processes.
-    fn interrupt(mut self) -> Result<ExitCode, CommandError> {
+    fn stop_local_jobs(&mut self) {
         self.clear_progress();
         self.local.signal(Signal::TERM);
         let mut signal = Signal::TERM;
@@ -262,6 +275,10 @@ impl Engine<'_> {
                 }
             }
         }
+    }
+
+    fn interrupt(mut self) -> Result<ExitCode, CommandError> {
+        self.stop_local_jobs();
         self.log.end("ABORTED")?;
         let [_, _, complete, _] = self.schedule.counts();
         let all = self.makeflow.rules.len();

@@ -16,6 +16,8 @@ use muster_workflow::makeflow::log::{self, Logged, RuleState, fingerprint};
 use muster_workflow::makeflow::{Graph, Makeflow};
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use super::nesting::Nesting;
+
 /// The log of a run.
 #[derive(Debug)]
 pub struct FileLog {
@@ -31,7 +33,12 @@ impl FileLog {
     ///
     /// # Errors
     /// The log cannot be read or written.
-    pub fn open(path: &Path, makeflow: &Makeflow, graph: &Graph) -> Result<FileLog, FileError> {
+    pub fn open(
+        path: &Path,
+        makeflow: &Makeflow,
+        graph: &Graph,
+        nesting: &Nesting,
+    ) -> Result<FileLog, FileError> {
         let failed = |source| FileError::new(path, source);
         let text = match fs::read(path) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
@@ -39,7 +46,10 @@ impl FileLog {
             Err(error) => return Err(failed(error)),
         };
         let logged = log::read(&text);
-        end_left_jobs(makeflow, &logged);
+        // In the log of a workflow above, the running jobs include this process.
+        if !nesting.is_repeated() {
+            end_left_jobs(makeflow, &logged);
+        }
         let file = File::options().create(true).append(true).open(path);
         let mut log = FileLog {
             path: path.to_owned(),

@@ -38,6 +38,10 @@ impl Engine<'_> {
             },
             category: rule.category.to_string(),
         };
+        if is_local || matches!(rule.action, Action::Workflow { .. }) {
+            let own = rule.environment.iter().cloned();
+            job.environment = own.chain([self.nesting.variable()]).collect();
+        }
         if self.has_project() && !is_local {
             let sources = rule.inputs.iter().filter_map(|input| {
                 let there = input.name_there.as_deref();

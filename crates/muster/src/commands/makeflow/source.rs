@@ -2,6 +2,7 @@
 
 use std::env;
 use std::fs;
+use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use muster_client::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_workflow::makeflow::jx::{self, External, Variables};
-use muster_workflow::makeflow::{Graph, Makeflow, from_json, parse};
+use muster_workflow::makeflow::{Graph, Makeflow, from_json, limits, parse};
 use serde_json::Value;
 
 use super::options::LanguageArgs;
@@ -22,7 +23,7 @@ pub fn read_workflow(
     file: &Path,
     language: &LanguageArgs,
 ) -> Result<(Makeflow, Graph), CommandError> {
-    let bytes = fs::read(file).map_err(|source| FileError::new(file, source))?;
+    let bytes = read_file(file).map_err(|source| FileError::new(file, source))?;
     // A last line without an end is complete.
     let text = plain_text(&bytes) + "\n";
     let is_json = text.trim_start().starts_with('{');
@@ -34,23 +35,40 @@ pub fn read_workflow(
             let value = value.map_err(|error| invalid(file, &error))?;
             from_json(&value).map_err(|error| invalid(file, &error))?
         }
-        (false, false) => {
-            let variable = |name: &str| {
-                let value = env::var_os(name)?;
-                Some(os_text::encode(value.as_bytes()).into_owned())
-            };
-            parse(&text, &variable).map_err(|error| invalid(file, &error))?
-        }
+        (false, false) => parse(&text, &process_variable).map_err(|error| invalid(file, &error))?,
     };
     let graph = graph_of(file, &makeflow)?;
     Ok((makeflow, graph))
+}
+
+/// Returns an environment variable of this process.
+pub fn process_variable(name: &str) -> Option<String> {
+    Some(os_text::encode(env::var_os(name)?.as_bytes()).into_owned())
+}
+
+/// Reads a file of a workflow, up to the limit. A pipe or device may have no end.
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut file = fs::File::open(path)?;
+    let limit = limits::FILE_BYTES;
+    limit
+        .check(file.metadata()?.len())
+        .map_err(io::Error::other)?;
+    let mut bytes = Vec::new();
+    let length = file.by_ref().take(limit.max).read_to_end(&mut bytes)?;
+    let more = file.take(1).read_to_end(&mut Vec::new())?;
+    limit.check(length + more).map_err(io::Error::other)?;
+    Ok(bytes)
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    String::from_utf8(read_file(path)?).map_err(io::Error::other)
 }
 
 /// Returns the variables that the user gives.
 fn variables(language: &LanguageArgs) -> Result<Variables, CommandError> {
     let mut variables = Variables::new();
     if let Some(file) = &language.jx_args {
-        let text = fs::read_to_string(file).map_err(|source| FileError::new(file, source))?;
+        let text = read_text(file).map_err(|source| FileError::new(file, source))?;
         let value = jx::evaluate(&text, &Variables::new(), &Files);
         match value.map_err(|error| invalid(file, &error))? {
             Value::Object(fields) => variables.extend(fields),
@@ -69,8 +87,13 @@ fn variables(language: &LanguageArgs) -> Result<Variables, CommandError> {
             .split_once('=')
             .ok_or_else(|| invalid(place, &"write NAME=VALUE"))?;
         // A word without quotes is a text.
-        let value = jx::evaluate(value, &variables, &Files);
-        let value = value.unwrap_or_else(|_| definition[name.len() + 1..].into());
+        let value = match jx::evaluate(value, &variables, &Files) {
+            Ok(value) => value,
+            Err(error) if limits::is_exceeded(&error.message) => {
+                return Err(invalid(place, &error).into());
+            }
+            Err(_) => value.into(),
+        };
         variables.insert(name.to_owned(), value);
     }
     Ok(variables)
@@ -81,7 +104,7 @@ struct Files;
 
 impl External for Files {
     fn read(&self, file: &str) -> Result<String, String> {
-        fs::read_to_string(local_path(file)).map_err(|error| error.to_string())
+        read_text(&local_path(file)).map_err(|error| error.to_string())
     }
 
     fn list(&self, directory: &str) -> Result<Vec<String>, String> {

@@ -1,13 +1,14 @@
 //! The functions of JX.
 
-use serde_json::Value;
+use std::rc::Rc;
 
-use super::value::{kind_of, text_of};
-use super::{Evaluator, Expression, evaluate};
+use super::value::{Value, append_text, kind_of, text_of};
+use super::{Evaluator, Expression, Usage};
 use crate::makeflow::SyntaxError;
+use crate::makeflow::limits::{self, JX_FETCH_DEPTH, JX_ITEMS};
 
-/// Items of a list that `range` makes.
-const RANGE_MAX: i64 = 10_000_000;
+/// The steps that reading a file or directory counts as, beside those for its contents.
+const READ_STEPS: u64 = 150;
 
 impl Evaluator<'_> {
     pub(super) fn call(
@@ -22,14 +23,20 @@ impl Evaluator<'_> {
         }
         let values = arguments.iter().map(|argument| self.value(argument));
         let values: Vec<Value> = values.collect::<Result<_, _>>()?;
+        for value in &values {
+            if name != "len" || value.as_str().is_some() {
+                self.usage.count_copy(value.shallow_bytes());
+            }
+        }
         let result = match (name, &values[..]) {
             ("template", [Value::String(pattern), more @ ..]) => {
                 self.template(pattern, more.first())
             }
             ("listdir", [Value::String(directory)]) => {
                 let names = self.external.list(directory);
+                self.usage.steps += READ_STEPS;
                 names
-                    .map(Value::from)
+                    .map(|names| names.into_iter().map(Value::from).collect())
                     .map_err(|error| format!("{directory}: {error}"))
             }
             ("fetch", [Value::String(file)]) => return self.fetch(at, file),
@@ -37,7 +44,13 @@ impl Evaluator<'_> {
                 .or_else(|| of_lists(name, &values))
                 .unwrap_or_else(|| Err(mismatch(name, &values))),
         };
-        result.map_err(|message| self.error(at, message))
+        let result = self.count_result(at, result)?;
+        // Its items may be new as well.
+        self.usage.held_bytes += result.bytes();
+        if let Value::Array(items) = &result {
+            self.usage.steps += items.len() as u64;
+        }
+        Ok(result)
     }
 
     /// Evaluates an expression with the fields of each item as variables: keeps the items for which it holds, or its values.
@@ -52,26 +65,57 @@ impl Evaluator<'_> {
             return Err(self.error(at, "the first argument is no list"));
         };
         let mut kept = Vec::new();
-        for item in items {
-            let outside = self.variables.clone();
-            let fields = item.as_object().cloned().unwrap_or_default();
-            self.variables.extend(fields);
+        for item in items.iter() {
+            let fields = item
+                .as_object()
+                .into_iter()
+                .flat_map(|fields| fields.iter());
+            let bind = |(name, value): &(Rc<str>, Value)| {
+                (Rc::clone(name), self.bind(name, Some(value.clone())))
+            };
+            let hidden: Vec<_> = fields.map(bind).collect();
+            self.usage.steps += hidden.len() as u64;
             let value = self.value(each)?;
-            self.variables = outside;
+            for (name, value) in hidden {
+                self.bind(&name, value);
+            }
             match (keeps_values, value) {
                 (true, value) => kept.push(value),
-                (false, Value::Bool(true)) => kept.push(item),
+                (false, Value::Bool(true)) => kept.push(item.clone()),
                 (false, _) => {}
             }
         }
         Ok(kept.into())
     }
 
-    fn fetch(&self, at: usize, file: &str) -> Result<Value, SyntaxError> {
-        let text = self.external.read(file);
+    fn fetch(&mut self, at: usize, file: &str) -> Result<Value, SyntaxError> {
+        let fetch_depth = self.fetch_depth + 1;
+        let text = JX_FETCH_DEPTH
+            .check(fetch_depth)
+            .and_then(|()| self.external.read(file));
         let text = text.map_err(|error| self.error(at, format!("{file}: {error}")))?;
-        let value = evaluate(&text, &self.variables, self.external);
+        let mut inner = Evaluator {
+            text: &text,
+            at: 0,
+            external: self.external,
+            variables: self.variables.clone(),
+            fetch_depth,
+            usage: Usage {
+                steps: self.usage.steps
+                    + READ_STEPS
+                    + (self.variables.len() + text.len() / 8) as u64,
+                // The text and its syntax tree.
+                held_bytes: self.usage.held_bytes + 8 * text.len() as u64,
+                ..self.usage
+            },
+        };
+        let value = inner.document();
+        self.usage = inner.usage;
         value.map_err(|error| {
+            // A cycle would name its files 64 times.
+            if fetch_depth > 1 && limits::is_exceeded(&error.message) {
+                return self.error(at, error.message);
+            }
             self.error(
                 at,
                 format!("{file}, line {}: {}", error.line, error.message),
@@ -95,9 +139,10 @@ impl Evaluator<'_> {
             let Some((name, after)) = after.split_once('}').filter(|_| brace == "{") else {
                 return Err("a brace has no other one".to_owned());
             };
-            let own = more.and_then(|more| more.get(name));
+            let own = more.and_then(|more| more.as_object()?.field(name));
             let value = own.or_else(|| self.variables.get(name));
-            text += &text_of(value.ok_or_else(|| format!("there is no variable {name}"))?);
+            let value = value.ok_or_else(|| format!("there is no variable {name}"))?;
+            append_text(&mut text, &text_of(value)?)?;
             rest = after;
         }
         Ok((text + rest).into())
@@ -128,7 +173,10 @@ fn of_texts(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
             Ok(above.map_or(".", |(above, _)| above).into())
         }
         ("escape", [Value::String(text)]) => {
-            Ok(format!("'{}'", text.replace('\'', "'\\''")).into())
+            let bytes = text.len() + 3 * text.matches('\'').count();
+            limits::TEXT_BYTES
+                .check(bytes)
+                .map(|()| format!("'{}'", text.replace('\'', "'\\''")).into())
         }
         ("len", [Value::String(text)]) => Ok(text.chars().count().into()),
         ("ceil", [Value::Number(number)]) => {
@@ -137,7 +185,7 @@ fn of_texts(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
         ("floor", [Value::Number(number)]) => {
             Ok((number.as_f64().unwrap_or_default().floor() as i64).into())
         }
-        ("error", [message, ..]) => Err(text_of(message)),
+        ("error", [message, ..]) => text_of(message).and_then(|text| Err(text.into_owned())),
         _ => return None,
     })
 }
@@ -146,28 +194,28 @@ fn of_texts(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
 fn of_lists(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
     Some(match (name, values) {
         ("range", _) => range(values),
-        ("join", [Value::Array(list), separator @ ..]) => {
-            let separator = separator.first().map_or_else(|| " ".to_owned(), text_of);
-            let texts: Vec<String> = list.iter().map(text_of).collect();
-            Ok(texts.join(&separator).into())
-        }
+        ("join", [Value::Array(list), separator @ ..]) => join(list, separator.first()),
         ("len", [Value::Array(list)]) => Ok(list.len().into()),
         ("len", [Value::Object(fields)]) => Ok(fields.len().into()),
         ("keys", [Value::Object(fields)]) => {
-            let names = fields.keys().map(|name| Value::from(name.as_str()));
+            let names = fields
+                .iter()
+                .map(|(name, _)| Value::String(Rc::clone(name)));
             Ok(names.collect())
         }
-        ("values", [Value::Object(fields)]) => Ok(fields.values().cloned().collect()),
+        ("values", [Value::Object(fields)]) => {
+            Ok(fields.iter().map(|(_, value)| value.clone()).collect())
+        }
         ("items", [Value::Object(fields)]) => {
-            let pair = |(name, value): (&String, &Value)| {
-                Value::from(vec![name.as_str().into(), value.clone()])
+            let pair = |(name, value): &(Rc<str>, Value)| {
+                Value::from(vec![Value::String(Rc::clone(name)), value.clone()])
             };
             Ok(fields.iter().map(pair).collect())
         }
         ("schema", [Value::Object(fields)]) => {
             let kinds = fields.iter();
             let kinds = kinds.map(|(name, value)| (name.clone(), kind_of(value).into()));
-            Ok(Value::Object(kinds.collect()))
+            Ok(Value::object(kinds.collect()))
         }
         _ => return None,
     })
@@ -178,7 +226,26 @@ const FUNCTIONS: [&str; 20] = [
     "keys", "values", "items", "schema", "listdir", "fetch", "select", "where", "project", "error",
 ];
 
+fn join(list: &[Value], separator: Option<&Value>) -> Result<Value, String> {
+    let separator = separator.map_or(Ok(" ".into()), text_of)?;
+    let mut text = String::new();
+    for (at, item) in list.iter().enumerate() {
+        if at > 0 {
+            append_text(&mut text, &separator)?;
+        }
+        append_text(&mut text, &text_of(item)?)?;
+    }
+    Ok(text.into())
+}
+
 fn range(arguments: &[Value]) -> Result<Value, String> {
+    Ok(range_numbers(arguments)?.map(Value::from).collect())
+}
+
+/// Returns the numbers of `range` with these arguments.
+pub(super) fn range_numbers(
+    arguments: &[Value],
+) -> Result<impl ExactSizeIterator<Item = i64> + use<>, String> {
     let numbers: Option<Vec<i64>> = arguments.iter().map(Value::as_i64).collect();
     let (start, stop, step) = match numbers.as_deref() {
         Some([stop]) => (0, *stop, 1),
@@ -187,20 +254,10 @@ fn range(arguments: &[Value]) -> Result<Value, String> {
         Some([start, stop, step]) => (*start, *stop, *step),
         _ => return Err("range takes one to three whole numbers".to_owned()),
     };
-    let distance = i128::from(stop) - i128::from(start);
-    let count = distance / i128::from(step);
-    if count > i128::from(RANGE_MAX) {
-        return Err(format!("a range has at most {RANGE_MAX} numbers"));
-    }
-    let mut numbers = Vec::new();
-    let mut next = Some(start);
-    while let Some(number) =
-        next.filter(|next| (step > 0 && *next < stop) || (step < 0 && *next > stop))
-    {
-        numbers.push(Value::from(number));
-        next = number.checked_add(step);
-    }
-    Ok(numbers.into())
+    let (start, step) = (i128::from(start), i128::from(step));
+    let count = ((i128::from(stop) - start + step - step.signum()) / step).max(0);
+    JX_ITEMS.check(count)?;
+    Ok((0..count as usize).map(move |at| (start + step * at as i128) as i64))
 }
 
 /// Formats values as C's `printf` does.
@@ -221,7 +278,7 @@ fn format(pattern: &str, values: &[Value]) -> Result<Value, String> {
         let value = values
             .next()
             .ok_or_else(|| "a value is missing".to_owned())?;
-        text += &one(options, letter, value)?;
+        append_text(&mut text, &one(options, letter, value)?)?;
         rest = &after[length + 1..];
     }
     match values.next() {
@@ -257,7 +314,7 @@ fn one(options: &str, letter: &str, value: &Value) -> Result<String, String> {
             .ok_or_else(|| format!("%{letter} takes a number, not {}", kind_of(value)))
     };
     let text = match letter {
-        "s" => text_of(value),
+        "s" => text_of(value)?.into_owned(),
         "d" | "i" => match value.as_i64() {
             Some(number) => number.to_string(),
             None => format!("{:.0}", float()?.trunc()),

@@ -1,12 +1,16 @@
 //! Reads expressions.
 
-use serde_json::{Number, Value};
+use std::rc::Rc;
 
+use serde_json::Number;
+
+use super::value::Value;
 use crate::makeflow::SyntaxError;
+use crate::makeflow::limits::{JX_DEPTH, JX_RECURSION};
 
 /// An expression. Numbers are places in the text, for errors.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Expression {
+pub(super) enum Expression {
     /// A value.
     Value(Value),
     /// A variable.
@@ -17,8 +21,8 @@ pub enum Expression {
     Object(Vec<(Expression, Expression)>),
     /// `-a`
     Unary(usize, &'static str, Box<Expression>),
-    /// `a + b`
-    Binary(usize, &'static str, Box<(Expression, Expression)>),
+    /// `a + b - c`: operators of one level, from left to right. Its length adds no depth.
+    Chain(Box<Expression>, Vec<Operation>),
     /// `a[b]`
     Index(usize, Box<(Expression, Expression)>),
     /// `a[b:c]`
@@ -27,9 +31,17 @@ pub enum Expression {
     Call(usize, String, Vec<Expression>),
 }
 
+/// An operator of a chain, and its right side.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Operation {
+    pub at: usize,
+    pub operator: &'static str,
+    pub right: Expression,
+}
+
 /// An item of a list, with its loops.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Item {
+pub(super) struct Item {
     /// The item.
     pub value: Expression,
     /// For what it is repeated.
@@ -38,11 +50,11 @@ pub struct Item {
 
 /// `for name in list if condition`
 #[derive(Clone, Debug, PartialEq)]
-pub struct Loop {
+pub(super) struct Loop {
     /// Where it is.
     pub at: usize,
     /// The variable.
-    pub name: String,
+    pub name: Rc<str>,
     /// Its values.
     pub list: Expression,
     /// Whether a value counts.
@@ -53,11 +65,12 @@ pub struct Loop {
 ///
 /// # Errors
 /// It has none, or more.
-pub fn parse(text: &str) -> Result<Expression, SyntaxError> {
+pub(super) fn parse(text: &str) -> Result<Expression, SyntaxError> {
     let mut parser = Parser {
         text,
         at: 0,
         depth: 0,
+        deepest: 0,
     };
     let expression = parser.expression()?;
     parser.skip();
@@ -71,6 +84,8 @@ struct Parser<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
+    /// The greatest depth within the current operand. Each `[i]` or `.f()` behind it adds one.
+    deepest: usize,
 }
 
 /// The operators between two values, loosest first.
@@ -83,8 +98,6 @@ const LEVELS: [&[&str]; 5] = [
 ];
 /// The level before whose operators `not` stands.
 const COMPARISON: usize = 2;
-/// Deeper expressions would take too much of the stack.
-const DEPTH_MAX: usize = 100;
 
 impl Parser<'_> {
     fn error(&self, message: &str) -> SyntaxError {
@@ -128,11 +141,17 @@ impl Parser<'_> {
         }
     }
 
+    /// Notes that the syntax tree reaches `depth`.
+    fn reach(&mut self, depth: usize) -> Result<(), SyntaxError> {
+        self.deepest = self.deepest.max(depth);
+        JX_DEPTH
+            .check(depth)
+            .map_err(|message| self.error(&message))
+    }
+
     fn expression(&mut self) -> Result<Expression, SyntaxError> {
         self.depth += 1;
-        if self.depth > DEPTH_MAX {
-            return Err(self.error("the expressions are nested too deeply"));
-        }
+        self.reach(self.depth)?;
         let expression = self.binary(0);
         self.depth -= 1;
         expression
@@ -146,23 +165,30 @@ impl Parser<'_> {
         let at = self.at;
         if level == COMPARISON && self.take("not") {
             self.depth += 1;
-            if self.depth > DEPTH_MAX {
-                return Err(self.error("the expressions are nested too deeply"));
-            }
+            self.reach(self.depth)?;
             let operand = self.binary(level)?;
             self.depth -= 1;
             return Ok(Expression::Unary(at, "not", Box::new(operand)));
         }
-        let mut left = self.binary(level + 1)?;
+        let first = self.binary(level + 1)?;
+        let mut operations = Vec::new();
         loop {
             self.skip();
             let at = self.at;
             let Some(operator) = operators.iter().find(|operator| self.take(operator)) else {
-                return Ok(left);
+                break;
             };
             let right = self.binary(level + 1)?;
-            left = Expression::Binary(at, operator, Box::new((left, right)));
+            operations.push(Operation {
+                at,
+                operator,
+                right,
+            });
         }
+        if operations.is_empty() {
+            return Ok(first);
+        }
+        Ok(Expression::Chain(Box::new(first), operations))
     }
 
     fn unary(&mut self) -> Result<Expression, SyntaxError> {
@@ -171,14 +197,13 @@ impl Parser<'_> {
         for sign in ["-", "+"] {
             if self.take(sign) {
                 self.depth += 1;
-                if self.depth > DEPTH_MAX {
-                    return Err(self.error("the expressions are nested too deeply"));
-                }
+                self.reach(self.depth)?;
                 let operand = self.unary()?;
                 self.depth -= 1;
                 return Ok(Expression::Unary(at, sign, Box::new(operand)));
             }
         }
+        let outside = std::mem::replace(&mut self.deepest, self.depth);
         let mut whole = self.primary()?;
         loop {
             self.skip();
@@ -194,8 +219,10 @@ impl Parser<'_> {
                 arguments.extend(self.arguments()?);
                 whole = Expression::Call(at, name, arguments);
             } else {
+                self.deepest = self.deepest.max(outside);
                 return Ok(whole);
             }
+            self.reach(self.deepest + 1)?;
         }
     }
 
@@ -288,6 +315,7 @@ impl Parser<'_> {
                 break;
             }
         }
+        items.shrink_to_fit();
         Ok(Expression::List(items))
     }
 
@@ -303,9 +331,12 @@ impl Parser<'_> {
             self.expect("in")?;
             let list = self.expression()?;
             let condition = self.take("if").then(|| self.expression()).transpose()?;
+            JX_RECURSION
+                .check(loops.len())
+                .map_err(|message| self.error(&message))?;
             loops.push(Loop {
                 at,
-                name,
+                name: name.into(),
                 list,
                 condition,
             });
@@ -339,11 +370,11 @@ impl Parser<'_> {
         // Lines and tabs may stand as they are.
         let escaped = quoted.replace('\n', "\\n").replace('\t', "\\t");
         let escaped = escaped.replace("\\'", "'");
-        let value = serde_json::from_str(&escaped);
+        let value = serde_json::from_str::<String>(&escaped);
         let value =
             value.map_err(|_| self.error("this text has an unknown escape or character"))?;
         self.at += end + 1;
-        Ok(Expression::Value(value))
+        Ok(Expression::Value(value.into()))
     }
 
     fn number(&mut self) -> Result<Expression, SyntaxError> {

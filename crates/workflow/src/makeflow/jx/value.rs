@@ -1,14 +1,239 @@
-//! What operators make of values.
+//! The values of JX during an evaluation. They share their parts and know their size and depth, so
+//! reading a variable and checking a limit take constant time.
 
-use std::cmp::Ordering;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::rc::Rc;
 
-use serde_json::{Number, Value};
+use serde_json::{Number, Value as Json};
 
-/// A value as a part of a text.
-pub(super) fn text_of(value: &Value) -> String {
-    value
-        .as_str()
-        .map_or_else(|| value.to_string(), str::to_owned)
+use crate::makeflow::limits::TEXT_BYTES;
+
+/// An immutable JSON value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Value {
+    Null,
+    Bool(bool),
+    Number(Number),
+    String(Rc<str>),
+    Array(Rc<Container<Value>>),
+    /// Its fields are sorted by name.
+    Object(Rc<Container<(Rc<str>, Value)>>),
+}
+
+/// The items of a list, or the fields of an object.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Container<T> {
+    bytes: u64,
+    depth: u32,
+    items: Box<[T]>,
+}
+
+/// The size of a value in its container.
+pub(super) const SLOT_BYTES: u64 = size_of::<Value>() as u64;
+/// The reference counts and the allocator's overhead of a text. A container has two allocations.
+const ALLOCATION_BYTES: u64 = 32;
+
+impl Value {
+    /// Estimates the memory that it would take without sharing.
+    pub fn bytes(&self) -> u64 {
+        SLOT_BYTES
+            + match self {
+                Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+                Value::String(text) => ALLOCATION_BYTES + text.len() as u64,
+                Value::Array(list) => 2 * ALLOCATION_BYTES + list.bytes,
+                Value::Object(fields) => 2 * ALLOCATION_BYTES + fields.bytes,
+            }
+    }
+
+    /// Estimates its memory without what its items refer to.
+    pub fn shallow_bytes(&self) -> u64 {
+        let slots = match self {
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+                return self.bytes();
+            }
+            Value::Array(list) => list.len(),
+            Value::Object(fields) => 2 * fields.len(),
+        };
+        2 * ALLOCATION_BYTES + SLOT_BYTES * (1 + slots as u64)
+    }
+
+    /// Returns the levels of its lists and objects.
+    pub fn depth(&self) -> u32 {
+        match self {
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+            Value::Array(list) => list.depth,
+            Value::Object(fields) => fields.depth,
+        }
+    }
+
+    pub fn as_i64(&self) -> Option<i64> {
+        let Value::Number(number) = self else {
+            return None;
+        };
+        number.as_i64()
+    }
+
+    pub fn as_f64(&self) -> Option<f64> {
+        let Value::Number(number) = self else {
+            return None;
+        };
+        number.as_f64()
+    }
+
+    pub fn as_str(&self) -> Option<&str> {
+        let Value::String(text) = self else {
+            return None;
+        };
+        Some(text)
+    }
+
+    pub fn as_object(&self) -> Option<&Container<(Rc<str>, Value)>> {
+        let Value::Object(fields) = self else {
+            return None;
+        };
+        Some(fields)
+    }
+
+    pub fn from_json(json: &Json) -> Value {
+        match json {
+            Json::Null => Value::Null,
+            Json::Bool(holds) => Value::Bool(*holds),
+            Json::Number(number) => Value::Number(number.clone()),
+            Json::String(text) => text.as_str().into(),
+            Json::Array(list) => list.iter().map(Value::from_json).collect(),
+            Json::Object(fields) => Value::object(
+                fields
+                    .iter()
+                    .map(|(name, value)| (name.as_str().into(), Value::from_json(value)))
+                    .collect(),
+            ),
+        }
+    }
+
+    pub fn to_json(&self) -> Json {
+        match self {
+            Value::Null => Json::Null,
+            Value::Bool(holds) => Json::Bool(*holds),
+            Value::Number(number) => Json::Number(number.clone()),
+            Value::String(text) => Json::from(&**text),
+            Value::Array(list) => list.iter().map(Value::to_json).collect(),
+            Value::Object(fields) => fields
+                .iter()
+                .map(|(name, value)| (&**name, value.to_json()))
+                .collect(),
+        }
+    }
+
+    /// Converts it, and frees each part that is not shared as soon as that is converted.
+    pub fn into_json(mut self) -> Json {
+        if let Value::Array(list) = &mut self
+            && let Some(list) = Rc::get_mut(list)
+        {
+            return std::mem::take(&mut list.items)
+                .into_iter()
+                .map(Value::into_json)
+                .collect();
+        }
+        if let Value::Object(fields) = &mut self
+            && let Some(fields) = Rc::get_mut(fields)
+        {
+            return std::mem::take(&mut fields.items)
+                .into_iter()
+                .map(|(name, value)| (name.to_string(), value.into_json()))
+                .collect();
+        }
+        self.to_json()
+    }
+
+    pub fn object(fields: BTreeMap<Rc<str>, Value>) -> Value {
+        let bytes = fields
+            .iter()
+            .map(|(name, value)| SLOT_BYTES + name.len() as u64 + value.bytes());
+        Value::Object(Rc::new(Container {
+            bytes: bytes.sum(),
+            depth: 1 + fields.values().map(Value::depth).max().unwrap_or(0),
+            items: fields.into_iter().collect(),
+        }))
+    }
+}
+
+impl Container<(Rc<str>, Value)> {
+    pub fn field(&self, name: &str) -> Option<&Value> {
+        let at = self.binary_search_by_key(&name, |(name, _)| name).ok()?;
+        Some(&self.items[at].1)
+    }
+}
+
+impl<T> Deref for Container<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        &self.items
+    }
+}
+
+impl From<Vec<Value>> for Value {
+    fn from(items: Vec<Value>) -> Value {
+        Value::Array(Rc::new(Container {
+            bytes: items.iter().map(Value::bytes).sum(),
+            depth: 1 + items.iter().map(Value::depth).max().unwrap_or(0),
+            items: items.into(),
+        }))
+    }
+}
+
+impl FromIterator<Value> for Value {
+    fn from_iter<I: IntoIterator<Item = Value>>(items: I) -> Value {
+        Vec::from_iter(items).into()
+    }
+}
+
+impl From<bool> for Value {
+    fn from(holds: bool) -> Value {
+        Value::Bool(holds)
+    }
+}
+
+impl From<i64> for Value {
+    fn from(number: i64) -> Value {
+        Value::Number(number.into())
+    }
+}
+
+impl From<usize> for Value {
+    fn from(number: usize) -> Value {
+        Value::Number(number.into())
+    }
+}
+
+impl From<&str> for Value {
+    fn from(text: &str) -> Value {
+        Value::String(text.into())
+    }
+}
+
+impl From<String> for Value {
+    fn from(text: String) -> Value {
+        Value::String(text.into())
+    }
+}
+
+/// Returns a value as a part of a text.
+pub(super) fn text_of(value: &Value) -> Result<Cow<'_, str>, String> {
+    if let Value::String(text) = value {
+        return Ok(Cow::Borrowed(text));
+    }
+    TEXT_BYTES.check(value.bytes())?;
+    Ok(value.to_json().to_string().into())
+}
+
+/// Appends to a text, unless it would be too long.
+pub(super) fn append_text(text: &mut String, more: &str) -> Result<(), String> {
+    TEXT_BYTES.check(text.len() + more.len())?;
+    text.push_str(more);
+    Ok(())
 }
 
 /// A value's kind, for errors.
@@ -21,148 +246,4 @@ pub(super) fn kind_of(value: &Value) -> &'static str {
         Value::Array(_) => "a list",
         Value::Object(_) => "an object",
     }
-}
-
-fn number(value: f64) -> Result<Value, String> {
-    let number = Number::from_f64(value);
-    number
-        .map(Value::Number)
-        .ok_or_else(|| "the result is too large".to_owned())
-}
-
-pub(super) fn unary(operator: &str, operand: &Value) -> Result<Value, String> {
-    match (operator, operand) {
-        ("not", Value::Bool(holds)) => Ok((!holds).into()),
-        ("-", Value::Number(n)) => match n.as_i64() {
-            Some(n) => n
-                .checked_neg()
-                .map(Value::from)
-                .ok_or_else(|| "the result is too large".to_owned()),
-            None => number(-n.as_f64().unwrap_or_default()),
-        },
-        ("+", Value::Number(_) | Value::String(_)) => Ok(operand.clone()),
-        _ => Err(format!("{operator} takes no {}", kind_of(operand))),
-    }
-}
-
-pub(super) fn binary(operator: &str, left: &Value, right: &Value) -> Result<Value, String> {
-    let mismatch = || {
-        let (left, right) = (kind_of(left), kind_of(right));
-        Err(format!("{operator} cannot take {left} and {right}"))
-    };
-    match operator {
-        "==" => return Ok(equals(left, right).into()),
-        "!=" => return Ok((!equals(left, right)).into()),
-        _ => {}
-    }
-    match (operator, left, right) {
-        ("and", Value::Bool(_), Value::Bool(right)) => Ok((*right).into()),
-        ("or", Value::Bool(_), Value::Bool(right)) => Ok((*right).into()),
-        ("<" | "<=" | ">" | ">=", ..) => match compare(left, right) {
-            Some(order) => Ok(match operator {
-                "<" => order.is_lt(),
-                "<=" => order.is_le(),
-                ">" => order.is_gt(),
-                _ => order.is_ge(),
-            }
-            .into()),
-            None => mismatch(),
-        },
-        ("+", Value::Array(left), Value::Array(right)) => {
-            Ok(Value::Array([left.as_slice(), right].concat()))
-        }
-        // A text takes up anything that stands beside it.
-        ("+", Value::String(_), _) | ("+", _, Value::String(_)) => {
-            Ok((text_of(left) + &text_of(right)).into())
-        }
-        (_, Value::Number(left), Value::Number(right)) => arithmetic(operator, left, right),
-        _ => mismatch(),
-    }
-}
-
-fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, String> {
-    if let (Some(left), Some(right)) = (left.as_i64(), right.as_i64()) {
-        let result = match operator {
-            "+" => left.checked_add(right),
-            "-" => left.checked_sub(right),
-            "*" => left.checked_mul(right),
-            _ if right == 0 => return Err("this divides by zero".to_owned()),
-            "/" => left.checked_div(right),
-            _ => left.checked_rem(right),
-        };
-        let result = result.map(Value::from);
-        return result.ok_or_else(|| "the result is too large".to_owned());
-    }
-    let (left, right) = (
-        left.as_f64().unwrap_or_default(),
-        right.as_f64().unwrap_or_default(),
-    );
-    number(match operator {
-        "+" => left + right,
-        "-" => left - right,
-        "*" => left * right,
-        _ if right == 0.0 => return Err("this divides by zero".to_owned()),
-        "/" => left / right,
-        _ => left % right,
-    })
-}
-
-fn compare(left: &Value, right: &Value) -> Option<Ordering> {
-    match (left, right) {
-        (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
-        (Value::Number(left), Value::Number(right)) => match (left.as_i64(), right.as_i64()) {
-            (Some(left), Some(right)) => Some(left.cmp(&right)),
-            _ => left.as_f64()?.partial_cmp(&right.as_f64()?),
-        },
-        _ => None,
-    }
-}
-
-fn equals(left: &Value, right: &Value) -> bool {
-    match (left, right) {
-        (Value::Number(_), Value::Number(_)) => compare(left, right) == Some(Ordering::Equal),
-        _ => left == right,
-    }
-}
-
-/// Returns the place of an index, which counts from the end if it is negative.
-fn place(index: &Value, length: usize) -> Option<i64> {
-    let index = index.as_i64()?;
-    let length = i64::try_from(length).ok()?;
-    Some(if index < 0 { index + length } else { index })
-}
-
-pub(super) fn index(whole: &Value, index: &Value) -> Result<Value, String> {
-    let found = match (whole, index) {
-        (Value::Array(list), Value::Number(_)) => {
-            let place = place(index, list.len()).and_then(|place| usize::try_from(place).ok());
-            place.and_then(|place| list.get(place))
-        }
-        (Value::Object(fields), Value::String(name)) => fields.get(name),
-        _ => {
-            let (whole, index) = (kind_of(whole), kind_of(index));
-            return Err(format!("{whole} has no place that {index} names"));
-        }
-    };
-    found
-        .cloned()
-        .ok_or_else(|| format!("there is nothing at {index}"))
-}
-
-pub(super) fn slice(whole: &Value, bounds: &[Option<Value>; 2]) -> Result<Value, String> {
-    let Value::Array(list) = whole else {
-        return Err(format!("{} has no parts", kind_of(whole)));
-    };
-    let mut ends = [0, list.len()];
-    for (end, bound) in ends.iter_mut().zip(bounds) {
-        if let Some(bound) = bound {
-            let place = place(bound, list.len());
-            let place = place.ok_or_else(|| format!("{} is no place", kind_of(bound)))?;
-            *end = usize::try_from(place.max(0))
-                .unwrap_or(usize::MAX)
-                .min(list.len());
-        }
-    }
-    let part = list.get(ends[0]..ends[1]).unwrap_or_default();
-    Ok(Value::Array(part.to_vec()))
 }

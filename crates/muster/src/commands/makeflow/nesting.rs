@@ -1,0 +1,71 @@
+//! Limits the depth of nested workflows while they run.
+//!
+//! Each nested workflow is a process, here or at a worker. It learns of those above it from its
+//! environment. [`super::nesting_check`] refuses most endless workflows before they start.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::path::{Path, PathBuf};
+
+use muster_workflow::makeflow::Makeflow;
+use muster_workflow::makeflow::limits::WORKFLOW_DEPTH;
+
+use super::MakeflowError;
+
+/// The place of this workflow among nested ones.
+pub struct Nesting {
+    file: PathBuf,
+    /// The hashes of the workflows above, outermost first.
+    parents: Vec<String>,
+    /// A hash of its first commands and of the path of its log.
+    own: String,
+}
+
+impl Nesting {
+    /// Reads the place of this process's workflow from the environment.
+    pub fn of_this_process(file: &Path, log: &Path, makeflow: &Makeflow) -> Nesting {
+        let mut hasher = DefaultHasher::new();
+        std::path::absolute(log).ok().hash(&mut hasher);
+        for rule in makeflow.rules.iter().take(HASHED_RULES_MAX) {
+            rule.action.hash(&mut hasher);
+        }
+        let parents = std::env::var(PARENTS_VARIABLE).unwrap_or_default();
+        Nesting {
+            file: file.to_owned(),
+            parents: parents.split_whitespace().map(str::to_owned).collect(),
+            own: format!("{:x}", hasher.finish()),
+        }
+    }
+
+    /// Returns the number of workflows above this one.
+    pub fn depth(&self) -> usize {
+        self.parents.len()
+    }
+
+    /// Returns whether the same workflow runs above this one. It then runs one rule at a time.
+    /// Otherwise two rules that start it again would double the processes at each level.
+    pub fn is_repeated(&self) -> bool {
+        self.parents.contains(&self.own)
+    }
+
+    /// Returns the environment variable for rules that may start a workflow.
+    pub fn variable(&self) -> (String, String) {
+        (
+            PARENTS_VARIABLE.to_owned(),
+            format!("{} {}", self.parents.join(" "), self.own),
+        )
+    }
+
+    /// Returns whether the standard error of a failed rule has the refusal of a workflow below.
+    pub fn is_refusal(stderr: &[u8]) -> bool {
+        String::from_utf8_lossy(stderr).contains(&WORKFLOW_DEPTH.message())
+    }
+
+    /// Returns the error for workflows that are nested too deeply.
+    pub fn refusal(&self) -> MakeflowError {
+        let message = WORKFLOW_DEPTH.message() + "; check whether a workflow includes itself";
+        super::invalid(&self.file, &message)
+    }
+}
+
+const PARENTS_VARIABLE: &str = "MUSTER_WORKFLOW_PARENTS";
+const HASHED_RULES_MAX: usize = 1_000;

@@ -1,0 +1,163 @@
+//! Finds workflows that are nested too deeply before any rule runs.
+//!
+//! Running them is no way to find out: a workflow that includes itself twice would start 2^64
+//! processes. This search is depth-first. It skips what cannot be read yet, because each nested
+//! workflow searches again when it starts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use muster_client::arguments::plain_text;
+use muster_client::sandbox_path::local_path;
+use muster_workflow::makeflow::jx::{self, External};
+use muster_workflow::makeflow::limits::WORKFLOW_DEPTH;
+use muster_workflow::makeflow::{Action, Makeflow, Rule, from_json, parse};
+
+use super::source::{process_variable, read_file};
+
+/// Returns whether a workflow at `depth`, or one that it includes, is known to be beyond the limit.
+pub fn is_too_deep(makeflow: &Makeflow, depth: usize) -> bool {
+    let dir = std::env::current_dir().unwrap_or_default();
+    Search::default().is_too_deep(
+        makeflow,
+        &Invocation {
+            dir,
+            ..Invocation::default()
+        },
+        depth,
+    )
+}
+
+/// All that decides the rules of a nested workflow.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Invocation {
+    dir: PathBuf,
+    file: String,
+    arguments: Option<String>,
+    /// The variables that the workflows above export.
+    environment: BTreeMap<String, String>,
+}
+
+#[derive(Default)]
+struct Search {
+    /// The invocations from the top to the present one.
+    stack: Vec<Invocation>,
+    /// Those that were read, with their depths.
+    visited: BTreeSet<(usize, Invocation)>,
+    /// Outputs of rules, and new names of inputs. A rule will see other contents there.
+    generated: BTreeSet<PathBuf>,
+}
+
+impl Search {
+    fn is_too_deep(&mut self, makeflow: &Makeflow, own: &Invocation, depth: usize) -> bool {
+        if WORKFLOW_DEPTH.check(depth).is_err() {
+            return true;
+        }
+        let mut nested = makeflow
+            .rules
+            .iter()
+            .filter_map(|rule| own.nested(rule))
+            .peekable();
+        if nested.peek().is_some() {
+            let outputs = makeflow.rules.iter().flat_map(|rule| &rule.outputs);
+            let inputs = makeflow.rules.iter().flat_map(|rule| &rule.inputs);
+            let renamed = inputs.filter_map(|input| {
+                input
+                    .name_there
+                    .as_deref()
+                    .filter(|there| *there != makeflow.name(input))
+            });
+            let names = outputs.map(|output| makeflow.name(output)).chain(renamed);
+            self.generated
+                .extend(names.map(|name| own.dir.join(local_path(name))));
+        }
+        nested.any(|inner| self.stack.contains(&inner) || self.visit(&inner, depth + 1))
+    }
+
+    /// Reads a nested workflow, and returns whether it leads too deep.
+    fn visit(&mut self, inner: &Invocation, depth: usize) -> bool {
+        if self.visited.len() >= VISITED_MAX || !self.visited.insert((depth, inner.clone())) {
+            return false;
+        }
+        let Some(makeflow) = inner.read(&self.generated) else {
+            return false;
+        };
+        self.stack.push(inner.clone());
+        let is_too_deep = self.is_too_deep(&makeflow, inner, depth);
+        self.stack.pop();
+        is_too_deep
+    }
+}
+
+impl Invocation {
+    /// Returns the workflow that a rule starts.
+    fn nested(&self, rule: &Rule) -> Option<Invocation> {
+        let Action::Workflow {
+            file,
+            directory,
+            arguments,
+        } = &rule.action
+        else {
+            return None;
+        };
+        let mut environment = self.environment.clone();
+        environment.extend(rule.environment.iter().cloned());
+        Some(Invocation {
+            dir: match directory {
+                Some(directory) => self.dir.join(local_path(directory)).canonicalize().ok()?,
+                None => self.dir.clone(),
+            },
+            file: file.clone(),
+            arguments: arguments.clone(),
+            environment,
+        })
+    }
+
+    fn read(&self, generated: &BTreeSet<PathBuf>) -> Option<Makeflow> {
+        let files = SourceFiles {
+            dir: &self.dir,
+            generated,
+        };
+        let text = files.read(&self.file).ok()? + "\n";
+        if self.arguments.is_none() && !text.trim_start().starts_with('{') {
+            let variable = |name: &str| {
+                self.environment
+                    .get(name)
+                    .cloned()
+                    .or_else(|| process_variable(name))
+            };
+            return parse(&text, &variable).ok();
+        }
+        let given = self
+            .arguments
+            .as_deref()
+            .and_then(|text| serde_json::from_str(text).ok());
+        from_json(&jx::evaluate(&text, &given.unwrap_or_default(), &files).ok()?).ok()
+    }
+}
+
+/// The regular files that no rule makes.
+struct SourceFiles<'a> {
+    dir: &'a Path,
+    generated: &'a BTreeSet<PathBuf>,
+}
+
+impl External for SourceFiles<'_> {
+    fn read(&self, file: &str) -> Result<String, String> {
+        let path = self.dir.join(local_path(file));
+        if !path.is_file() || path.ancestors().any(|path| self.generated.contains(path)) {
+            return Err(MAY_CHANGE.to_owned());
+        }
+        read_file(&path)
+            .map(|bytes| plain_text(&bytes))
+            .map_err(|error| error.to_string())
+    }
+
+    fn list(&self, _: &str) -> Result<Vec<String>, String> {
+        Err(MAY_CHANGE.to_owned())
+    }
+}
+
+const MAY_CHANGE: &str = "rules may change it";
+/// Nested workflows that one process reads ahead.
+const VISITED_MAX: usize = 1_000;

@@ -1,0 +1,83 @@
+//! Lower bounds for comprehensions, so that one that cannot fit is refused before it fills memory.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use super::functions::range_numbers;
+use super::parse::{Expression, Item};
+use super::value::{SLOT_BYTES, Value};
+
+/// The least that an item adds to its list.
+pub(super) struct LeastSize {
+    pub items: u64,
+    pub bytes: u64,
+}
+
+/// Estimates an item by those of its loops whose lengths are known before they run.
+pub(super) fn least_size(item: &Item, variables: &BTreeMap<Rc<str>, Value>) -> LeastSize {
+    Estimator {
+        variables,
+        shadowed: Vec::new(),
+    }
+    .least_size(item)
+}
+
+struct Estimator<'a> {
+    variables: &'a BTreeMap<Rc<str>, Value>,
+    /// The variables of the enclosing loops. Their values are not known.
+    shadowed: Vec<&'a str>,
+}
+
+impl<'a> Estimator<'a> {
+    fn least_size(&mut self, item: &'a Item) -> LeastSize {
+        let outside = self.shadowed.len();
+        let mut items = 1_u64;
+        for each in &item.loops {
+            let turns = self
+                .known_length(&each.list)
+                .filter(|_| each.condition.is_none());
+            items = items.saturating_mul(turns.unwrap_or(0) as u64);
+            self.shadowed.push(&each.name);
+        }
+        let mut bytes = SLOT_BYTES;
+        if let Expression::List(list) = &item.value {
+            bytes = list
+                .iter()
+                .map(|inner| self.least_size(inner).bytes)
+                .fold(bytes, u64::saturating_add);
+        }
+        self.shadowed.truncate(outside);
+        LeastSize {
+            items,
+            bytes: bytes.saturating_mul(items),
+        }
+    }
+
+    fn known_length(&self, list: &Expression) -> Option<usize> {
+        if let Expression::Call(_, name, arguments) = list
+            && name == "range"
+        {
+            let values: Option<Vec<_>> = arguments
+                .iter()
+                .map(|argument| self.known_value(argument))
+                .collect();
+            return Some(range_numbers(&values?).ok()?.len());
+        }
+        let Value::Array(list) = self.known_value(list)? else {
+            return None;
+        };
+        Some(list.len())
+    }
+
+    fn known_value(&self, expression: &Expression) -> Option<Value> {
+        if let Expression::Name(_, name) = expression
+            && !self.shadowed.contains(&name.as_str())
+        {
+            return self.variables.get(name.as_str()).cloned();
+        }
+        let Expression::Value(value) = expression else {
+            return None;
+        };
+        Some(value.clone())
+    }
+}

@@ -1,0 +1,155 @@
+//! What operators make of values.
+
+use std::cmp::Ordering;
+
+use serde_json::Number;
+
+use super::value::{Value, append_text, kind_of, text_of};
+use crate::makeflow::limits::JX_ITEMS;
+
+fn number(value: f64) -> Result<Value, String> {
+    let number = Number::from_f64(value);
+    number
+        .map(Value::Number)
+        .ok_or_else(|| "the result is too large".to_owned())
+}
+
+pub(super) fn unary(operator: &str, operand: &Value) -> Result<Value, String> {
+    match (operator, operand) {
+        ("not", Value::Bool(holds)) => Ok((!holds).into()),
+        ("-", Value::Number(n)) => match n.as_i64() {
+            Some(n) => n
+                .checked_neg()
+                .map(Value::from)
+                .ok_or_else(|| "the result is too large".to_owned()),
+            None => number(-n.as_f64().unwrap_or_default()),
+        },
+        ("+", Value::Number(_) | Value::String(_)) => Ok(operand.clone()),
+        _ => Err(format!("{operator} takes no {}", kind_of(operand))),
+    }
+}
+
+pub(super) fn binary(operator: &str, left: &Value, right: &Value) -> Result<Value, String> {
+    let mismatch = || {
+        let (left, right) = (kind_of(left), kind_of(right));
+        Err(format!("{operator} cannot take {left} and {right}"))
+    };
+    match operator {
+        "==" => return Ok(equals(left, right).into()),
+        "!=" => return Ok((!equals(left, right)).into()),
+        _ => {}
+    }
+    match (operator, left, right) {
+        ("and", Value::Bool(_), Value::Bool(right)) => Ok((*right).into()),
+        ("or", Value::Bool(_), Value::Bool(right)) => Ok((*right).into()),
+        ("<" | "<=" | ">" | ">=", ..) => match compare(left, right) {
+            Some(order) => Ok(match operator {
+                "<" => order.is_lt(),
+                "<=" => order.is_le(),
+                ">" => order.is_gt(),
+                _ => order.is_ge(),
+            }
+            .into()),
+            None => mismatch(),
+        },
+        ("+", Value::Array(left), Value::Array(right)) => {
+            JX_ITEMS.check(left.len() + right.len())?;
+            Ok(left.iter().chain(right.iter()).cloned().collect())
+        }
+        // A text takes up anything that stands beside it.
+        ("+", Value::String(_), _) | ("+", _, Value::String(_)) => {
+            let mut text = text_of(left)?.into_owned();
+            append_text(&mut text, &text_of(right)?)?;
+            Ok(text.into())
+        }
+        (_, Value::Number(left), Value::Number(right)) => arithmetic(operator, left, right),
+        _ => mismatch(),
+    }
+}
+
+fn arithmetic(operator: &str, left: &Number, right: &Number) -> Result<Value, String> {
+    if let (Some(left), Some(right)) = (left.as_i64(), right.as_i64()) {
+        let result = match operator {
+            "+" => left.checked_add(right),
+            "-" => left.checked_sub(right),
+            "*" => left.checked_mul(right),
+            _ if right == 0 => return Err("this divides by zero".to_owned()),
+            "/" => left.checked_div(right),
+            _ => left.checked_rem(right),
+        };
+        let result = result.map(Value::from);
+        return result.ok_or_else(|| "the result is too large".to_owned());
+    }
+    let (left, right) = (
+        left.as_f64().unwrap_or_default(),
+        right.as_f64().unwrap_or_default(),
+    );
+    number(match operator {
+        "+" => left + right,
+        "-" => left - right,
+        "*" => left * right,
+        _ if right == 0.0 => return Err("this divides by zero".to_owned()),
+        "/" => left / right,
+        _ => left % right,
+    })
+}
+
+fn compare(left: &Value, right: &Value) -> Option<Ordering> {
+    match (left, right) {
+        (Value::String(left), Value::String(right)) => Some(left.cmp(right)),
+        (Value::Number(left), Value::Number(right)) => match (left.as_i64(), right.as_i64()) {
+            (Some(left), Some(right)) => Some(left.cmp(&right)),
+            _ => left.as_f64()?.partial_cmp(&right.as_f64()?),
+        },
+        _ => None,
+    }
+}
+
+fn equals(left: &Value, right: &Value) -> bool {
+    match (left, right) {
+        (Value::Number(_), Value::Number(_)) => compare(left, right) == Some(Ordering::Equal),
+        _ => left == right,
+    }
+}
+
+/// Returns the place of an index, which counts from the end if it is negative.
+fn place(index: &Value, length: usize) -> Option<i64> {
+    let index = index.as_i64()?;
+    let length = i64::try_from(length).ok()?;
+    Some(if index < 0 { index + length } else { index })
+}
+
+pub(super) fn index(whole: &Value, index: &Value) -> Result<Value, String> {
+    let found = match (whole, index) {
+        (Value::Array(list), Value::Number(_)) => {
+            let place = place(index, list.len()).and_then(|place| usize::try_from(place).ok());
+            place.and_then(|place| list.get(place))
+        }
+        (Value::Object(fields), Value::String(name)) => fields.field(name),
+        _ => {
+            let (whole, index) = (kind_of(whole), kind_of(index));
+            return Err(format!("{whole} has no place that {index} names"));
+        }
+    };
+    found
+        .cloned()
+        .ok_or_else(|| format!("there is nothing at {}", index.to_json()))
+}
+
+pub(super) fn slice(whole: &Value, bounds: &[Option<Value>; 2]) -> Result<Value, String> {
+    let Value::Array(list) = whole else {
+        return Err(format!("{} has no parts", kind_of(whole)));
+    };
+    let mut ends = [0, list.len()];
+    for (end, bound) in ends.iter_mut().zip(bounds) {
+        if let Some(bound) = bound {
+            let place = place(bound, list.len());
+            let place = place.ok_or_else(|| format!("{} is no place", kind_of(bound)))?;
+            *end = usize::try_from(place.max(0))
+                .unwrap_or(usize::MAX)
+                .min(list.len());
+        }
+    }
+    let part = list.get(ends[0]..ends[1]).unwrap_or_default();
+    Ok(part.to_vec().into())
+}
