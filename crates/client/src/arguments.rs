@@ -7,6 +7,7 @@
 //! The module performs no IO. The caller provides the function that reads files.
 
 mod placeholders;
+mod row_order;
 mod script;
 mod shell_line;
 mod sources;

@@ -226,14 +226,21 @@ impl Ensemble {
         self.sources.select(rows);
     }
 
+    /// Leaves out the tasks at these places, counted from 0. The others keep their numbers.
+    pub fn skip(&mut self, places: BTreeSet<u64>) {
+        self.sources.skip(places, Vec::new());
+    }
+
+    /// Returns the place, counted from 0, of the task with this number.
+    pub fn place_of(&self, number: u64) -> Option<u64> {
+        self.sources.place_of(number)
+    }
+
     /// Puts the tasks at these places, counted from 0, behind the others: a master has them, so they are not submitted. Returns
     /// the first of their new places.
     pub fn mark_submitted(&mut self, places: &[u64]) -> u64 {
-        let taken: BTreeSet<u64> = places.iter().copied().collect();
-        let left = (0..self.task_count()).filter(|at| !taken.contains(at));
-        let order = left.chain(places.iter().copied());
-        let rows = order.map(|at| self.number_of(at) - 1).collect();
-        self.sources.select(rows);
+        self.sources
+            .skip(places.iter().copied().collect(), places.to_vec());
         self.submitted_count = places.len() as u64;
         self.unsubmitted_count()
     }

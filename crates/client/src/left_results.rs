@@ -85,7 +85,7 @@ impl LeftResults {
     pub fn match_tasks(self, ensemble: &mut Ensemble) -> RecoveredResults {
         let mut places: HashMap<String, Vec<u64>> = HashMap::new();
         if !self.results.is_empty() {
-            for at in (0..ensemble.task_count()).rev() {
+            for at in (0..ensemble.task_count().min(SEARCHED_TASKS_MAX)).rev() {
                 if let Ok(argv) = Argv::new(&ensemble.command_of(at)) {
                     places.entry(argv.as_str().to_owned()).or_default().push(at);
                 }
@@ -141,3 +141,5 @@ fn recovered_outcome(n: u64, ran: &Arc<RunResult>) -> Outcome {
 const JOB_LOG_FILE: &str = "job-log";
 /// Greater than the number of any task.
 const FIRST_TASK: u64 = 1 << 62;
+/// Tasks among which results are looked up: twice as many as a run has open at once.
+const SEARCHED_TASKS_MAX: u64 = 1 << 17;

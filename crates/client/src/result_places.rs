@@ -24,10 +24,18 @@ pub struct ResultPlaces {
 
 #[derive(Debug, Default)]
 struct Placed {
-    /// By the directory's device and inode, and the name in it.
-    written: HashMap<(u64, u64, Vec<u8>), (TaskId, Digest)>,
+    /// The results that were placed or met last.
+    written: HashMap<PlaceKey, (TaskId, Digest)>,
+    /// The generation before `written`. Files of still older ones are protected by their times.
+    older: HashMap<PlaceKey, (TaskId, Digest)>,
     notes: ResultNotes,
 }
+
+/// A directory's device and inode, and a name in it.
+type PlaceKey = (u64, u64, Vec<u8>);
+
+/// Results in one generation of [`Placed`]: about 20 MB.
+const GENERATION_RESULTS_MAX: usize = 100_000;
 
 /// Notes about results for the user.
 #[derive(Clone, Debug, Default)]
@@ -105,7 +113,11 @@ impl ResultPlaces {
         let found = rustix::fs::fstat(dir)?;
         let key = |name: &[u8]| (found.st_dev, found.st_ino, name.to_vec());
         let mut placed = self.lock();
-        let reason = match placed.written.get(&key(name)) {
+        if self.since.is_some() && placed.written.len() >= GENERATION_RESULTS_MAX {
+            placed.older = std::mem::take(&mut placed.written);
+        }
+        let own = key(name);
+        let reason = match placed.written.get(&own).or_else(|| placed.older.get(&own)) {
             Some((other, same)) if *other == task || *same == digest => None,
             Some(_) => Some(ApartReason::SameName),
             None => {
@@ -115,13 +127,16 @@ impl ResultPlaces {
             }
         };
         let Some(reason) = reason else {
-            placed.written.insert(key(name), (task, digest));
+            placed.written.insert(own, (task, digest));
             return Ok(name.to_vec());
         };
         let beside = [name, b".", task.to_string().as_bytes()].concat();
-        placed.written.insert(key(&beside), (task, digest));
+        let is_new = placed
+            .written
+            .insert(key(&beside), (task, digest))
+            .is_none();
         let path = path.with_file_name(OsStr::from_bytes(&beside));
-        if !placed.notes.apart.iter().any(|(known, _)| *known == path) {
+        if is_new {
             placed.notes.apart.push((path, reason));
         }
         Ok(beside)

@@ -34,8 +34,23 @@ pub struct SubmittedPart {
 pub async fn submit_ensemble(
     client: &Client,
     ensemble: &Arc<Ensemble>,
+    stop: watch::Receiver<bool>,
+    submitted: mpsc::Sender<SubmittedPart>,
+) -> Result<(), CommandError> {
+    let all = watch::Sender::new(u64::MAX);
+    submit_windowed(client, ensemble, stop, submitted, all.subscribe()).await
+}
+
+/// Like [`submit_ensemble`], but a part waits until its first row is below `window_end`.
+///
+/// # Errors
+/// See [`submit_ensemble`].
+pub async fn submit_windowed(
+    client: &Client,
+    ensemble: &Arc<Ensemble>,
     mut stop: watch::Receiver<bool>,
     submitted: mpsc::Sender<SubmittedPart>,
+    mut window_end: watch::Receiver<u64>,
 ) -> Result<(), CommandError> {
     let mut sender = FileSender::new(client);
     let mut input_files = InputFiles::with_hash_cache().with_site_data(client.data_finder());
@@ -61,6 +76,10 @@ pub async fn submit_ensemble(
     let mut rows = 0..ensemble.unsubmitted_count().min(FIRST_PART_ROWS);
     let mut preparing = prepare(ensemble, input_files, rows.clone());
     while !rows.is_empty() {
+        let has_room = async { window_end.wait_for(|end| rows.start < *end).await.is_ok() };
+        if run_unless_stopped(&mut stop, has_room).await != Some(true) {
+            return Ok(());
+        }
         let Some((prepared, files)) = run_unless_stopped(&mut stop, join_blocking(preparing)).await
         else {
             return Ok(());

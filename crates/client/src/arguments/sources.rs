@@ -1,9 +1,11 @@
 //! Sources of arguments, and the combinations that become tasks.
 
+use std::collections::BTreeSet;
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::io;
 
+use super::row_order::RowOrder;
 use super::{table, text_file};
 
 /// One list of arguments.
@@ -25,6 +27,8 @@ pub enum Column {
         /// The number of values.
         count: u64,
     },
+    /// The values of several columns, one column after the other.
+    Joined(Vec<Column>),
 }
 
 /// Columns that advance together, as long as the shortest.
@@ -40,8 +44,8 @@ pub struct Group {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArgumentSources {
     groups: Vec<Group>,
-    /// The combinations that are wanted, if not all.
-    selected: Option<Vec<u64>>,
+    /// The changes of selection and order, oldest first.
+    orders: Vec<RowOrder>,
 }
 
 /// The arguments of one task.
@@ -131,6 +135,7 @@ impl Column {
         match self {
             Column::Listed { values, .. } => values.len() as u64,
             Column::Numbers { count, .. } => *count,
+            Column::Joined(parts) => parts.iter().map(Column::len).sum(),
         }
     }
 
@@ -138,13 +143,23 @@ impl Column {
         match self {
             Column::Listed { values, .. } => values.get(usize::try_from(at).ok()?).cloned(),
             Column::Numbers { first, step, .. } => Some((first + step * at).to_string()),
+            Column::Joined(parts) => {
+                let mut left = at;
+                for part in parts {
+                    if left < part.len() {
+                        return part.get(left);
+                    }
+                    left -= part.len();
+                }
+                None
+            }
         }
     }
 
     pub(super) fn name(&self) -> Option<&str> {
         match self {
             Column::Listed { name, .. } => name.as_deref(),
-            Column::Numbers { .. } => None,
+            Column::Numbers { .. } | Column::Joined(_) => None,
         }
     }
 
@@ -155,15 +170,18 @@ impl Column {
     pub fn parse_array(text: &str) -> Result<Column, InvalidArguments> {
         let invalid = || InvalidArguments::NoArray(text.to_owned());
         if text.contains(',') {
-            let mut values = Vec::new();
-            for part in text.split(',') {
-                let column = Column::parse_array(part).map_err(|_| invalid())?;
-                if values.len() as u64 + column.len() > LISTED_NUMBERS_MAX {
-                    return Err(invalid());
-                }
-                values.extend((0..column.len()).filter_map(|at| column.get(at)));
+            let parts = text
+                .split(',')
+                .map(|part| Column::parse_array(part).map_err(|_| invalid()));
+            let parts: Vec<Column> = parts.collect::<Result<_, _>>()?;
+            let count = parts.iter().map(Column::len).try_fold(0, u64::checked_add);
+            if count.ok_or(InvalidArguments::TooMany)? > LISTED_NUMBERS_MAX {
+                return Ok(Column::Joined(parts));
             }
-            return Ok(Column::unnamed(values));
+            let values = parts
+                .iter()
+                .flat_map(|part| (0..part.len()).filter_map(|at| part.get(at)));
+            return Ok(Column::unnamed(values.collect()));
         }
         let (range, step) = text.split_once(':').unwrap_or((text, "1"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
@@ -222,7 +240,9 @@ impl Group {
         self.columns = columns
             .flat_map(|column| match column {
                 Column::Listed { name: None, values } => split_column(&values, separator),
-                column @ (Column::Listed { .. } | Column::Numbers { .. }) => vec![column],
+                column @ (Column::Listed { .. } | Column::Numbers { .. } | Column::Joined(_)) => {
+                    vec![column]
+                }
             })
             .collect();
     }
@@ -292,7 +312,7 @@ impl ArgumentSources {
             .ok_or(InvalidArguments::TooMany)?;
         Ok(ArgumentSources {
             groups,
-            selected: None,
+            orders: Vec::new(),
         })
     }
 
@@ -303,27 +323,48 @@ impl ArgumentSources {
 
     /// Returns the number of tasks; one if there is no source.
     pub fn len(&self) -> u64 {
-        match &self.selected {
-            Some(selected) => selected.len() as u64,
-            None => self.groups.iter().map(Group::len).product(),
-        }
+        self.orders
+            .last()
+            .map_or_else(|| self.combinations(), RowOrder::len)
+    }
+
+    fn combinations(&self) -> u64 {
+        self.groups.iter().map(Group::len).product()
     }
 
     /// Keeps only the tasks at these places. They keep their numbers.
     pub fn select(&mut self, rows: Vec<u64>) {
-        self.selected = Some(rows);
+        self.orders = vec![RowOrder::Listed(rows)];
+    }
+
+    /// Leaves out the tasks at the places `skipped`, and appends those of them that are in
+    /// `appended`. They keep their numbers.
+    pub fn skip(&mut self, skipped: BTreeSet<u64>, appended: Vec<u64>) {
+        self.orders.push(RowOrder::Skipping {
+            kept: self.len() - skipped.len() as u64,
+            skipped: skipped.into_iter().collect(),
+            appended,
+        });
     }
 
     /// Puts the tasks in random order. They keep their numbers.
     pub fn shuffle(&mut self) {
-        let mut rows = match self.selected.take() {
-            Some(selected) => selected,
-            None => (0..self.len()).collect(),
-        };
         // The standard library seeds this state from the system's random number generator.
-        let random = RandomState::new();
-        rows.sort_by_cached_key(|row| random.hash_one(row));
-        self.selected = Some(rows);
+        let seed = RandomState::new().hash_one(0);
+        self.orders.push(RowOrder::Shuffled {
+            count: self.len(),
+            seed,
+        });
+    }
+
+    /// Returns the place, counted from 0, of the task with this number.
+    pub fn place_of(&self, number: u64) -> Option<u64> {
+        let at = number
+            .checked_sub(1)
+            .filter(|at| *at < self.combinations())?;
+        self.orders
+            .iter()
+            .try_fold(at, |at, order| order.place_after(at))
     }
 
     /// Returns the number of arguments of a task.
@@ -336,10 +377,10 @@ impl ArgumentSources {
         if at >= self.len() {
             return None;
         }
-        let at = match &self.selected {
-            Some(selected) => *selected.get(usize::try_from(at).ok()?)?,
-            None => at,
-        };
+        let at = self
+            .orders
+            .iter()
+            .try_rfold(at, |at, order| order.place_before(at))?;
         let mut left = at;
         let mut values = Vec::with_capacity(self.width());
         for group in self.groups.iter().rev() {
@@ -448,8 +489,8 @@ fn read_list(
     Ok(parse_list(&text))
 }
 
-/// Numbers of an array that is given in parts.
-const LISTED_NUMBERS_MAX: u64 = 10_000_000;
+/// Numbers of an array that is given in parts and is held as a list. More are computed on demand.
+const LISTED_NUMBERS_MAX: u64 = 1_000_000;
 
 /// A word that begins a source, such as `:::`.
 #[derive(Clone, Copy)]

@@ -7,10 +7,12 @@ mod host_capacity;
 mod job_log;
 mod progress;
 mod result_files;
+mod spilled_streams;
 mod streams;
 mod tally;
 mod task_rows;
 mod tasks_at_master;
+mod window;
 
 use std::fs;
 use std::io::{self, Write};
@@ -54,6 +56,7 @@ use streams::Streams;
 use tally::Tally;
 pub use task_rows::TaskRows;
 use tasks_at_master::TasksAtMaster;
+use window::Window;
 
 /// Run a program for many inputs: options, then -- and the command, then ::: and its arguments
 #[derive(Args, Debug)]
@@ -207,10 +210,7 @@ async fn execute(
     let clock = Clock::start();
     let mut interrupt = Interrupt::listen()?;
     let left = args.find_left_results(&job_log);
-    let scratch = command_scratch(match args.keep {
-        true => Cleanup::Keep,
-        false => Cleanup::Remove,
-    })?;
+    let scratch = command_scratch(args.cleanup())?;
     note_job_log(&scratch, job_log.path());
     let backend = tokio::select! {
         backend = args.start_backend(&ensemble, &scratch) => backend?,
@@ -231,6 +231,7 @@ async fn execute(
         master_use,
         output_dir: ensemble.parse_placeholders(&args.output_dir),
         places: Arc::new(ResultPlaces::begin(&local_path(&args.output_dir))),
+        window: Window::new(&ensemble),
         ensemble,
         scratch: scratch.path().join("streams"),
         halt: args.halt_condition(),
@@ -239,15 +240,15 @@ async fn execute(
         tasks_at_master,
         format: args.format(),
         result_files,
-        streams: args.streams(),
+        streams: args.streams(&scratch),
         progress: args.progress(clock),
         tally: Tally::new(total),
         rows: TaskRows::default(),
         waiting_hint: args.waiting_hint(),
     };
-    taken_up
-        .into_iter()
-        .for_each(|part| execution.add_part(part));
+    for part in taken_up {
+        execution.rows.add(part);
+    }
     let end = match execution.deliver_left(left).await {
         Ok(()) => execution.run(&mut interrupt).await,
         Err(error) => Err(error),
@@ -318,6 +319,14 @@ fn exit_code(end: Completion, tally: &Tally, kept: &KeptResults) -> ExitCode {
 }
 
 impl RunArgs {
+    fn cleanup(&self) -> Cleanup {
+        if self.keep {
+            Cleanup::Keep
+        } else {
+            Cleanup::Remove
+        }
+    }
+
     fn halt_condition(&self) -> Option<HaltCondition> {
         let max_fails = self.max_fails.map(|limit| HaltCondition {
             limit,
@@ -399,9 +408,9 @@ impl RunArgs {
         Ok((Some(tasks_at_master), taken_up))
     }
 
-    fn streams(&self) -> Streams {
+    fn streams(&self, scratch: &Scratch) -> Streams {
         match self.keep_order {
-            true => Streams::in_order(),
+            true => Streams::in_order(scratch.path()),
             false => Streams::as_ended(),
         }
     }

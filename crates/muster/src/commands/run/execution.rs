@@ -1,5 +1,6 @@
 //! Executes an ensemble at a master: submits its tasks, receives their outcomes, and delivers outputs and streams.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use muster_client::ensemble::Ensemble;
 use muster_client::left_results::RecoveredResults;
 use muster_client::result_places::ResultPlaces;
 use muster_client::sandbox_path::local_path;
-use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart, submit_ensemble};
+use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart, submit_windowed};
 use muster_client::{Client, MasterUse, OutcomeStream, StreamContents};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
@@ -19,7 +20,7 @@ use muster_proto::{Span, TaskId};
 use muster_report::escape::escape_control;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::failure_limit::{HaltCondition, RunningTasks};
 use super::job_log::{JobLog, LoggedTask};
@@ -29,6 +30,7 @@ use super::streams::{Streams, TaggedStreams};
 use super::tally::Tally;
 use super::task_rows::TaskRows;
 use super::tasks_at_master::TasksAtMaster;
+use super::window::Window;
 use crate::commands::outcome_json::outcome_json;
 use crate::output::{shell_quote, stdout_error};
 use crate::runtime::Interrupt;
@@ -68,6 +70,8 @@ pub struct Execution<'a> {
     pub tally: Tally,
     /// The rows of the ensemble by task.
     pub rows: TaskRows,
+    /// Limits the open tasks.
+    pub window: Window,
     /// Whether to explain why no task ends.
     pub waiting_hint: WaitingHint,
 }
@@ -114,7 +118,13 @@ impl Execution<'_> {
         let (client, ensemble) = (self.client, Arc::clone(&self.ensemble));
         let (sender, mut fed) = mpsc::channel(SUBMITTED_PARTS_MAX);
         let stop = watch::Sender::new(false);
-        let feeding = submit_ensemble(client, &ensemble, stop.subscribe(), sender);
+        let feeding = submit_windowed(
+            client,
+            &ensemble,
+            stop.subscribe(),
+            sender,
+            self.window.subscribe(),
+        );
         let mut feeding = std::pin::pin!(feeding);
         let mut is_fed = false;
         let end = {
@@ -143,13 +153,13 @@ impl Execution<'_> {
             loop {
                 tokio::select! {
                     result = &mut feeding => break result?,
-                    Some(more) = fed.recv() => self.add_part(more),
+                    Some(more) = fed.recv() => self.add_part(more)?,
                     () = interrupt.received() => return end,
                 }
             }
         }
         while let Ok(more) = fed.try_recv() {
-            self.add_part(more);
+            self.add_part(more)?;
         }
         let running_tasks = self.halt.map(|halt| halt.running_tasks);
         if matches!(end, Ok(Completion::FailureLimit)) && running_tasks == Some(RunningTasks::Kept)
@@ -177,11 +187,15 @@ impl Execution<'_> {
     }
 
     /// Notes which tasks were submitted, and which cannot be.
-    pub fn add_part(&mut self, part: SubmittedPart) {
+    fn add_part(&mut self, part: SubmittedPart) -> Result<(), CommandError> {
         for (row, error) in &part.unreadable {
             self.tally.count_unreadable(*row, error);
+            self.streams
+                .add(*row, TaggedStreams::default())
+                .map_err(stdout_error)?;
         }
         self.rows.add(part);
+        Ok(())
     }
 
     /// Delivers the results that a killed run has left.
@@ -197,7 +211,7 @@ impl Execution<'_> {
         let Some((first, last)) = outcomes.first().zip(outcomes.last()) else {
             return Ok(());
         };
-        self.add_part(SubmittedPart {
+        self.rows.add(SubmittedPart {
             at,
             ranges: vec![(first.task, last.task)],
             ..SubmittedPart::default()
@@ -219,10 +233,13 @@ impl Execution<'_> {
     /// Receives the outcomes of all submitted tasks.
     async fn receive_rest(&mut self) -> Result<(), CommandError> {
         self.failures_max = None;
+        if self.rows.ranges().is_empty() {
+            return Ok(());
+        }
         let mut watching = self.client.watch(self.rows.ranges()).await?;
         while self.tally.done() < self.rows.submitted() {
             match watching.next().await? {
-                Some(outcomes) => self.receive(outcomes.outcomes).await?,
+                Some(mut outcomes) => self.receive_known(&mut outcomes.outcomes).await?,
                 None => break,
             }
         }
@@ -246,28 +263,33 @@ impl Execution<'_> {
         };
         let mut feeding = true;
         let mut early = Vec::new();
+        let mut count_slots = interval(SLOTS_INTERVAL);
+        count_slots.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while feeding || self.tally.done() < self.rows.submitted() {
+            let needs_slots =
+                self.master_use == MasterUse::Shared && self.window.holds_back(self.tally.total);
             tokio::select! {
                 more = fed.recv(), if feeding => match more {
                     Some(more) => {
                         if let Some(tasks_at_master) = &self.tasks_at_master {
                             tasks_at_master.add(&more, &self.ensemble)?;
                         }
-                        self.add_part(more);
-                        if self.master_use == MasterUse::Shared {
+                        self.add_part(more)?;
+                        if self.master_use == MasterUse::Shared && !self.rows.ranges().is_empty() {
                             watching = Some(self.client.watch(self.rows.ranges()).await?);
                         }
-                        self.receive(std::mem::take(&mut early)).await?;
+                        self.receive_known(&mut early).await?;
                     }
                     None => feeding = false,
                 },
                 outcomes = next_outcomes(&mut watching) => {
-                    let (known, unknown) = outcomes?.into_iter().partition(|outcome| self.rows.row(outcome.task).is_some());
-                    early.extend::<Vec<Outcome>>(unknown);
-                    self.receive(known).await?;
+                    early.extend(outcomes?);
+                    self.receive_known(&mut early).await?;
                 }
                 _ = tick.tick() => self.show().await,
+                _ = count_slots.tick(), if needs_slots => self.update_status().await,
             }
+            self.window.advance(self.tally.done());
             if self
                 .failures_max
                 .is_some_and(|most| self.tally.failed > most)
@@ -278,8 +300,15 @@ impl Execution<'_> {
                 return Ok(Completion::OutputClosed);
             }
         }
-        self.streams.finish().map_err(stdout_error)?;
         Ok(Completion::Complete)
+    }
+
+    /// Takes and delivers the outcomes whose rows are known. The others have overtaken the reply to
+    /// their submit.
+    async fn receive_known(&mut self, outcomes: &mut Vec<Outcome>) -> Result<(), CommandError> {
+        let is_known = |outcome: &mut Outcome| self.rows.row(outcome.task).is_some();
+        let known = outcomes.extract_if(.., is_known).collect();
+        self.receive(known).await
     }
 
     /// Delivers outcomes with their outputs and streams, and tells the master so.
@@ -293,14 +322,15 @@ impl Execution<'_> {
         };
         let places = &self.places;
         let written = download(self.client, &self.scratch, places, &outcomes, place).await?;
-        let unplaced = places.notes().unplaced;
+        let mut unplaced = BTreeSet::new();
+        places.note(|notes| unplaced.extend(notes.unplaced.iter().map(|result| result.task)));
         let logged = outcomes.iter().map(|outcome| {
             let row = self.rows.row(outcome.task).unwrap_or_default();
             LoggedTask {
                 number: self.ensemble.number_of(row),
                 command: self.ensemble.command_of(row),
                 outcome,
-                lacks_output: unplaced.iter().any(|result| result.task == outcome.task),
+                lacks_output: unplaced.contains(&outcome.task),
             }
         });
         self.job_log.add(logged)?;
@@ -318,6 +348,7 @@ impl Execution<'_> {
             }
             self.streams.add(row, shown).map_err(stdout_error)?;
             self.tally.count(outcome, || self.ensemble.command_of(row));
+            self.rows.mark_ended(outcome.task);
         }
         if let Some(last) = last_printed {
             self.progress.restore(last == b'\n');
@@ -402,6 +433,7 @@ impl Execution<'_> {
     /// Asks the master for its status. A master that does not answer soon is skipped.
     pub async fn update_status(&mut self) {
         if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, self.client.status()).await {
+            self.window.update_slots(&status);
             self.tally.update_status(status);
         }
     }
@@ -425,3 +457,5 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 const HINT_DELAY: Span = Span::secs(5);
 /// The time after which a message says that running tasks are waited for.
 const EXIT_HINT_DELAY: Duration = Duration::from_secs(1);
+/// The interval at which the window follows the slots of a running master.
+const SLOTS_INTERVAL: Duration = Duration::from_secs(10);

@@ -1,11 +1,12 @@
 //! The job log of `muster run`: a line for each task that has ended, in the columns of GNU parallel. By it a later run knows what is
 //! done.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::env;
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use muster_client::ensemble::Ensemble;
@@ -66,21 +67,15 @@ impl JobLog {
         }
         let mut is_torn = false;
         if resumed != Resumed::Nothing {
-            let text = match fs::read(&path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-                read => read.map_err(failed)?,
-            };
-            // The run before this one may have been killed while it wrote a line.
-            is_torn = !text.is_empty() && !text.ends_with(b"\n");
-            let mut done = done_commands(&String::from_utf8_lossy(&text), resumed);
-            let is_open = |at: &u64| {
-                let left = done.get_mut(&one_line(&ensemble.command_of(*at)));
-                left.filter(|left| **left > 0)
-                    .map(|left| *left -= 1)
-                    .is_none()
-            };
-            let open = (0..ensemble.task_count()).filter(is_open).collect();
-            ensemble.select(open);
+            match File::open(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                opened => {
+                    let log = opened.map_err(failed)?;
+                    is_torn = has_torn_line(&log).map_err(failed)?;
+                    let done = find_done(BufReader::new(log), ensemble, resumed).map_err(failed)?;
+                    ensemble.skip(done);
+                }
+            }
         }
         let mut options = OpenOptions::new();
         options.create(true);
@@ -154,24 +149,57 @@ fn exit_of(task: &LoggedTask<'_>) -> (i32, i32) {
     }
 }
 
-/// Returns how often each command is done by a log. The last line of a task counts.
-fn done_commands(text: &str, resumed: Resumed) -> HashMap<String, u64> {
-    let mut last: BTreeMap<(&str, &str), bool> = BTreeMap::new();
-    for line in text.lines().skip(1) {
+/// Returns whether the run that wrote a log was killed in the middle of a line.
+fn has_torn_line(log: &File) -> io::Result<bool> {
+    let mut last = *b"\n";
+    log.read_at(&mut last, log.metadata()?.len().saturating_sub(1))?;
+    Ok(last != *b"\n")
+}
+
+/// Returns the places of the tasks that are done by a log. The last line of a task counts.
+///
+/// The ensemble is searched only for commands that no longer have their logged number.
+fn find_done(
+    log: impl BufRead,
+    ensemble: &Ensemble,
+    resumed: Resumed,
+) -> io::Result<BTreeSet<u64>> {
+    let mut done = BTreeSet::new();
+    // The logged numbers of done tasks that are elsewhere now, by command.
+    let mut moved: HashMap<String, BTreeSet<u64>> = HashMap::new();
+    for line in log.split(b'\n').skip(1) {
+        let line = line?;
+        let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line));
         let fields: Vec<&str> = line.splitn(9, '\t').collect();
-        if let [number, _, _, _, _, _, code, signal, command] = fields[..] {
-            let has_succeeded = (code, signal) == ("0", "0");
-            last.insert(
-                (number, command),
-                has_succeeded || resumed == Resumed::Ended,
-            );
+        let [number, _, _, _, _, _, code, signal, command] = fields[..] else {
+            continue;
+        };
+        let number = number.trim().parse().unwrap_or(0);
+        let is_same = |at: &u64| one_line(&ensemble.command_of(*at)) == command;
+        let (set, member) = match ensemble.place_of(number).filter(is_same) {
+            Some(at) => (&mut done, at),
+            None => (moved.entry(command.to_owned()).or_default(), number),
+        };
+        if (code, signal) == ("0", "0") || resumed == Resumed::Ended {
+            set.insert(member);
+        } else {
+            set.remove(&member);
         }
     }
-    let mut done = HashMap::new();
-    for ((_, command), is_done) in last {
-        *done.entry(command.to_owned()).or_default() += u64::from(is_done);
+    let mut left: usize = moved.values().map(BTreeSet::len).sum();
+    for at in 0..ensemble.task_count().min(SEARCHED_TASKS_MAX) {
+        if left == 0 {
+            break;
+        }
+        if !done.contains(&at)
+            && let Some(numbers) = moved.get_mut(&one_line(&ensemble.command_of(at)))
+            && numbers.pop_first().is_some()
+        {
+            done.insert(at);
+            left -= 1;
+        }
     }
-    done
+    Ok(done)
 }
 
 fn default_path(command: &[String]) -> io::Result<PathBuf> {
@@ -189,10 +217,14 @@ fn default_path(command: &[String]) -> io::Result<PathBuf> {
     Ok(dir.join(&name[..16]))
 }
 
+/// Tasks among which a command with another number is searched. Later ones run again.
+const SEARCHED_TASKS_MAX: u64 = 10_000_000;
 const HEADER: &str = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\tSignal\tCommand\n";
 
 #[cfg(test)]
 mod tests {
+    use muster_client::ensemble::EnsembleSpec;
+
     use super::*;
 
     #[test]
@@ -201,8 +233,17 @@ mod tests {
             "{HEADER}1\tw\t0\t0\t0\t0\t0\t0\ta 1\n2\tw\t0\t0\t0\t0\t3\t0\ta 2\n3\tw\t0\t0\t0\t0\t0\t9\ta 3\n\
              2\tw\t0\t0\t0\t0\t0\t0\ta 2\n4\tw\t0\t0\t0\t0\t0\t0\ta 1\ncut"
         );
-        let done = done_commands(&log, Resumed::Succeeded);
-        assert_eq!((done["a 1"], done["a 2"], done["a 3"]), (2, 1, 0));
-        assert_eq!(done_commands(&log, Resumed::Ended)["a 3"], 1);
+        let done = |line: &str, resumed| {
+            let command = line.split(' ').map(str::to_owned).collect();
+            let ensemble = Ensemble::new(&EnsembleSpec {
+                command,
+                ..EnsembleSpec::default()
+            })
+            .unwrap();
+            Vec::from_iter(find_done(log.as_bytes(), &ensemble, resumed).unwrap())
+        };
+        assert_eq!(done("a ::: 1 2 3 1 1", Resumed::Succeeded), [0, 1, 3]);
+        assert_eq!(done("a ::: 1 2 3 1 1", Resumed::Ended), [0, 1, 2, 3]);
+        assert_eq!(done("a ::: 3 1 1 2 1", Resumed::Succeeded), [1, 2, 3]);
     }
 }

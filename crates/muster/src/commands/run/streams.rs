@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::path::Path;
 
 use muster_client::{StreamContents, download::TaskStreams};
+
+use super::spilled_streams::SpilledStreams;
 
 /// Prints the tasks' standard output and standard error to the command's own.
 #[derive(Debug)]
@@ -23,6 +26,8 @@ enum Order {
         next: u64,
         /// Streams of later rows.
         early: BTreeMap<u64, TaggedStreams>,
+        /// Those for which `early` has no room.
+        spilled: SpilledStreams,
     },
 }
 
@@ -85,12 +90,13 @@ impl Streams {
         }
     }
 
-    /// Prints in the order of the ensemble's rows.
-    pub fn in_order() -> Streams {
+    /// Prints in the order of the ensemble's rows. Streams that wait may be written below `dir`.
+    pub fn in_order(dir: &Path) -> Streams {
         Streams {
             order: Order::Submitted {
                 next: 0,
                 early: BTreeMap::new(),
+                spilled: SpilledStreams::new(dir),
             },
             is_stdout_open: true,
         }
@@ -101,32 +107,40 @@ impl Streams {
     /// # Errors
     /// Standard output or error cannot be written. A closed pipe is no error.
     pub fn add(&mut self, row: u64, written: TaggedStreams) -> io::Result<()> {
-        let mut due = Vec::new();
-        match &mut self.order {
-            Order::Ended => due.push(written),
-            Order::Submitted { next, early } => {
-                early.insert(row, written);
-                while let Some(written) = early.remove(next) {
-                    due.push(written);
-                    *next += 1;
-                }
-            }
+        let Order::Submitted {
+            next,
+            early,
+            spilled,
+        } = &mut self.order
+        else {
+            return self.print(written);
+        };
+        if row != *next && early.len() >= EARLY_ROWS_MAX {
+            return spilled.insert(row, written);
         }
-        due.into_iter().try_for_each(|written| self.print(written))
+        early.insert(row, written);
+        while let Some(written) = self.take_due()? {
+            self.print(written)?;
+        }
+        Ok(())
     }
 
-    /// Prints the streams that wait for tasks without an outcome.
-    ///
-    /// # Errors
-    /// See [`Streams::add`].
-    pub fn finish(&mut self) -> io::Result<()> {
-        let waiting = match &mut self.order {
-            Order::Ended => BTreeMap::new(),
-            Order::Submitted { early, .. } => std::mem::take(early),
+    /// Takes the streams of the next row, if its task has ended.
+    fn take_due(&mut self) -> io::Result<Option<TaggedStreams>> {
+        let Order::Submitted {
+            next,
+            early,
+            spilled,
+        } = &mut self.order
+        else {
+            return Ok(None);
         };
-        waiting
-            .into_values()
-            .try_for_each(|written| self.print(written))
+        let due = match early.remove(next) {
+            Some(written) => Some(written),
+            None => spilled.take(*next)?,
+        };
+        *next += u64::from(due.is_some());
+        Ok(due)
     }
 
     fn print(&mut self, tagged: TaggedStreams) -> io::Result<()> {
@@ -161,3 +175,6 @@ impl Streams {
 fn is_empty(text: &StreamContents) -> bool {
     matches!(text, StreamContents::Memory(bytes) if bytes.is_empty())
 }
+
+/// Rows that wait in memory, with two streams of up to 4 KiB each.
+const EARLY_ROWS_MAX: usize = 4_096;

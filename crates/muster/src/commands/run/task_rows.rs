@@ -18,6 +18,8 @@ struct Run {
     first_task: TaskId,
     first_row: u64,
     count: u64,
+    /// The number of its tasks that have ended.
+    ended: u64,
 }
 
 impl TaskRows {
@@ -37,6 +39,7 @@ impl TaskRows {
                         first_task: first,
                         first_row: row,
                         count,
+                        ended: 0,
                     },
                 ),
             }
@@ -51,6 +54,17 @@ impl TaskRows {
         let run = self.runs.get(after.checked_sub(1)?)?;
         let offset = task.0 - run.first_task.0;
         (offset < run.count).then(|| run.first_row + offset)
+    }
+
+    /// Notes, once, that a task has ended. Consecutive tasks are forgotten when all of them have.
+    pub fn mark_ended(&mut self, task: TaskId) {
+        let after = self.runs.partition_point(|run| run.first_task <= task);
+        if let Some(at) = after.checked_sub(1) {
+            self.runs[at].ended += 1;
+            if self.runs[at].ended == self.runs[at].count {
+                self.runs.remove(at);
+            }
+        }
     }
 
     /// Returns the ranges of all submitted tasks. Adjacent ones are merged.
@@ -110,6 +124,10 @@ mod tests {
         );
         assert_eq!((found(20), found(21), found(22)), (Some(4), Some(5), None));
         assert_eq!(rows.ranges(), [range(5, 8), range(20, 21)]);
+        for task in [21, 5, 20] {
+            rows.mark_ended(TaskId(task));
+        }
+        assert_eq!(rows.ranges(), [range(5, 8)]);
         assert_eq!(rows.submitted(), 6);
     }
 }

@@ -1,9 +1,9 @@
 //! Remembers which tasks of `muster run --on` the master has, so that a run that was killed is resumed without submitting
 //! them twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use muster_client::ensemble::Ensemble;
@@ -96,19 +96,17 @@ impl TasksAtMaster {
         ensemble: &mut Ensemble,
     ) -> Result<Vec<SubmittedPart>, CommandError> {
         let left = self.read();
-        let places = (0..ensemble.task_count()).map(|at| (ensemble.number_of(at), at));
-        let places: BTreeMap<u64, u64> = places.collect();
         let mut found: Vec<(TaskId, u64)> = Vec::new();
         let Some((first, last)) = left.keys().next().zip(left.keys().last()) else {
             return Ok(Vec::new());
         };
         let add = |record: &TaskRecord| {
             let number = left.get(&record.task);
-            let place = number.and_then(|number| places.get(number));
+            let place = number.and_then(|number| ensemble.place_of(*number));
             // A new master gives the same numbers to other tasks.
-            if let Some(at) = place.filter(|at| is_same_command(record, &ensemble.command_of(**at)))
+            if let Some(at) = place.filter(|at| is_same_command(record, &ensemble.command_of(*at)))
             {
-                found.push((record.task, *at));
+                found.push((record.task, at));
             }
             Ok(())
         };
@@ -131,22 +129,30 @@ impl TasksAtMaster {
 
     /// Returns the tasks without a delivered outcome, and their numbers in the ensemble.
     fn read(&self) -> BTreeMap<TaskId, u64> {
-        let text = fs::read_to_string(&self.path).unwrap_or_default();
-        let (mut submitted, mut delivered) = (BTreeMap::new(), BTreeSet::new());
+        let file = fs::File::open(&self.path).into_iter();
+        let lines = file.flat_map(|file| BufReader::new(file).lines());
+        let (mut numbers, mut tasks_by_number) = (BTreeMap::new(), BTreeMap::new());
         // The last line may be cut.
-        for line in text
-            .lines()
-            .map_while(|line| serde_json::from_str(line).ok())
-        {
+        for line in lines.map_while(|line| serde_json::from_str(&line.ok()?).ok()) {
             match line {
                 Line::Submitted(tasks) => {
-                    // Of a row that was submitted again, the last task counts.
-                    submitted.extend(tasks.into_iter().map(|(task, number)| (number, task)));
+                    for (task, number) in tasks {
+                        // Of a row that was submitted again, the last task counts.
+                        if let Some(earlier) = tasks_by_number.insert(number, task)
+                            && numbers.get(&earlier) == Some(&number)
+                        {
+                            numbers.remove(&earlier);
+                        }
+                        numbers.insert(task, number);
+                    }
                 }
-                Line::Delivered(tasks) => delivered.extend(tasks),
+                Line::Delivered(tasks) => {
+                    for number in tasks.iter().filter_map(|task| numbers.remove(task)) {
+                        tasks_by_number.remove(&number);
+                    }
+                }
             }
         }
-        let left = submitted.into_iter().map(|(number, task)| (task, number));
-        left.filter(|(task, _)| !delivered.contains(task)).collect()
+        numbers
     }
 }
