@@ -5,7 +5,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Running, sh};
+use crate::fixture::{Fixture, Running, is_soak, sh};
 use crate::ledger::Ledger;
 use crate::proc;
 use crate::wait::{SOON, pass, until_true};
@@ -61,29 +61,16 @@ fn an_interrupted_demo_ends_with_130_and_leaves_no_process() {
 
 #[test]
 fn no_process_of_a_task_survives_a_killed_worker() {
-    let fixture = Fixture::new();
-    let mut master = Daemon::master(&fixture, "p");
-    let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
-    let ledger = Ledger::new(&fixture);
-    let script = format!("{DAEMON}; {}", ledger.script("sleep 1000"));
-    fixture
-        .run(
-            format!(
-                "submit --project p -- {} mark {}",
-                sh(&script),
-                fixture.mark()
-            ),
-            SOON,
-        )
-        .ended_with(0);
-    until_true("the task runs", SOON, || ledger.starts().len() == 1);
-    until_true("its daemon runs", SOON, || daemons(&fixture) == 1);
-    worker.kill();
-    until_true("no process of the task lives", GONE, || {
-        proc::with_mark(&fixture.mark())
-            .iter()
-            .all(|alive| alive.line.contains(" master "))
-    });
+    if muster_testkit::require_unprivileged("a worker without namespaces") {
+        kill_workers(if is_soak() { 200 } else { 4 });
+    }
+}
+
+#[test]
+fn no_process_of_a_task_survives_a_killed_worker_of_root() {
+    if muster_testkit::require_root("a worker with a mount namespace") {
+        kill_workers(2);
+    }
 }
 
 #[test]
@@ -103,6 +90,28 @@ fn a_daemon_that_a_task_leaves_behind_ends_with_it() {
         )
         .ended_with(0);
     until_true("the daemon is gone", GONE, || daemons(&fixture) == 0);
+}
+
+/// Kills one worker in each round, while its two tasks have daemons.
+fn kill_workers(rounds: u32) {
+    for round in 0..rounds {
+        let fixture = Fixture::new();
+        let mut master = Daemon::master(&fixture, "p");
+        let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
+        let (script, mark) = (sh(&format!("{DAEMON}; sleep 1000")), fixture.mark());
+        let line = format!("submit --project p --cores 1 --array 1-2 -- {script} mark {mark} {{}}");
+        fixture.run(line, SOON).ended_with(0);
+        until_true("the daemons run", SOON, || daemons(&fixture) >= 2);
+        worker.kill();
+        until_true(
+            &format!("only the master lives in round {round}"),
+            GONE,
+            || {
+                let alive = proc::with_mark(&mark);
+                alive.iter().all(|alive| alive.line.contains(" master "))
+            },
+        );
+    }
 }
 
 /// Starts a run with two tasks, each of which starts a daemon, and waits for both.

@@ -40,7 +40,7 @@ pub struct ForkServerConfig {
     pub results_dir: Option<PathBuf>,
     /// A directory for copies of the sandboxes of failed tasks.
     pub kept_dir: Option<PathBuf>,
-    /// The best confinement that may be tried, usually [`Confinement::PidNamespace`].
+    /// The best confinement that may be tried, usually [`Confinement::MountNamespace`].
     pub confinement: Confinement,
     /// Whether [`Confinement::UserNamespace`] may be tried. Setuid programs do not work in it, and files of other users belong to
     /// nobody.

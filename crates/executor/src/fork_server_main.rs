@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::control_group;
 use super::layer::Mounts;
 use super::message::{Confinement, FromSupervisor, encode};
+use super::process_tree;
 use super::slot_supervisor;
 use super::sys::{self, Fork, Reaped, StandardStream, WaitMode};
 
@@ -65,6 +66,18 @@ struct Supervisor {
     exit: OwnedFd,
 }
 
+impl Supervisor {
+    /// Sends SIGKILL to the processes of the task, then to the supervisor. In this order the
+    /// supervisor can finish the work if the fork server is killed meanwhile.
+    fn kill(&self) {
+        // Stopped, it neither records the task as failed nor starts the next one. It may have
+        // exited already. The fork server inherits the processes that are missed here.
+        let _ = rustix::process::kill_process(self.pid, Signal::STOP);
+        let _ = process_tree::kill_descendants(self.pid);
+        let _ = rustix::process::kill_process(self.pid, Signal::KILL);
+    }
+}
+
 struct ForkServerLoop {
     worker: OwnedFd,
     /// The write end of a pipe that nothing is written to. Its closing tells supervisors that the fork server has
@@ -80,8 +93,10 @@ struct ForkServerLoop {
 
 impl ForkServerLoop {
     fn new() -> io::Result<Self> {
-        rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-        // If the worker died before that call, the first receive finds its socket closed.
+        // This process survives the worker in order to kill its tasks. It notices the worker's death
+        // by the closed socket. The signal continues it if it is stopped.
+        rustix::process::set_parent_process_death_signal(Some(Signal::CONT))?;
+        sys::ensure_own_proc()?;
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         // Detaches from the terminal's signals. This fails only for a process that leads a group, which already has a
         // session to itself or shares one on purpose.
@@ -138,25 +153,20 @@ impl ForkServerLoop {
         }
     }
 
-    /// Kills the supervisor of a slot and all processes of its task. A PID namespace is dead when its first process
-    /// can be reaped, because the kernel waits for the others.
+    /// Kills the supervisor of a slot and all processes of its task, and waits until they are dead.
     fn kill_supervisor(&mut self, slot: u32) -> io::Result<()> {
         let Some(supervisor) = self.supervisors.remove(&slot) else {
             return Ok(());
         };
-        // It may have exited already.
-        let _ = rustix::process::kill_process(supervisor.pid, Signal::KILL);
+        supervisor.kill();
         sys::reap(Some(supervisor.pid), WaitMode::Block)?;
-        if self.available == Some(Confinement::Subreaper) {
-            self.kill_orphans()?;
-        }
-        Ok(())
+        self.kill_orphans()
     }
 
-    /// Kills the processes inherited from supervisors that were only subreapers.
+    /// Kills and reaps all descendants that are not supervisors or below one.
     fn kill_orphans(&self) -> io::Result<()> {
         loop {
-            let mut orphans = sys::list_children()?;
+            let mut orphans = process_tree::list_children()?;
             orphans.retain(|orphan| {
                 self.supervisors
                     .values()
@@ -165,8 +175,8 @@ impl ForkServerLoop {
             if orphans.is_empty() {
                 return Ok(());
             }
+            process_tree::kill_trees(orphans.clone())?;
             for orphan in orphans {
-                let _ = rustix::process::kill_process(orphan, Signal::KILL);
                 sys::reap(Some(orphan), WaitMode::Block)?;
             }
         }
@@ -234,7 +244,7 @@ impl ForkServerLoop {
                 && (request.user_namespace || *confinement != Confinement::UserNamespace)
         };
         *self.available.get_or_insert_with(|| {
-            [Confinement::PidNamespace, Confinement::UserNamespace]
+            [Confinement::MountNamespace, Confinement::UserNamespace]
                 .into_iter()
                 .filter(may_be_tried)
                 .find(|&confinement| is_available(confinement, self.user))
@@ -243,16 +253,17 @@ impl ForkServerLoop {
     }
 
     fn kill_all(mut self) -> io::Result<()> {
-        while let Some(&slot) = self.supervisors.keys().next() {
-            self.kill_supervisor(slot)?;
-        }
+        // All get the signal before any is waited for: a large process takes seconds to exit.
+        std::mem::take(&mut self.supervisors)
+            .values()
+            .for_each(Supervisor::kill);
+        self.kill_orphans()?;
         control_group::tidy();
         Ok(())
     }
 }
 
-/// Tries `confinement` on a process that does nothing else. A PID namespace needs a `/proc` of its own: tasks would take the data
-/// of other processes for theirs.
+/// Tries `confinement` on a process that does nothing else.
 fn is_available(confinement: Confinement, user: (u32, u32)) -> bool {
     // SAFETY: as in `start_supervisor`; the child exits at once.
     match unsafe { sys::fork_process(confinement) } {

@@ -9,8 +9,8 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
-use muster_proto::Span;
 use muster_proto::task::Argv;
+use muster_proto::{Digest, Span};
 use rustix::event::PollFlags;
 use rustix::process::Pid;
 
@@ -25,6 +25,7 @@ pub(super) struct FunctionServer {
     /// What it was started for, without the arguments of calls.
     shared: Arc<SharedSpec>,
     argv: Argv,
+    software: Option<Digest>,
     environment: [Vec<(String, String)>; 2],
     /// The number of the last call.
     call: u32,
@@ -74,6 +75,7 @@ impl FunctionServer {
             link: ours,
             shared: Arc::clone(&run.shared),
             argv: run.argv.clone(),
+            software: run.software.as_ref().map(|input| input.file.digest),
             environment: [run.environment.clone(), run.user_environment.clone()],
             call: 0,
             unsent: Vec::new(),
@@ -93,6 +95,7 @@ impl FunctionServer {
         run.call.is_some()
             && run.argv == self.argv
             && [&run.environment, &run.user_environment] == self.environment.each_ref()
+            && run.software.as_ref().map(|input| input.file.digest) == self.software
             && is_shared()
     }
 

@@ -1,16 +1,16 @@
 //! Runs task processes: fork server, sandboxes, limits and outputs. No process of a task survives its end.
 //!
 //! ```text
-//! worker ─── fork server ─┬─ supervisor of slot 0 (PID namespace) ─── processes of a task
-//!                         └─ supervisor of slot 1 (PID namespace) ─── processes of a task
+//! worker ─── fork server ─┬─ supervisor of slot 0 ─── processes of a task
+//!                         └─ supervisor of slot 1 ─── processes of a task
 //! ```
 //!
 //! A worker has many threads and never forks. It starts its own executable again as a small *fork server*, which forks
-//! one *slot supervisor* per slot. A supervisor is process 1 of its own PID namespace, has a single thread, and runs
-//! one task after another. When a task has ended, the supervisor kills whatever else lives in its namespace; when the
-//! supervisor dies for any reason, the kernel does. Supervisors die with the fork server, and the fork server dies
-//! with the worker, by the parent-death signal. So in whatever order they die, no process of a task stays behind, not
-//! even a daemon in its own session.
+//! one *slot supervisor* per slot. A supervisor has a single thread and runs one task after
+//! another. It is a subreaper, so all processes of a task stay its descendants, even a daemon in
+//! its own session. It kills them when the task ends or the fork server dies. The fork server kills
+//! them when the worker or the supervisor dies. If both are killed at once, the kernel kills the
+//! task's process groups (`orphan_guard`). Tasks have the PIDs of the host.
 //!
 //! The worker talks to each supervisor over a stream socket, in frames of [`ToSupervisor`] and [`FromSupervisor`].
 //! Messages to a supervisor are trusted; what a task leaves in its sandbox is not.
@@ -33,10 +33,12 @@ mod layer;
 mod live_output;
 mod message;
 mod open_within;
+mod orphan_guard;
 mod pack;
 mod place_inputs;
 mod private_copies;
 mod process_starter;
+mod process_tree;
 mod remove_tree;
 mod result_log;
 mod running_program;

@@ -62,12 +62,12 @@ pub enum FromSupervisor {
 /// The confinement of a task's processes, best first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Confinement {
-    /// A PID namespace; needs the privilege to create one.
-    PidNamespace,
-    /// A PID namespace inside a user namespace in which the worker's user and group are the only ones.
+    /// A mount namespace; needs the privilege to create one. Where the kernel offers it, a task can
+    /// signal its own processes only.
+    MountNamespace,
+    /// The same inside a user namespace in which the worker's user and group are the only ones.
     UserNamespace,
-    /// No namespace: the supervisor is a subreaper. Processes survive if worker, fork server and supervisor are all
-    /// killed at once.
+    /// No namespace. The supervisor is a subreaper, as in the other cases.
     Subreaper,
 }
 

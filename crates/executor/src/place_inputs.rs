@@ -13,7 +13,7 @@ use muster_store::content::{
     COPIED_BYTES_MAX, CheckoutMode, ContentError, ContentStore, ExclusiveLink, FileUse, Stamp,
     times_of,
 };
-use rustix::fs::{AtFlags, CWD, Mode};
+use rustix::fs::{AtFlags, CWD, FileType, Mode};
 use rustix::io::Errno;
 
 use super::collect_outputs;
@@ -266,8 +266,8 @@ impl Sandbox {
         copies.map_or(Ok(()), |copies| copies.place_copy(store, work, input))
     }
 
-    /// Creates the directories that a name needs. So far only this supervisor has written here, and it has made no
-    /// links.
+    /// Creates the directories that a name needs. Stops at a symbolic link, which an archive may
+    /// have brought, and which may lead out of the sandbox.
     fn create_parents(&self, name: &RelPath) -> io::Result<()> {
         let name = name.as_bytes();
         for (slash, _) in name.iter().enumerate().filter(|(_, byte)| **byte == b'/') {
@@ -276,7 +276,14 @@ impl Sandbox {
                 continue;
             }
             match rustix::fs::mkdirat(&self.work, directory, Mode::from_raw_mode(0o755)) {
-                Ok(()) | Err(Errno::EXIST) => {}
+                Ok(()) => {}
+                Err(Errno::EXIST) => {
+                    let found =
+                        rustix::fs::statat(&self.work, directory, AtFlags::SYMLINK_NOFOLLOW)?;
+                    if FileType::from_raw_mode(found.st_mode) == FileType::Symlink {
+                        break;
+                    }
+                }
                 Err(error) => return Err(error.into()),
             }
         }
@@ -285,6 +292,8 @@ impl Sandbox {
 }
 
 impl DirectoryAttributes {
+    /// Sets the directory's mode and times. Its path has no link: the unpacker has opened each
+    /// component, and nothing replaces a directory.
     pub(super) fn apply(&self, work: BorrowedFd<'_>) -> io::Result<()> {
         let name = self.name.as_bytes();
         let mode = Mode::from_raw_mode(u32::from(self.attributes.mode) & 0o777);
@@ -321,7 +330,7 @@ pub(super) fn usage_of(kind: InputKind) -> FileUse {
     }
 }
 
-fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
+pub(super) fn staging_failure(name: &RelPath, error: &io::Error) -> ExitReason {
     if collect_outputs::is_no_space(error) {
         return ExitReason::NoSpace;
     }

@@ -1,4 +1,5 @@
-//! Starts fork servers, on a thread of its own: a fork server dies with the *thread* that has started it.
+//! Starts fork servers, on a thread of its own: the parent-death signal of a process comes at the
+//! end of the *thread* that has started it.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -10,7 +11,7 @@ use rustix::net::SocketType;
 
 use super::fork_server::socket_pair;
 
-/// The thread that starts fork servers. Dropping this value ends it, and kills the fork servers that still run.
+/// The thread that starts fork servers. Dropping this value ends it.
 #[derive(Debug)]
 pub(super) struct ProcessStarter {
     requests: Option<Sender<Request>>,

@@ -33,7 +33,8 @@ pub(super) struct RunningProgram {
 
 /// The forced end of a program: first SIGTERM, then SIGKILL.
 pub(super) struct Stop {
-    pub reason: ExitReason,
+    /// `None` if the signal came from outside. The program's own exit counts then.
+    pub reason: Option<ExitReason>,
     pub kill_at: Time,
     /// Whether it was sent SIGTERM.
     pub is_told: bool,
@@ -45,12 +46,15 @@ pub(super) enum Upkeep {
     Quota(DiskQuota),
     /// In the user's directory: other workers are told that it runs.
     Claim(RunClaim),
+    /// For a program that prepares a task: nothing.
+    None,
 }
 
 impl Upkeep {
     /// Does what is due. Returns the exit reason of a run that exceeds a limit.
     pub fn perform(&mut self, clock: &Clock, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
         match self {
+            Upkeep::None => Ok(None),
             Upkeep::Quota(quota) => quota.check(clock, sandbox),
             Upkeep::Claim(claim) => {
                 if let Err(error) = claim.renew(clock.now()) {
@@ -83,14 +87,33 @@ impl RunningProgram {
     pub fn stop(&mut self, reason: ExitReason, grace: Span) {
         let kill_at = self.clock.now() + grace;
         match &mut self.stop {
-            Some(stop) => stop.kill_at = stop.kill_at.min(kill_at),
+            Some(stop) => {
+                stop.reason.get_or_insert(reason);
+                stop.kill_at = stop.kill_at.min(kill_at);
+            }
             None => {
                 self.stop = Some(Stop {
-                    reason,
+                    reason: Some(reason),
                     kill_at,
                     is_told: false,
                 });
             }
+        }
+    }
+
+    /// Starts the grace time of the remaining processes if a SIGTERM from outside has ended the
+    /// program. A batch system signals all processes of a job, so a task's shell may be dead before
+    /// the worker's request arrives.
+    pub fn stop_if_terminated(&mut self) {
+        // A signal that has reached the supervisor and the program has reached the others too.
+        let is_told = sys::take_pending_sigterm();
+        let is_terminated = is_told || matches!(self.exit, Some((Err(libc::SIGTERM), _)));
+        if is_terminated && self.stop.is_none() {
+            self.stop = Some(Stop {
+                reason: None,
+                kill_at: self.clock.now() + self.grace,
+                is_told,
+            });
         }
     }
 
@@ -102,7 +125,10 @@ impl RunningProgram {
             };
             Some(*measured)
         };
-        let before = self.stop.as_ref().and_then(|stop| measured(&stop.reason));
+        let before = self
+            .stop
+            .as_ref()
+            .and_then(|stop| measured(stop.reason.as_ref()?));
         match before {
             Some(before) if measured(now) > Some(before) => Span::ZERO,
             Some(_) | None => self.grace,
@@ -124,7 +150,8 @@ impl RunningProgram {
         self.user_us += dead.user_us;
         self.system_us += dead.system_us;
         self.rss_bytes_max = self.rss_bytes_max.max(dead.rss_bytes_max);
-        if dead.pid == self.pid {
+        // During a grace time another process may get the PID of the program.
+        if dead.pid == self.pid && self.exit.is_none() {
             self.exit = Some((dead.code, self.clock.now()));
         }
     }

@@ -1,8 +1,11 @@
 //! The main loop of a slot supervisor. It runs one task at a time, and reports a result when all processes of the task
 //! are dead.
 
+mod end_task;
+mod prepare_software;
+
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
@@ -24,7 +27,7 @@ use super::collect_outputs::{self, OutputSources};
 use super::control_group::ControlGroup;
 use super::disk_quota::DiskQuota;
 use super::fork_server_main::StartSupervisor;
-use super::function_server::{CallState, EXIT_CODE_UNANSWERED, FunctionServer};
+use super::function_server::FunctionServer;
 use super::in_place::{
     self as user_directory, Heartbeat, OtherAttempt, OutputStamps, RunClaim, UserDirectory,
 };
@@ -34,6 +37,7 @@ use super::message::{
     Confinement, Decoder, ExitReason, FinishedRun, FromSupervisor, RUNS_QUEUED_MAX, RunInPlace,
     RunSpec, SharedSpec, ToSupervisor, encode,
 };
+use super::orphan_guard::OrphanGuard;
 use super::place_inputs::FILE_TIME_SLACK_MS;
 use super::result_log::ResultLog;
 use super::running_program::{CHECK_INTERVAL, RunningProgram, Upkeep};
@@ -41,7 +45,7 @@ use super::sandbox::Sandbox;
 use super::software::{Software, SoftwareDir};
 use super::start_program::{ProgramStarter, WorkPlace};
 use super::streams::Streams;
-use super::sys::{self, Reaped, WaitMode};
+use super::sys;
 use super::usage_watch::UsageWatch;
 
 /// Runs a supervisor, in a process just forked from the fork server, until the worker closes `link`.
@@ -49,28 +53,17 @@ pub(super) fn run_supervisor(
     request: &StartSupervisor,
     confinement: Confinement,
     link: &UnixStream,
-    lifeline: BorrowedFd<'_>,
+    fork_server_exit: BorrowedFd<'_>,
 ) -> io::Result<()> {
-    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
-    let mut fork_server = [PollFd::new(&lifeline, PollFlags::IN)];
-    if poll(&mut fork_server, Some(&Timespec::default()))? != 0 {
-        return Err(io::Error::other("the fork server has exited"));
-    }
-    match confinement {
-        Confinement::PidNamespace | Confinement::UserNamespace => {}
-        Confinement::Subreaper => {
-            rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?
-        }
-    }
+    let guard = OrphanGuard::new(fork_server_exit)?;
     // The system ends tasks before the worker, and the largest of them first. Where that cannot be said, all are alike.
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE);
     let group = ControlGroup::join(&request.slot_dir);
     // Tasks get the worker's.
     let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let mut supervisor = SlotSupervisor::create(request, (confinement, umask, group), link)?;
+    let mut supervisor = SlotSupervisor::create(request, (confinement, umask, group), guard, link)?;
     supervisor.send(&FromSupervisor::Ready(confinement))?;
     let result = supervisor.serve();
-    // In a namespace the kernel would do this; a subreaper has to do it itself.
     supervisor.kill_survivors(None)?;
     result
 }
@@ -81,7 +74,7 @@ struct SlotSupervisor<'a> {
     slot_dir: &'a str,
     /// A short path of its directory of temporary files.
     temp_path: &'a str,
-    confinement: Confinement,
+    guard: OrphanGuard<'a>,
     /// The permissions that new files of tasks do not get.
     umask: Mode,
     group: ControlGroup,
@@ -138,9 +131,9 @@ impl<'a> SlotSupervisor<'a> {
     fn create(
         request: &'a StartSupervisor,
         (confinement, umask, group): (Confinement, Mode, ControlGroup),
+        guard: OrphanGuard<'a>,
         link: &'a UnixStream,
     ) -> io::Result<Self> {
-        let host_proc = File::open("/proc")?.into();
         // Comes before the rest: what is opened earlier belongs to the former namespace.
         let mounts = sys::enter_mount_namespace(confinement);
         let store = ContentStore::open(request.store_dir.as_ref())?;
@@ -151,14 +144,14 @@ impl<'a> SlotSupervisor<'a> {
             link,
             slot_dir: &request.slot_dir,
             temp_path: &request.temp_path,
-            confinement,
+            guard,
             umask,
             group,
             processors: Vec::new(),
             io: IoCounter::new(),
             clock: Clock::start(),
             signals: sys::child_signals()?,
-            starter: ProgramStarter::new(request.slot, host_proc),
+            starter: ProgramStarter::new(request.slot, confinement),
             server: None,
             sandbox,
             beat: None,
@@ -169,7 +162,7 @@ impl<'a> SlotSupervisor<'a> {
             decoder: Decoder::default(),
             queue: VecDeque::new(),
             shared: Arc::default(),
-            software: SoftwareDir::new(request.slot_dir.as_ref()),
+            software: SoftwareDir::new(request.slot_dir.as_ref(), request.slot),
             buffer: vec![0; READ_BYTES],
             unsent: Vec::new(),
             flush_at: None,
@@ -182,6 +175,7 @@ impl<'a> SlotSupervisor<'a> {
                 let Some(finished) = self.execute(&run)? else {
                     return Ok(());
                 };
+                self.disarm_if_childless()?;
                 // A call has no command line of its own, by which a later command could recognise it.
                 if run.call.is_none() {
                     self.results.add(run.program(), &finished);
@@ -237,12 +231,12 @@ impl<'a> SlotSupervisor<'a> {
         let staged = self.sandbox.stage_inputs(&self.store, run);
         let quota = DiskQuota::new(run, self.sandbox.dir(), self.clock.now());
         let mut upkeep = Upkeep::Quota(quota);
-        let started = match staged {
-            Ok(()) => self
-                .prepare_software(run)
-                .and_then(|software| self.start_program(run, software.as_ref())),
+        let software = match staged {
+            Ok(()) => self.prepare_software(run)?,
             Err(reason) => Err(reason),
         };
+        self.guard.arm()?;
+        let started = software.and_then(|software| self.start_program(run, software.as_ref()));
         let mut finished = match started {
             Ok(pid) => {
                 let mut program = self.running(run, pid, is_enforced);
@@ -323,8 +317,8 @@ impl<'a> SlotSupervisor<'a> {
             {
                 return Ok(None);
             }
-            if let Some(stop) = program.stop.take() {
-                return not_started(stop.reason);
+            if let Some(reason) = program.stop.take().and_then(|stop| stop.reason) {
+                return not_started(reason);
             }
         };
         let before = OutputStamps::record(directory.dir.as_fd(), run);
@@ -334,6 +328,7 @@ impl<'a> SlotSupervisor<'a> {
             sandbox: None,
             software: None,
         };
+        self.guard.arm()?;
         let pid = match self.starter.start(run, &place) {
             Ok(pid) => pid,
             Err(reason) => return not_started(reason),
@@ -363,6 +358,7 @@ impl<'a> SlotSupervisor<'a> {
     }
 
     fn running(&self, run: &RunSpec, pid: Pid, is_enforced: bool) -> RunningProgram {
+        self.guard.register_program(pid);
         // A function server does not know of calls that are given up.
         let grace = match run.call {
             Some(_) => Span::ZERO,
@@ -371,13 +367,6 @@ impl<'a> SlotSupervisor<'a> {
         let mut program = RunningProgram::new(pid.as_raw_pid(), self.clock, grace);
         program.watch = UsageWatch::new(run.memory_bytes_max, is_enforced, program.started);
         program
-    }
-
-    /// Unpacks the software of `run`, if it has any.
-    fn prepare_software(&mut self, run: &RunSpec) -> Result<Option<Software>, ExitReason> {
-        let software = run.software.as_ref();
-        let prepared = software.map(|input| self.software.prepare(&self.store, input));
-        prepared.transpose()
     }
 
     /// Starts the program of `run`, or calls its function server, which is started if it is not running.
@@ -411,191 +400,38 @@ impl<'a> SlotSupervisor<'a> {
         std::mem::replace(&mut self.sandbox, new_sandbox).remove_slot()
     }
 
-    /// Waits until the program has exited, and then until all processes that it started are dead.
-    fn wait_for_end(
-        &mut self,
-        run: &RunSpec,
-        program: &mut RunningProgram,
-        upkeep: &mut Upkeep,
-    ) -> io::Result<LinkState> {
-        loop {
-            let ready = self.wait_ready(self.poll_timeout(program, run))?;
-            if self.flush_at.is_some_and(|at| at <= self.clock.now()) {
-                self.flush()?;
-            }
-            if ready.is_server_ready && self.poll_server(program)? {
-                return Ok(LinkState::Open);
-            }
-            if ready.has_exited_children {
-                sys::drain_signals(self.signals.as_fd());
-                let alive = program.reap_all()?;
-                if program.exit.is_some() {
-                    if let Reaped::AllAlive = alive {
-                        self.kill_survivors(Some(program))?;
-                    }
-                    if run.call.is_some() {
-                        self.server = None;
-                        program.fail_if_unanswered();
-                    }
-                    return Ok(LinkState::Open);
-                }
-            }
-            if ready.has_message
-                && let LinkState::Closed = self.read_messages(Some((run.run_id, program)))?
-            {
-                return Ok(LinkState::Closed);
-            }
-            if program.stop.is_none() && program.time_left(run) == Some(Duration::ZERO) {
-                program.stop(ExitReason::TimedOut, program.grace);
-            }
-            if self.streams.exceed_limit(run)? {
-                program.stop(ExitReason::TooMuchOutput, Span::ZERO);
-            }
-            if let Some(reason) = program.watch.check(&self.clock, &self.group) {
-                // Its neighbours cannot wait for it to exit.
-                program.stop(reason, Span::ZERO);
-            }
-            if let Some(reason) = upkeep.perform(&self.clock, &self.sandbox)? {
-                let grace = program.grace_over_limit(&reason);
-                program.stop(reason, grace);
-            }
-            if let Some(stop) = &mut program.stop {
-                if stop.kill_at <= self.clock.now() {
-                    self.kill_survivors(Some(program))?;
-                    return Ok(LinkState::Open);
-                }
-                if !std::mem::replace(&mut stop.is_told, true) {
-                    self.signal_all(Signal::TERM)?;
-                    // A stopped process would not notice.
-                    self.signal_all(Signal::CONT)?;
-                }
-            }
-        }
-    }
-
-    /// Handles the answer of a function server, and returns whether the call is over. A server that does not stay, or
-    /// leaves processes behind, is killed.
-    fn poll_server(&mut self, program: &mut RunningProgram) -> io::Result<bool> {
-        match self
-            .server
-            .as_mut()
-            .map_or(CallState::Pending, FunctionServer::poll)
-        {
-            CallState::Pending => Ok(false),
-            CallState::Failed => {
-                // The socket of a dying server closes a moment before its exit can be seen. That exit counts, not the
-                // kill that follows.
-                poll(
-                    &mut [PollFd::new(&self.signals, PollFlags::IN)],
-                    Some(&SERVER_EXIT_TIMEOUT),
-                )
-                .or_else(|error| match error {
-                    Errno::INTR => Ok(0),
-                    error => Err(error),
-                })?;
-                program.reap_all()?;
-                let has_exited = program.exit.is_some();
-                self.kill_survivors(Some(program))?;
-                match &mut program.exit {
-                    Some((code, _)) if !has_exited => *code = Ok(EXIT_CODE_UNANSWERED),
-                    Some(_) | None => program.fail_if_unanswered(),
-                }
-                Ok(true)
-            }
-            CallState::Answered {
-                code,
-                is_reusable,
-                cpu_time,
-            } => {
-                program.exit = Some((Ok(code), self.clock.now()));
-                program.user_us += cpu_time.0;
-                if !is_reusable || sys::has_several_children() {
-                    self.kill_survivors(None)?;
-                }
-                Ok(true)
-            }
-        }
-    }
-
-    /// Returns the time to wait until the limits must be checked or results must be sent.
-    fn poll_timeout(&self, program: &RunningProgram, run: &RunSpec) -> Duration {
-        let flush_in = self.flush_at.map(|at| self.clock.until(at));
-        program
-            .poll_timeout(run)
-            .min(flush_in.unwrap_or(Duration::MAX))
-    }
-
-    /// Waits at most `timeout` until something is ready.
-    fn wait_ready(&self, timeout: Duration) -> io::Result<Ready> {
+    /// Waits at most `timeout` until something is ready. If the fork server has died, kills the
+    /// task and exits.
+    fn wait_ready(&mut self, timeout: Duration) -> io::Result<Ready> {
         let timeout = Timespec {
             tv_sec: timeout.as_secs() as i64,
             tv_nsec: i64::from(timeout.subsec_nanos()),
         };
-        let (link, signals) = (
-            PollFd::new(self.link, PollFlags::IN),
-            PollFd::new(&self.signals, PollFlags::IN),
-        );
-        let ready = |fds: &mut [PollFd<'_>]| match poll(fds, Some(&timeout)) {
+        let link = PollFd::new(self.link, PollFlags::IN);
+        let signals = PollFd::new(&self.signals, PollFlags::IN);
+        let exit = PollFd::new(&self.guard.fork_server_exit, PollFlags::IN);
+        let wait = |fds: &mut [PollFd<'_>]| match poll(fds, Some(&timeout)) {
             Ok(_) | Err(Errno::INTR) => {
-                let is_ready = |at: usize| fds.get(at).is_some_and(|fd| !fd.revents().is_empty());
-                Ok(Ready {
-                    has_message: is_ready(0),
-                    has_exited_children: is_ready(1),
-                    is_server_ready: is_ready(2),
-                })
+                Ok([0, 1, 2, 3].map(|at| fds.get(at).is_some_and(|fd| !fd.revents().is_empty())))
             }
-            Err(error) => Err(error.into()),
+            Err(error) => Err(error),
         };
-        match self.server.as_ref().map(FunctionServer::poll_interest) {
-            None => ready(&mut [link, signals]),
+        let ready = match self.server.as_ref().map(FunctionServer::poll_interest) {
+            None => wait(&mut [exit, link, signals])?,
             Some((server, flags)) => {
-                ready(&mut [link, signals, PollFd::from_borrowed_fd(server, flags)])
+                wait(&mut [exit, link, signals, PollFd::from_borrowed_fd(server, flags)])?
             }
+        };
+        let [is_orphan, has_message, has_exited_children, is_server_ready] = ready;
+        if is_orphan {
+            self.kill_survivors(None)?;
+            sys::exit_immediately(1);
         }
-    }
-
-    /// Kills all remaining processes of the task and waits until they are dead.
-    fn kill_survivors(&mut self, mut program: Option<&mut RunningProgram>) -> io::Result<()> {
-        // The socket stays open until the server is dead, so that the server cannot react to its closing.
-        let _server = self.server.take();
-        let mut wait_mode = WaitMode::NoHang;
-        loop {
-            match sys::reap(None, wait_mode)? {
-                Reaped::Child(dead) => {
-                    if let Some(program) = &mut program {
-                        program.record_exit(&dead);
-                    }
-                    wait_mode = WaitMode::NoHang;
-                }
-                // Orphans have become children of this process before their parent could be reaped.
-                Reaped::NoChildren => {
-                    if program.is_none() {
-                        // What a function server has read and written is no part of the next task.
-                        self.io.take();
-                    }
-                    return Ok(());
-                }
-                Reaped::AllAlive => {
-                    // Where there is no namespace, grandchildren become children as these die, and this is repeated until
-                    // there are none.
-                    self.signal_all(Signal::KILL)?;
-                    wait_mode = WaitMode::Block;
-                }
-            }
-        }
-    }
-
-    /// Sends a signal to all processes of the task.
-    fn signal_all(&self, signal: Signal) -> io::Result<()> {
-        match self.confinement {
-            Confinement::PidNamespace | Confinement::UserNamespace => sys::signal_namespace(signal),
-            Confinement::Subreaper => {
-                for process in sys::list_descendants()? {
-                    let _ = rustix::process::kill_process(process, signal);
-                }
-            }
-        }
-        Ok(())
+        Ok(Ready {
+            has_message,
+            has_exited_children,
+            is_server_ready,
+        })
     }
 
     /// Returns whether the disk is full, or was at some time since `start`.
@@ -615,7 +451,7 @@ impl<'a> SlotSupervisor<'a> {
             .exit
             .unwrap_or((Err(Signal::KILL.as_raw()), self.clock.now()));
         let killed = program.watch.exceeded_memory(&self.group);
-        let reason = program.stop.map(|stop| stop.reason).or(killed);
+        let reason = program.stop.and_then(|stop| stop.reason).or(killed);
         let mut finished = FinishedRun::not_started(
             run.run_id,
             match (reason, code) {
@@ -777,12 +613,6 @@ impl<'a> SlotSupervisor<'a> {
         Ok(())
     }
 }
-
-/// The time that a function server that has closed its socket may take to exit by itself.
-const SERVER_EXIT_TIMEOUT: Timespec = Timespec {
-    tv_sec: 0,
-    tv_nsec: 50_000_000,
-};
 
 /// The time that a function server without calls is kept: longer than a program usually computes between two calls, but not
 /// so long that others miss its memory.

@@ -1,8 +1,18 @@
 //! Software that tasks bring along: packed environments of conda or venv, and images of Apptainer.
 //!
 //! A packed environment is unpacked once for each worker, into a directory beside the slots. Tasks start in it as if it had been
-//! activated. An image is used as it is. Each slot holds a lock on the environment that it uses, so that others can remove those
-//! that nobody does.
+//! activated. An image is used as it is.
+//!
+//! ```text
+//! software/DIGEST/          the environment
+//!          DIGEST.lock      locked shared by the slots that use it, exclusively to remove it
+//!          DIGEST.unpack    locked exclusively by the slot that unpacks it
+//!          DIGEST.log       standard error of `conda-unpack`
+//!          DIGEST.complete  exists while the environment is usable
+//! ```
+//!
+//! No lock is converted or waited for. A slot that does not get one releases the other and tries
+//! again later, so slots cannot deadlock. The locks of a slot that dies end with it.
 
 use std::borrow::Cow;
 use std::ffi::OsStr;
@@ -10,17 +20,20 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::SystemTime;
 
 use muster_proto::task::{Argv, InputFile};
 use muster_proto::{Digest, HERE, RelPath};
 use muster_store::content::ContentStore;
 use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
+use rustix::process::Pid;
 
 use super::message::{ExitReason, RunSpec};
-use super::place_inputs::unpacking_failure;
+use super::place_inputs::{staging_failure, unpacking_failure};
 use super::remove_tree::remove_tree;
 use super::unpack::Unpacker;
 
@@ -28,6 +41,7 @@ use super::unpack::Unpacker;
 #[derive(Debug)]
 pub(super) struct SoftwareDir {
     path: PathBuf,
+    slot: u32,
     /// What the last run has used, with the lock on it.
     current: Option<(Digest, Software, Option<File>)>,
 }
@@ -41,27 +55,44 @@ pub(super) enum Software {
     Image(PathBuf),
 }
 
+/// The result of [`SoftwareDir::prepare`].
+pub(super) enum Preparation {
+    /// The software can be used.
+    Ready(Software),
+    /// Another slot unpacks or removes it.
+    Busy,
+    /// This slot has unpacked it, and has to complete it.
+    Unpacked(UnpackedEnvironment),
+}
+
+/// An environment that other slots wait for. Dropping it removes it, unless it is complete.
+pub(super) struct UnpackedEnvironment {
+    place: PathBuf,
+    _locks: [File; 2],
+}
+
 impl SoftwareDir {
     /// The software of the worker that has the slot in `slot_dir`.
-    pub fn new(slot_dir: &Path) -> SoftwareDir {
+    pub fn new(slot_dir: &Path, slot: u32) -> SoftwareDir {
         let worker = slot_dir.parent().and_then(Path::parent);
         SoftwareDir {
             path: worker.unwrap_or(slot_dir).join("software"),
+            slot,
             current: None,
         }
     }
 
-    /// Unpacks the software in `input`, unless that was done before. Waits while another slot does it.
+    /// Unpacks the software in `input`, unless that was done before. Call it until it is ready.
     pub fn prepare(
         &mut self,
         store: &ContentStore,
         input: &InputFile,
-    ) -> Result<Software, ExitReason> {
+    ) -> Result<Preparation, ExitReason> {
         let digest = input.file.digest;
         if let Some((known, software, _)) = &self.current
             && *known == digest
         {
-            return Ok(software.clone());
+            return Ok(Preparation::Ready(software.clone()));
         }
         self.current = None;
         let failed = |error: &dyn ToString| ExitReason::StagingFailed {
@@ -69,54 +100,54 @@ impl SoftwareDir {
             reason: error.to_string(),
         };
         let object = store.open_object(digest).map_err(|error| failed(&error))?;
-        let (software, lock) = match is_image(object).map_err(|error| failed(&error))? {
-            true => (Software::Image(store.path(digest)), None),
-            false => {
-                let lock = self.unpack(store, input)?;
-                (Software::Environment(self.place(digest)), Some(lock))
-            }
-        };
-        self.current = Some((digest, software.clone(), lock));
-        Ok(software)
+        if !is_image(object).map_err(|error| failed(&error))? {
+            return self.prepare_environment(store, input);
+        }
+        let software = Software::Image(store.path(digest));
+        self.current = Some((digest, software.clone(), None));
+        Ok(Preparation::Ready(software))
     }
 
-    fn place(&self, digest: Digest) -> PathBuf {
-        self.path.join(digest.to_string())
-    }
-
-    /// Returns the lock on the unpacked environment.
-    fn unpack(&self, store: &ContentStore, input: &InputFile) -> Result<File, ExitReason> {
+    fn prepare_environment(
+        &mut self,
+        store: &ContentStore,
+        input: &InputFile,
+    ) -> Result<Preparation, ExitReason> {
         let digest = input.file.digest;
-        let place = self.place(digest);
-        let failed = |error: io::Error| ExitReason::StagingFailed {
-            name: input.name.clone(),
-            reason: error.to_string(),
-        };
+        let failed = |error| staging_failure(&input.name, &error);
         fs::create_dir_all(&self.path).map_err(failed)?;
-        let lock = File::create(place.with_extension(LOCK)).map_err(failed)?;
-        let mark = place.with_extension(COMPLETE);
-        // Where the file system has no locks, environments are never removed.
-        let _ = flock(&lock, FlockOperation::LockShared);
-        if mark.exists() {
-            return Ok(lock);
+        let mut place = self.path.join(digest.to_string());
+        let use_lock = open_lock(&place, USE_LOCK).map_err(failed)?;
+        match flock(&use_lock, FlockOperation::NonBlockingLockShared) {
+            Ok(()) => {}
+            Err(Errno::WOULDBLOCK) => return Ok(Preparation::Busy),
+            // The file system has no locks. Each slot has its own copy, which is never removed.
+            Err(_) => place.set_file_name(format!("{digest}-{}", self.slot)),
         }
-        let _ = flock(&lock, FlockOperation::LockExclusive);
-        if !mark.exists() {
-            remove_tree(&place)
-                .and_then(|()| fs::create_dir(&place))
-                .map_err(failed)?;
-            unpack_into(&place, store, input)?;
-            relocate(&place)
-                .and_then(|()| fs::write(&mark, ""))
-                .map_err(failed)?;
+        if is_complete(&place) {
+            let software = Software::Environment(place);
+            self.current = Some((digest, software.clone(), Some(use_lock)));
+            return Ok(Preparation::Ready(software));
         }
-        let _ = flock(&lock, FlockOperation::LockShared);
-        self.remove_unused(digest);
-        Ok(lock)
+        let unpack_lock = open_lock(&place, UNPACK_LOCK).map_err(failed)?;
+        let locked = flock(&unpack_lock, FlockOperation::NonBlockingLockExclusive);
+        if locked == Err(Errno::WOULDBLOCK) || is_complete(&place) {
+            return Ok(Preparation::Busy);
+        }
+        self.remove_unused();
+        remove_tree(&place)
+            .and_then(|()| fs::create_dir(&place))
+            .map_err(failed)?;
+        let environment = UnpackedEnvironment {
+            place,
+            _locks: [unpack_lock, use_lock],
+        };
+        unpack_into(&environment.place, store, input)?;
+        Ok(Preparation::Unpacked(environment))
     }
 
-    /// Removes the oldest environments that no slot uses, but for the latest few.
-    fn remove_unused(&self, used: Digest) {
+    /// Removes the oldest environments that no slot uses, to make room for one more.
+    fn remove_unused(&self) {
         let entries = fs::read_dir(&self.path).into_iter().flatten().flatten();
         let marks = entries.map(|entry| entry.path());
         let marks = marks.filter(|path| path.extension() == Some(OsStr::new(COMPLETE)));
@@ -124,17 +155,57 @@ impl SoftwareDir {
         let mut marks: Vec<(Option<SystemTime>, PathBuf)> =
             marks.map(|path| (time(&path), path)).collect();
         marks.sort();
-        let surplus = marks.len().saturating_sub(KEPT_MAX);
+        let surplus = marks.len().saturating_sub(KEPT_MAX - 1);
         for (_, mark) in marks.into_iter().take(surplus) {
-            let lock = File::open(mark.with_extension(LOCK));
-            let is_free = mark != self.place(used).with_extension(COMPLETE)
-                && lock.is_ok_and(|lock| {
-                    flock(lock, FlockOperation::NonBlockingLockExclusive).is_ok()
-                });
-            if is_free && fs::remove_file(&mark).is_ok() {
+            // The lock is held until the last file is removed.
+            if let Ok(lock) = open_lock(&mark, USE_LOCK)
+                && flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok()
+                && fs::remove_file(&mark).is_ok()
+            {
                 // What is left is removed before it is unpacked again.
                 let _ = remove_tree(&mark.with_extension(""));
             }
+        }
+    }
+}
+
+impl UnpackedEnvironment {
+    /// Starts `conda-unpack`, which adapts the paths in an environment of conda-pack. Returns `None`
+    /// for other environments. The process leads a group, and the caller reaps it.
+    pub fn start_relocation(&self) -> io::Result<Option<Pid>> {
+        let program = self.place.join("bin/conda-unpack");
+        if !program.exists() {
+            return Ok(None);
+        }
+        let child = Command::new(self.place.join("bin/python"))
+            .arg(program)
+            .stdin(Stdio::null())
+            .stdout(Stdio::null())
+            .stderr(File::create(self.place.with_extension(LOG))?)
+            .process_group(0)
+            .spawn()?;
+        Ok(Some(Pid::from_child(&child)))
+    }
+
+    /// Returns the last message of a `conda-unpack` that has failed.
+    pub fn read_relocation_error(&self) -> io::Error {
+        let errors = fs::read(self.place.with_extension(LOG)).unwrap_or_default();
+        let errors = String::from_utf8_lossy(&errors);
+        let last = errors.trim().lines().next_back().unwrap_or_default();
+        io::Error::other(format!("conda-unpack failed: {last}"))
+    }
+
+    /// Makes the environment available to all slots.
+    pub fn mark_complete(self) -> io::Result<()> {
+        fs::write(self.place.with_extension(COMPLETE), "")
+    }
+}
+
+impl Drop for UnpackedEnvironment {
+    fn drop(&mut self) {
+        if !is_complete(&self.place) {
+            // What is left is removed before it is unpacked again.
+            let _ = remove_tree(&self.place);
         }
     }
 }
@@ -171,7 +242,7 @@ fn unpack_into(place: &Path, store: &ContentStore, input: &InputFile) -> Result<
         files_max: u64::MAX,
         ..RunSpec::new(0, Argv::default())
     };
-    let unpacker = Unpacker::new(directory.as_fd(), &top, &limits).with_outer_links();
+    let unpacker = Unpacker::new(directory.as_fd(), &top, &limits);
     let unpacked = unpacker.unpack(contents, digest);
     let unpacked = unpacked.map_err(|error| unpacking_failure(store, input, error))?;
     for directory_attributes in unpacked.directories.iter().rev() {
@@ -181,23 +252,18 @@ fn unpack_into(place: &Path, store: &ContentStore, input: &InputFile) -> Result<
     Ok(())
 }
 
-/// Runs the program by which conda-pack's environments learn where they are.
-fn relocate(place: &Path) -> io::Result<()> {
-    let program = place.join("bin/conda-unpack");
-    if !program.exists() {
-        return Ok(());
-    }
-    let output = Command::new(place.join("bin/python"))
-        .arg(program)
-        .output()?;
-    match output.status.success() {
-        true => Ok(()),
-        false => {
-            let errors = String::from_utf8_lossy(&output.stderr);
-            let last = errors.trim().lines().next_back().unwrap_or_default();
-            Err(io::Error::other(format!("conda-unpack failed: {last}")))
-        }
-    }
+fn is_complete(place: &Path) -> bool {
+    place.with_extension(COMPLETE).exists()
+}
+
+/// Opens a lock file for reading and writing, which NFS needs for shared and exclusive locks.
+fn open_lock(place: &Path, extension: &str) -> io::Result<File> {
+    let path = place.with_extension(extension);
+    File::options()
+        .read(true)
+        .append(true)
+        .create(true)
+        .open(path)
 }
 
 /// Returns whether a file is an image of Apptainer or Singularity, and no archive.
@@ -210,8 +276,11 @@ fn is_image(file: File) -> io::Result<bool> {
 
 const SHELL: &str = "/bin/sh";
 const BASH: &str = "/bin/bash";
-/// Activates the environment `$0` and becomes the program.
-const ACTIVATE: &str = r#"if [ -f "$0/bin/activate" ]; then . "$0/bin/activate"; else PATH=$0/bin:$PATH; fi; export PATH; exec "$@""#;
+/// Activates the environment `$0` and becomes the program. The script of a virtual environment
+/// that was packed by `tar` names the directory in which it was created; that is corrected.
+const ACTIVATE: &str = r#"if [ -f "$0/bin/activate" ]; then . "$0/bin/activate"; else PATH=$0/bin:$PATH; fi
+if [ -f "$0/pyvenv.cfg" ] && [ "$VIRTUAL_ENV" != "$0" ]; then PATH=$0/bin:${PATH#"$VIRTUAL_ENV/bin:"}; export VIRTUAL_ENV="$0"; fi
+export PATH; exec "$@""#;
 /// Runs the program in the image `$0`, which sees the task's directory.
 const EXECUTE: &str = r#"run=$(command -v apptainer || command -v singularity) || { echo "this worker has neither apptainer nor singularity, which the image of --software needs" >&2; exit 127; }
 exec "$run" exec --bind "$PWD" --pwd "$PWD" "$0" "$@""#;
@@ -220,5 +289,7 @@ const SQUASHFS_MAGIC: &[u8] = b"hsqs";
 /// Environments that are kept although no slot uses them.
 const KEPT_MAX: usize = 4;
 /// Extensions of the files beside an unpacked environment.
-const LOCK: &str = "lock";
+const USE_LOCK: &str = "lock";
+const UNPACK_LOCK: &str = "unpack";
+const LOG: &str = "log";
 const COMPLETE: &str = "complete";

@@ -11,7 +11,7 @@ use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
-use super::message::{ExitReason, RunSpec};
+use super::message::{Confinement, ExitReason, RunSpec};
 use super::software::Software;
 use super::sys::{self, ProcessSettings};
 
@@ -21,8 +21,8 @@ pub(super) struct ProgramStarter {
     slot: String,
     /// The stack of a new process until it executes its program.
     stack: Vec<u128>,
-    /// The `/proc` of the host, where callers name their own streams. That of this process may be another one.
-    host_proc: OwnedFd,
+    /// The Landlock ruleset that keeps the signals of a task among its own processes.
+    signal_scope: Option<OwnedFd>,
 }
 
 /// The directory and the environment of a program.
@@ -39,11 +39,16 @@ pub(super) struct WorkPlace<'a> {
 
 impl ProgramStarter {
     /// Makes one for the slot with this number, counted from 0.
-    pub fn new(slot: u32, host_proc: OwnedFd) -> Self {
+    pub fn new(slot: u32, confinement: Confinement) -> Self {
+        let signal_scope = match confinement {
+            Confinement::MountNamespace | Confinement::UserNamespace => sys::create_signal_scope(),
+            // Without privileges Landlock needs `no_new_privs`, which disables setuid programs.
+            Confinement::Subreaper => None,
+        };
         Self {
             slot: (slot + 1).to_string(),
             stack: vec![0; STACK_BYTES / size_of::<u128>()],
-            host_proc,
+            signal_scope,
         }
     }
 
@@ -73,7 +78,7 @@ impl ProgramStarter {
         for (name, value) in &environment {
             variables.push(&[&os_text::decode(name), b"=", &os_text::decode(value)])?;
         }
-        let streams = open_streams(place.dir, self.host_proc.as_fd(), &run.streams)?;
+        let streams = open_streams(place.dir, &run.streams)?;
         let limits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
         let settings = ProcessSettings {
             dir: place.sandbox.is_none().then_some(place.dir),
@@ -82,13 +87,14 @@ impl ProgramStarter {
                 .each_ref()
                 .map(|stream| stream.as_ref().map(AsFd::as_fd)),
             limits: limits.unwrap_or_default(),
+            signal_scope: self.signal_scope.as_ref().map(AsFd::as_fd),
         };
-        let started = self.execute(&program, &words, &variables, &settings);
+        let started = Self::execute(&mut self.stack, &program, &words, &variables, &settings);
         match started.as_ref().map_err(io::Error::raw_os_error) {
             Err(Some(libc::ENOEXEC)) if is_script(place.dir, &program) => {
                 let mut script = vec![Cow::Borrowed(&b"sh"[..]), Cow::Borrowed(&*program)];
                 script.extend(words.into_iter().skip(1));
-                let started = self.execute(SHELL, &script, &variables, &settings);
+                let started = Self::execute(&mut self.stack, SHELL, &script, &variables, &settings);
                 started.map_err(|error| cannot_start(&error))
             }
             Err(Some(libc::ENOENT | libc::ENOTDIR)) => {
@@ -101,7 +107,7 @@ impl ProgramStarter {
     }
 
     fn execute(
-        &mut self,
+        stack: &mut [u128],
         program: &[u8],
         words: &[Cow<'_, [u8]>],
         environment: &CStrings,
@@ -116,24 +122,12 @@ impl ProgramStarter {
         }
         let pointers = [&file, &argv, environment].map(CStrings::pointers);
         // SAFETY: the three end in null pointers and their texts in NUL, and live until the call returns.
-        unsafe {
-            sys::spawn_program(
-                pointers[0][0],
-                &pointers[1],
-                &pointers[2],
-                settings,
-                &mut self.stack,
-            )
-        }
+        unsafe { sys::spawn_program(pointers[0][0], &pointers[1], &pointers[2], settings, stack) }
     }
 }
 
 /// Opens the paths of standard input, output and error.
-fn open_streams(
-    dir: BorrowedFd<'_>,
-    host_proc: BorrowedFd<'_>,
-    paths: &[String],
-) -> Result<[Option<OwnedFd>; 3], ExitReason> {
+fn open_streams(dir: BorrowedFd<'_>, paths: &[String]) -> Result<[Option<OwnedFd>; 3], ExitReason> {
     let mut streams = [None, None, None];
     for (number, path) in paths
         .iter()
@@ -147,13 +141,11 @@ fn open_streams(
         };
         // The other end of a pipe may be closed already; that must not keep this process waiting.
         let flags = access | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-        let below_proc = path.strip_prefix("/proc/");
-        let base = if below_proc.is_some() { host_proc } else { dir };
-        let bytes = os_text::decode(below_proc.unwrap_or(path));
-        let opened = rustix::fs::openat(base, &*bytes, flags, Mode::empty()).and_then(|stream| {
+        let bytes = os_text::decode(path);
+        let opened = rustix::fs::openat(dir, &*bytes, flags, Mode::empty()).and_then(|stream| {
             rustix::fs::fcntl_setfl(&stream, access)?;
             if number == 0
-                && let Some(position) = below_proc.and_then(|path| position_of(host_proc, path))
+                && let Some(position) = path.strip_prefix("/proc/").and_then(position_of)
             {
                 // Fails for pipes and terminals, which have none.
                 let _ = rustix::fs::seek(&stream, SeekFrom::Start(position));
@@ -166,11 +158,9 @@ fn open_streams(
 }
 
 /// Returns how far another process has read the file that this path of its descriptor, below `/proc`, names.
-fn position_of(host_proc: BorrowedFd<'_>, path: &str) -> Option<u64> {
+fn position_of(path: &str) -> Option<u64> {
     let path = path.replacen("/fd/", "/fdinfo/", 1);
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-    let file = rustix::fs::openat(host_proc, path, flags, Mode::empty()).ok()?;
-    let info = io::read_to_string(File::from(file)).ok()?;
+    let info = std::fs::read_to_string(format!("/proc/{path}")).ok()?;
     let position = info.lines().find_map(|line| line.strip_prefix("pos:"))?;
     position.trim().parse().ok()
 }

@@ -7,7 +7,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use muster_proto::Span;
 use rustix::fs::Mode;
 use rustix::mount::{MountFlags, MountPropagationFlags};
-use rustix::process::{Pid, Signal};
+use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::layer::Mounts;
@@ -21,16 +21,15 @@ pub(super) enum Fork {
     Child,
 }
 
-/// Forks this process. The child is the first process of a new PID namespace if `confinement` has one.
+/// Forks this process. The child is in a new user namespace if `confinement` has one.
 ///
 /// # Safety
 /// No other thread of this process may hold a lock that the copy needs, such as the allocator's. The copy must leave
 /// by `_exit` and never return into the frames of its caller.
 pub(super) unsafe fn fork_process(confinement: Confinement) -> io::Result<Fork> {
     let namespaces = match confinement {
-        Confinement::PidNamespace => libc::CLONE_NEWPID,
-        Confinement::UserNamespace => libc::CLONE_NEWPID | libc::CLONE_NEWUSER,
-        Confinement::Subreaper => 0,
+        Confinement::UserNamespace => libc::CLONE_NEWUSER,
+        Confinement::MountNamespace | Confinement::Subreaper => 0,
     };
     let flags = libc::c_long::from(namespaces | libc::SIGCHLD);
     // SAFETY: without a stack of its own and without CLONE_VM the call behaves as fork does.
@@ -41,11 +40,11 @@ pub(super) unsafe fn fork_process(confinement: Confinement) -> io::Result<Fork> 
     }
 }
 
-/// Gives this process a mount namespace of its own, with a `/proc` that shows the processes of its PID namespace. What is mounted
-/// elsewhere later appears there as well, and what is mounted there nowhere else.
+/// Gives this process a mount namespace of its own. What is mounted elsewhere later appears there
+/// as well, and what is mounted there nowhere else.
 pub(super) fn enter_mount_namespace(confinement: Confinement) -> Mounts {
     let mounts = match confinement {
-        Confinement::PidNamespace => Mounts::Root,
+        Confinement::MountNamespace => Mounts::Root,
         Confinement::UserNamespace => Mounts::User,
         Confinement::Subreaper => return Mounts::None,
     };
@@ -54,13 +53,45 @@ pub(super) fn enter_mount_namespace(confinement: Confinement) -> Mounts {
         return Mounts::None;
     }
     let flags = MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC;
-    let proc_flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
-    let mounted = rustix::mount::mount_change("/", flags)
-        .and_then(|()| rustix::mount::mount("proc", "/proc", "proc", proc_flags, None));
-    match mounted {
-        Ok(()) => mounts,
-        Err(_) => Mounts::None,
+    rustix::mount::mount_change("/", flags).map_or(Mounts::None, |()| mounts)
+}
+
+/// Makes sure that the PIDs in `/proc` are those of this process's PID namespace. After
+/// `unshare --pid` they are not, and signals would go to the wrong processes.
+pub(super) fn ensure_own_proc() -> io::Result<()> {
+    let own = std::process::id().to_string();
+    if std::fs::read_link("/proc/self").is_ok_and(|found| found.as_os_str() == own.as_str()) {
+        return Ok(());
     }
+    let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    if enter_mount_namespace(Confinement::MountNamespace) != Mounts::None
+        && rustix::mount::mount("proc", "/proc", "proc", flags, None).is_ok()
+    {
+        return Ok(());
+    }
+    Err(io::Error::other(
+        "/proc does not belong to this PID namespace; mount it, as `unshare --mount-proc` does",
+    ))
+}
+
+/// Creates a Landlock ruleset under which a program and its descendants can signal and trace only
+/// each other. Returns `None` before Linux 6.12, and where Landlock is disabled.
+pub(super) fn create_signal_scope() -> Option<OwnedFd> {
+    const LANDLOCK_SCOPE_SIGNAL: u64 = 1 << 1;
+    // `struct landlock_ruleset_attr`: rights to files, rights to the network, scopes.
+    let attributes = [0, 0, LANDLOCK_SCOPE_SIGNAL];
+    let length = size_of_val(&attributes);
+    // SAFETY: the pointer is good for reads of that length.
+    let fd = unsafe {
+        libc::syscall(
+            libc::SYS_landlock_create_ruleset,
+            attributes.as_ptr(),
+            length,
+            0_u32,
+        )
+    };
+    // SAFETY: the descriptor is new, is closed on exec, and has no other owner.
+    (fd >= 0).then(|| unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
 }
 
 /// Ends this process without running destructors or exit handlers.
@@ -79,6 +110,8 @@ pub(super) struct ProcessSettings<'a> {
     pub streams: [Option<BorrowedFd<'a>>; 3],
     /// Limits of resources: number, soft limit, hard limit. Those that may not be set stay as they are.
     pub limits: &'a [(u8, u64, u64)],
+    /// The ruleset of [`create_signal_scope`], if the process is to be restricted by it.
+    pub signal_scope: Option<BorrowedFd<'a>>,
 }
 
 /// Starts a program as a child that leads a process group. It inherits this process's standard streams and all
@@ -108,6 +141,7 @@ pub(super) unsafe fn spawn_program(
             .map(|fd| fd.map_or(-1, |fd| fd.as_raw_fd())),
         limits: settings.limits.as_ptr(),
         limits_count: settings.limits.len(),
+        signal_scope: settings.signal_scope.map_or(-1, |fd| fd.as_raw_fd()),
         error: 0,
     };
     let top = stack.as_mut_ptr_range().end;
@@ -135,6 +169,7 @@ struct ExecArgs {
     streams: [RawFd; 3],
     limits: *const (u8, u64, u64),
     limits_count: usize,
+    signal_scope: RawFd,
     program: *const libc::c_char,
     argv: *const *const libc::c_char,
     environment: *const *const libc::c_char,
@@ -152,6 +187,14 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
         libc::setpgid(0, 0);
         libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), std::ptr::null_mut());
         libc::umask((*args).umask);
+        if (*args).signal_scope != -1 {
+            // This fails beyond 16 nested rulesets. The outer ones still hold then.
+            libc::syscall(
+                libc::SYS_landlock_restrict_self,
+                (*args).signal_scope,
+                0_u32,
+            );
+        }
         for at in 0..(*args).limits_count {
             let (resource, soft, hard) = *(*args).limits.add(at);
             set_limit(resource, soft, hard);
@@ -415,10 +458,15 @@ pub(super) fn has_several_children() -> bool {
         .map_or(true, |pids| pids.split_ascii_whitespace().count() > 1)
 }
 
-/// Sends a signal to every process of this PID namespace but this one.
-pub(super) fn signal_namespace(signal: Signal) {
-    // SAFETY: a system call without pointers. It fails only if there is no other process.
-    unsafe { libc::kill(-1, signal.as_raw()) };
+/// Consumes a SIGTERM that this process has blocked, and returns whether there was one.
+pub(super) fn take_pending_sigterm() -> bool {
+    let set = signal_set(&[libc::SIGTERM]);
+    let timeout = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
+    // SAFETY: the set is whole; the null pointer asks for no details.
+    unsafe { libc::sigtimedwait(&set, std::ptr::null_mut(), &timeout) == libc::SIGTERM }
 }
 
 /// Lets this process and those that it starts from now on run on these processors only; on all if there are none.
@@ -429,35 +477,6 @@ pub(super) fn run_on(processors: &[u32]) -> io::Result<()> {
         given => { given.iter() }.for_each(|processor| set.set(*processor as usize)),
     }
     Ok(sched_setaffinity(None, &set)?)
-}
-
-/// Lists the processes that this one has started, and those that they have started, at any depth.
-pub(super) fn list_descendants() -> io::Result<Vec<Pid>> {
-    let mut found = list_children()?;
-    let mut at = 0;
-    while let Some(process) = found.get(at) {
-        let path = format!("/proc/{0}/task/{0}/children", process.as_raw_pid());
-        // A process that has ended meanwhile has none.
-        let children = std::fs::read_to_string(path).unwrap_or_default();
-        let children = children.split_ascii_whitespace();
-        found.extend(children.filter_map(|pid| Pid::from_raw(pid.parse().ok()?)));
-        at += 1;
-    }
-    Ok(found)
-}
-
-/// Lists the direct children of this process. Orphans that it inherits belong to the first thread, whichever thread
-/// made the process a subreaper.
-pub(super) fn list_children() -> io::Result<Vec<Pid>> {
-    let mut children = Vec::new();
-    for thread in std::fs::read_dir("/proc/self/task")? {
-        let pids = std::fs::read_to_string(thread?.path().join("children"))?;
-        children.extend(
-            pids.split_ascii_whitespace()
-                .filter_map(|pid| Pid::from_raw(pid.parse().ok()?)),
-        );
-    }
-    Ok(children)
 }
 
 /// Maps one user and one group into the user namespace that this process is the first of.

@@ -15,6 +15,7 @@ use muster_proto::task::{
 };
 use muster_proto::{Digest, RelPath, Span};
 use muster_store::content::{CheckoutMode, ContentStore, FileUse};
+use muster_testkit::require_root;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open};
 
@@ -23,6 +24,7 @@ use super::*;
 mod deaths;
 mod disk_quota;
 mod files;
+mod grace;
 mod hostile;
 mod in_place;
 mod placement;
@@ -47,12 +49,25 @@ fn worker_process() {
     let Some(at) = argv.iter().position(|message| message == WORKER) else {
         return;
     };
-    let world = World::at(PathBuf::from(&argv[at + 2]), Confinement::PidNamespace);
+    let confinement = CONFINEMENTS[argv[at + 6].parse::<usize>().expect("an index")];
+    let world = World::at(PathBuf::from(&argv[at + 2]), confinement);
     let mut supervisor = world.supervisor(0);
     supervisor.start(&daemons(&argv[at + 4]));
     println!("ready {}", world.fork_server.pid());
     // The connection ends if the fork server is killed first.
     supervisor.receive();
+}
+
+/// The best confinement that this user has, and that of an ordinary user without options.
+const CONFINEMENTS: [Confinement; 2] = [Confinement::MountNamespace, Confinement::Subreaper];
+
+/// Returns each confinement that this user can have.
+fn all_confinements() -> Vec<Confinement> {
+    let mut all = vec![Confinement::UserNamespace, Confinement::Subreaper];
+    if require_root("a mount namespace without a user namespace") {
+        all.push(Confinement::MountNamespace);
+    }
+    all
 }
 
 /// Test filters that exclude nothing. The test harness ignores them; the helper processes read their role from them.
@@ -78,7 +93,7 @@ struct World {
 
 impl World {
     fn new(name: &str) -> Self {
-        Self::confined(name, Confinement::PidNamespace)
+        Self::confined(name, Confinement::MountNamespace)
     }
 
     fn confined(name: &str, confinement: Confinement) -> Self {
@@ -154,6 +169,10 @@ impl World {
         let contents = fs::read(&path).expect("contents");
         fs::remove_file(&path).expect("removed");
         contents
+    }
+
+    fn fork_server_pid(&self) -> Pid {
+        Pid::from_raw(self.fork_server.pid() as i32).expect("a pid")
     }
 
     /// Returns the process numbers of the supervisors.
@@ -295,6 +314,16 @@ fn until_daemons_live(sandbox: &Path, mark: &str) {
             .all(|name| sandbox.join(name).exists())
     });
     assert!(marked(mark).len() >= 4, "their mark is seen");
+}
+
+/// Waits until a task has created `path`.
+fn until_exists(path: &Path) {
+    until(&format!("{} exists", path.display()), || path.exists());
+}
+
+/// Sends a signal to a process that the test has started.
+fn send_signal(process: Pid, signal: Signal) {
+    rustix::process::kill_process(process, signal).expect("it lives");
 }
 
 /// A mark that no other test uses.

@@ -2,7 +2,8 @@
 //!
 //! The `tar` crate iterates over the archive. What its entries mean is decided here, because that crate reads long
 //! names and extensions without a limit. Every name is resolved from the sandbox, component by component, and no link
-//! is followed, so that no entry can be written through one that came before it.
+//! is followed, so that no entry can be written through one that came before it. A link may
+//! therefore have any target, as that of a virtual environment to the host's Python has.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
@@ -73,8 +74,6 @@ pub(super) struct Unpacker<'a> {
     bytes_max: u64,
     files: u64,
     files_max: u64,
-    /// Whether links may lead out of the directory, as those of a virtual environment to the host's Python do.
-    allows_outer_links: bool,
     /// The directory of the last entry, which the next one often shares.
     last: Option<(String, OwnedFd)>,
     unpacked: Unpacked,
@@ -89,17 +88,8 @@ impl<'a> Unpacker<'a> {
             bytes_max: run.disk_bytes_max.unwrap_or(u64::MAX),
             files: 0,
             files_max: run.files_max,
-            allows_outer_links: false,
             last: None,
             unpacked: Unpacked::default(),
-        }
-    }
-
-    /// Accepts links that lead out of the directory.
-    pub fn with_outer_links(self) -> Self {
-        Self {
-            allows_outer_links: true,
-            ..self
         }
     }
 
@@ -313,40 +303,22 @@ impl<'a> Unpacker<'a> {
         })
     }
 
-    /// Creates a symbolic link, which has to stay inside the archive's directory unless others are accepted.
+    /// Creates a symbolic link. It never replaces a directory, so the paths of earlier entries
+    /// stay free of links.
     fn create_symlink(
         &mut self,
         name: &RelPath,
         target: &[u8],
         attributes: FileAttributes,
     ) -> Result<(), UnpackError> {
-        let is_text = !target.is_empty() && !target.contains(&0);
-        if !is_text || !self.allows_outer_links && self.leads_out(name, target) {
-            return Err(ArchiveFault::LeadsOut.into());
+        if target.is_empty() || target.contains(&0) {
+            return Err(ArchiveFault::Malformed.into());
         }
         let (parent, last) = self.prepare_entry(name)?;
         rustix::fs::symlinkat(target, parent, &*last)?;
         let times = times_of(attributes.modified_ns);
         rustix::fs::utimensat(parent, &*last, &times, AtFlags::SYMLINK_NOFOLLOW)?;
         Ok(())
-    }
-
-    /// Whether a link called `name` leads out of the archive's directory.
-    fn leads_out(&self, name: &RelPath, target: &[u8]) -> bool {
-        let top = match self.name.as_str() {
-            HERE => 0,
-            directory => directory.split('/').count(),
-        };
-        let mut depth = name.as_str().split('/').count() - top - 1;
-        for part in target.split(|byte| *byte == b'/') {
-            match part {
-                b"" | b"." => {}
-                b".." if depth == 0 => return true,
-                b".." => depth -= 1,
-                _ => depth += 1,
-            }
-        }
-        target.starts_with(b"/")
     }
 
     /// Creates a second name for an unpacked file.

@@ -10,7 +10,8 @@ use rustix::process::Pid;
 
 use super::control_group::ControlGroup;
 use super::message::ExitReason;
-use super::sys;
+use super::orphan_guard::OrphanGuard;
+use super::process_tree;
 
 /// The limits of one run, and what it has taken.
 #[derive(Debug)]
@@ -37,12 +38,20 @@ impl UsageWatch {
     }
 
     /// Measures the task if a check is due, and returns the exit reason of one that exceeds a limit.
-    pub fn check(&mut self, clock: &Clock, group: &ControlGroup) -> Option<ExitReason> {
+    /// Registers the task's process groups with `guard`.
+    pub fn check(
+        &mut self,
+        clock: &Clock,
+        group: &ControlGroup,
+        guard: &mut OrphanGuard<'_>,
+    ) -> Option<ExitReason> {
         let started = clock.now();
         if started < self.next_check {
             return None;
         }
-        let exceeded = self.find_exceeded_limit(group);
+        let processes = process_tree::list_descendants().unwrap_or_default();
+        guard.register_groups(&processes);
+        let exceeded = self.find_exceeded_limit(&processes, group);
         let now = clock.now();
         let pause = Span(now.since(started).0.saturating_mul(PAUSE_FACTOR));
         self.next_check = now + self.interval.max(pause);
@@ -53,8 +62,11 @@ impl UsageWatch {
         exceeded
     }
 
-    fn find_exceeded_limit(&mut self, group: &ControlGroup) -> Option<ExitReason> {
-        let processes = sys::list_descendants().ok()?;
+    fn find_exceeded_limit(
+        &mut self,
+        processes: &[Pid],
+        group: &ControlGroup,
+    ) -> Option<ExitReason> {
         let count = processes.len() as u64;
         if count > PROCESSES_MAX {
             return Some(ExitReason::Exhausted {

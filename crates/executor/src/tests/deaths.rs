@@ -6,22 +6,11 @@ use super::*;
 
 #[test]
 fn nothing_of_a_task_outlives_its_end() {
-    for confinement in [
-        Confinement::PidNamespace,
-        Confinement::UserNamespace,
-        Confinement::Subreaper,
-    ] {
-        let is_root = rustix::process::geteuid().is_root();
-        if confinement == Confinement::PidNamespace && !is_root {
-            continue;
-        }
+    for confinement in all_confinements() {
         let name = format!("end-{}", confinement as u8);
         let world = World::confined(&name, confinement);
         let mut supervisor = world.supervisor(0);
-        assert_eq!(
-            supervisor.link.confinement, confinement,
-            "this machine allows all three"
-        );
+        assert_eq!(supervisor.link.confinement, confinement);
         let mark = mark(&name);
         let mut run = sh(
             "(setsid sh -c '(touch here; sleep 1000; :) &' &); while ! [ -e here ]; do :; done; exit 5",
@@ -44,7 +33,7 @@ fn nothing_of_a_task_outlives_its_end() {
 
 #[test]
 fn nothing_of_a_task_outlives_its_supervisor_and_the_slot_goes_on() {
-    for confinement in [Confinement::PidNamespace, Confinement::Subreaper] {
+    for confinement in all_confinements() {
         let name = format!("supervisor-{}", confinement as u8);
         let world = World::confined(&name, confinement);
         let mut supervisor = world.supervisor(0);
@@ -66,17 +55,13 @@ fn nothing_of_a_task_outlives_its_supervisor_and_the_slot_goes_on() {
 
 #[test]
 fn tasks_of_an_ordinary_user_leave_no_survivors_with_and_without_a_user_namespace() {
-    if !rustix::process::getuid().is_root() {
-        // As an ordinary user, every other test here has tried it already.
-        return;
-    }
     for (user_namespace, expected) in [
         (false, Confinement::Subreaper),
         (true, Confinement::UserNamespace),
     ] {
         let name = format!("nobody-{user_namespace}");
         let root = scratch(&name);
-        let world = world_of_nobody(&root, user_namespace);
+        let (world, user) = world_of_ordinary_user(&root, user_namespace);
         let mut supervisor = world.supervisor(0);
         assert_eq!(supervisor.link.confinement, expected);
         let mark = mark(&name);
@@ -94,7 +79,7 @@ fn tasks_of_an_ordinary_user_leave_no_survivors_with_and_without_a_user_namespac
         ));
         assert_eq!(
             (finished.reason, text(&finished.stdout)),
-            (ExitReason::Exited(0), "65534\n")
+            (ExitReason::Exited(0), &*format!("{user}\n"))
         );
         assert_eq!(finished.outputs.len(), 1);
         assert_eq!(
@@ -107,20 +92,27 @@ fn tasks_of_an_ordinary_user_leave_no_survivors_with_and_without_a_user_namespac
     }
 }
 
-/// A world whose fork server runs as an ordinary user.
-fn world_of_nobody(root: &Path, user_namespace: bool) -> World {
+/// Returns a world whose fork server runs as an ordinary user, and the ID of that user.
+fn world_of_ordinary_user(root: &Path, user_namespace: bool) -> (World, u32) {
     let inside = root.join("state");
     fs::create_dir(&inside).expect("a directory");
+    let itself = again("tests::fork_server_process", &[FORK_SERVER]);
+    let confinement = (Confinement::MountNamespace, user_namespace);
+    let user = rustix::process::getuid();
+    if !user.is_root() {
+        return (
+            World::with_command(inside, itself, confinement),
+            user.as_raw(),
+        );
+    }
     // A copy, because the directory of the test binary may be inaccessible to other users.
     let binary = root.join("server");
     fs::copy(std::env::current_exe().expect("the test binary"), &binary).expect("copied");
-    let itself = again("tests::fork_server_process", &[FORK_SERVER]);
     let mut fork_server = Command::new("setpriv");
     fork_server
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
         .arg(binary)
         .args(itself.get_args());
-    let confinement = (Confinement::PidNamespace, user_namespace);
     let world = World::with_command(inside, fork_server, confinement);
     let owned = Command::new("chown")
         .args(["-R", "65534:65534"])
@@ -128,7 +120,7 @@ fn world_of_nobody(root: &Path, user_namespace: bool) -> World {
         .status()
         .expect("chown");
     assert!(owned.success());
-    world
+    (world, 65_534)
 }
 
 #[test]
@@ -164,8 +156,7 @@ fn nothing_of_a_task_outlives_the_fork_server() {
     let mark = mark("server");
     supervisor.start(&daemons(&mark));
     until_daemons_live(&world.sandbox(0), &mark);
-    let fork_server = Pid::from_raw(world.fork_server.pid() as i32).expect("a pid");
-    rustix::process::kill_process(fork_server, Signal::KILL).expect("killed");
+    send_signal(world.fork_server_pid(), Signal::KILL);
     assert_eq!(supervisor.receive(), None);
     until("the daemons are dead", || marked(&mark).is_empty());
     let mut next = world.supervisor(1);
@@ -210,19 +201,26 @@ fn a_removed_state_directory_is_created_again() {
 
 #[test]
 fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
-    for dying in [
+    let orders = [
         "worker",
         "worker server",
         "server worker",
+        "worker supervisor",
         "supervisor server worker",
         "worker stopped",
-    ] {
-        let name = dying.replace(' ', "-");
+        "server worker stopped",
+        "supervisor server worker stopped",
+    ];
+    for (dying, confinement) in orders
+        .into_iter()
+        .flat_map(|dying| [(dying, "0"), (dying, "1")])
+    {
+        let name = dying.replace(' ', "-") + confinement;
         let root = scratch(&name);
         let mark = mark(&name);
         let mut worker = again(
             "tests::worker_process",
-            &[WORKER, &root.to_string_lossy(), &mark],
+            &[WORKER, &root.to_string_lossy(), &mark, confinement],
         )
         .stdout(Stdio::piped())
         .spawn()
@@ -231,6 +229,9 @@ fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
         until_daemons_live(&root.join("slots/0/box"), &mark);
         let supervisor = children(fork_server)[0];
         let pid = |number: u32| Pid::from_raw(number as i32).expect("a pid");
+        if dying.starts_with("supervisor server") {
+            until_groups_are_registered(supervisor, &mark);
+        }
         if dying.ends_with("stopped") {
             rustix::process::kill_process(pid(fork_server), Signal::STOP).expect("stopped");
             rustix::process::kill_process(supervisor, Signal::STOP).expect("stopped");
@@ -250,6 +251,74 @@ fn nothing_of_a_task_outlives_the_worker_whatever_dies_with_it() {
         until("the server is dead", || is_dead(fork_server));
         super::super::remove_tree::remove_tree(&root).expect("removed");
     }
+}
+
+#[test]
+fn tasks_that_fork_continuously_or_are_stopped_end_with_the_fork_server() {
+    // Each process of the first two starts the next and exits. They end with their sandbox.
+    for script in [
+        "hop() { [ -e ready ] && { hop & }; }; touch ready; (hop); sleep 1000",
+        "echo '[ -e ready ] && exec setsid -f sh hop' > hop; touch ready; sh hop; sleep 1000",
+        "for n in $(seq 500); do setsid -f sleep 1000; touch ready; done; sleep 1000",
+        "setsid -f sh -c 'touch ready; kill -STOP $$'; kill -STOP $$",
+    ] {
+        let world = World::confined("forks", Confinement::Subreaper);
+        let mut supervisor = world.supervisor(0);
+        // All processes inherit the lock. A listing of `/proc` would miss short-lived ones.
+        supervisor.start(&sh(&format!("exec 9> lock; flock 9; {script}")));
+        until_exists(&world.sandbox(0).join("ready"));
+        let lock = fs::File::open(world.sandbox(0).join("lock")).expect("a file");
+        assert!(lock.try_lock().is_err(), "{script}");
+
+        send_signal(world.fork_server_pid(), Signal::KILL);
+
+        assert_eq!(supervisor.receive(), None);
+        assert!(lock.try_lock().is_ok(), "{script}");
+        world.close();
+    }
+}
+
+#[test]
+fn a_task_that_kills_its_supervisor_ends_and_its_neighbour_goes_on() {
+    let world = World::confined("kills-parent", Confinement::Subreaper);
+    let [mut killer, mut neighbour] = [0, 1].map(|slot| world.supervisor(slot));
+    neighbour.start(&sh("touch ready; until [ -e end ]; do sleep 0.01; done"));
+    until_exists(&world.sandbox(1).join("ready"));
+    let mark = mark("kills-parent");
+    let mut run = sh("setsid -f sleep 1000; kill -9 $PPID; sleep 1000");
+    run.environment.push(("MARK".into(), mark.clone()));
+
+    killer.start(&run);
+
+    assert_eq!(killer.receive(), None);
+    until("the task is dead", || marked(&mark).is_empty());
+    fs::write(world.sandbox(1).join("end"), "").expect("a file");
+    assert_eq!(neighbour.finished().reason, ExitReason::Exited(0));
+    world.close();
+}
+
+/// Waits until a supervisor has a pipe for each process group of its task.
+fn until_groups_are_registered(supervisor: Pid, mark: &str) {
+    let pids = marked(mark).into_iter().filter_map(Pid::from_raw);
+    let groups =
+        pids.filter_map(|pid| Some(rustix::process::getpgid(Some(pid)).ok()?.as_raw_pid()));
+    let groups: std::collections::BTreeSet<i32> = groups.collect();
+    until("the groups are registered", || {
+        let files = fs::read_dir(format!("/proc/{}/fdinfo", supervisor.as_raw_pid()));
+        let flags = files.expect("it lives").filter_map(|file| {
+            let info = fs::read_to_string(file.ok()?.path()).ok()?;
+            let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
+            i32::from_str_radix(flags.trim(), 8).ok()
+        });
+        // A pipe has two ends, and the program's own group has two pipes.
+        flags.filter(|flags| flags & libc::O_ASYNC != 0).count() >= 2 * (groups.len() + 1)
+            && is_sleeping(supervisor)
+    });
+}
+
+fn is_sleeping(process: Pid) -> bool {
+    let status = fs::read_to_string(format!("/proc/{}/status", process.as_raw_pid()));
+    status.is_ok_and(|status| status.contains("State:\tS"))
 }
 
 /// Returns whether a process is gone or a zombie that its parent has not reaped yet. Neither has a command line.

@@ -175,7 +175,7 @@ fn what_a_task_writes_into_an_input_reaches_no_other_task() {
         assert_eq!(finished.corrupted_inputs, [large.file.digest], "{script}");
         let is_held = || world.store.contains(large.file.digest).is_some();
         assert!(!is_held(), "the link's file is gone: {script}");
-        if rustix::process::geteuid().is_root() {
+        if require_root("copies after a write") {
             world.input("large", &contents);
             assert_eq!(
                 supervisor.run(&run).corrupted_inputs,
@@ -193,7 +193,7 @@ fn slots_of_an_earlier_worker_are_removed() {
     let root = scratch("leftover");
     fs::create_dir_all(root.join("slots/5/box/deep")).expect("directories");
     fs::write(root.join("slots/5/box/deep/file"), "old").expect("a file");
-    let world = World::at(root, Confinement::PidNamespace);
+    let world = World::at(root, Confinement::MountNamespace);
     assert_eq!(
         fs::read_dir(world.root.join("slots"))
             .expect("slots")
@@ -224,7 +224,7 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
         assert_eq!(tail, "cdef", "the contents are what they were");
         inode.to_owned()
     };
-    if !rustix::process::geteuid().is_root() {
+    if !require_root("private copies") {
         return world.close();
     }
     // From here on the task gets copies.
@@ -249,7 +249,7 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
 
 #[test]
 fn tasks_of_root_get_the_file_of_the_store_one_at_a_time() {
-    if !rustix::process::geteuid().is_root() {
+    if !require_root("exclusive links") {
         return;
     }
     let world = World::new("loans");

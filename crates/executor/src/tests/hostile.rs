@@ -1,7 +1,7 @@
 //! Hostile tasks: what they leave, do and are called, case by case next to a protected tree. `docs/hostile.md` lists the cases.
 
 use muster_proto::outcome::ReturnedFile;
-use muster_testkit::{ProtectedTree, assert_listed, skip};
+use muster_testkit::{ProtectedTree, assert_listed, require_unprivileged, skip};
 use rustix::mount::UnmountFlags;
 
 use super::*;
@@ -99,7 +99,7 @@ struct Cage {
 
 impl Cage {
     fn new(area: &str) -> Self {
-        Self::confined(area, Confinement::PidNamespace)
+        Self::confined(area, Confinement::MountNamespace)
     }
 
     fn confined(area: &str, confinement: Confinement) -> Self {
@@ -127,8 +127,8 @@ impl Cage {
 
     /// Runs one case, unless this machine does not support it.
     fn attempt(&mut self, case: &Case) {
-        if let Err(reason) = case.needs.are_met(&self.world.root) {
-            return skip(case.name, reason);
+        if !case.needs.are_met(case.name, &self.world.root) {
+            return;
         }
         println!("{}", case.name);
         let mut run = self.run(case.script, case.outputs);
@@ -253,13 +253,17 @@ impl World {
 }
 
 impl Needs {
-    fn are_met(self, scratch: &Path) -> Result<(), &'static str> {
-        let is_root = rustix::process::geteuid().is_root();
+    /// Returns whether `case` can run here, and records it as skipped otherwise.
+    fn are_met(self, case: &str, scratch: &Path) -> bool {
         match self {
-            Self::Root if !is_root => Err("it takes root"),
-            Self::OrdinaryUser if is_root => Err("it takes an ordinary user"),
-            Self::Mounts if !is_root || !may_mount(scratch) => Err("it takes the right to mount"),
-            Self::Nothing | Self::Root | Self::OrdinaryUser | Self::Mounts => Ok(()),
+            Self::Nothing => true,
+            Self::Root => require_root(case),
+            Self::OrdinaryUser => require_unprivileged(case),
+            Self::Mounts if rustix::process::geteuid().is_root() && !may_mount(scratch) => {
+                skip(case, "it needs the right to mount");
+                false
+            }
+            Self::Mounts => require_root(case),
         }
     }
 }
@@ -317,17 +321,17 @@ fn outputs_beyond_the_limit_fail_the_run() {
 }
 
 #[test]
-fn a_task_cannot_reach_its_supervisor() {
+fn a_task_in_a_namespace_cannot_signal_its_supervisor() {
+    if crate::sys::create_signal_scope().is_none() {
+        return skip(
+            "signal scope",
+            "this kernel's Landlock cannot limit signals",
+        );
+    }
     let world = World::new("reach-supervisor");
     let mut supervisor = world.supervisor(0);
-    let finished = supervisor.sh("kill -9 1; kill -9 -1; kill -TERM 0; exit 4");
-    assert!(
-        matches!(
-            finished.reason,
-            ExitReason::Exited(4) | ExitReason::Signalled(15)
-        ),
-        "{finished:?}"
-    );
+    let finished = supervisor.sh("kill -9 $PPID || kill -TERM $$");
+    assert_eq!(finished.reason, ExitReason::Signalled(15));
     assert_eq!(supervisor.sh("exit 5").reason, ExitReason::Exited(5));
     world.close();
 }

@@ -104,6 +104,27 @@ fn a_program_finds_itself_in_proc() {
 }
 
 #[test]
+fn concurrent_tasks_of_different_workers_have_different_pids() {
+    let create = |kind| World::confined(&format!("pids-{kind:?}"), kind);
+    let worlds: Vec<_> = all_confinements().into_iter().map(create).collect();
+    let mut supervisors = Vec::new();
+    let mut pids = std::collections::BTreeSet::new();
+    for (world, slot) in worlds.iter().flat_map(|world| [(world, 0), (world, 1)]) {
+        let mut supervisor = world.supervisor(slot);
+        supervisor.start(&sh(
+            "sleep 1000 & echo $PPID $$ $! > new; mv new pids; wait",
+        ));
+        supervisors.push(supervisor);
+        let file = world.sandbox(slot).join("pids");
+        until_exists(&file);
+        let written = fs::read_to_string(file).expect("a file");
+        pids.extend(written.split_whitespace().map(str::to_owned));
+    }
+    assert_eq!(pids.len(), 3 * supervisors.len(), "{pids:?}");
+    worlds.into_iter().for_each(World::close);
+}
+
+#[test]
 fn the_environment_is_what_was_given_and_the_sandbox() {
     let world = World::new("environment");
     let mut supervisor = world.supervisor(3);

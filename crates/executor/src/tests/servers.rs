@@ -228,3 +228,20 @@ fn a_server_cannot_be_started_as_a_program_cannot() {
     );
     world.close();
 }
+
+#[test]
+fn an_idle_server_and_its_child_end_with_the_fork_server() {
+    let world = World::confined("server-orphan", Confinement::Subreaper);
+    let mut supervisor = world.supervisor(0);
+    let mark = mark("server-orphan");
+    let mut run = call(&["os.fork() or (os.setsid(), time.sleep(1000))"]);
+    run.environment.push(("MARK".into(), mark.clone()));
+    assert_eq!(supervisor.run(&run).reason, ExitReason::Exited(0));
+    assert_eq!(marked(&mark).len(), 2);
+
+    send_signal(world.fork_server_pid(), Signal::KILL);
+
+    assert_eq!(supervisor.receive(), None);
+    assert!(marked(&mark).is_empty());
+    world.close();
+}

@@ -5,6 +5,7 @@ use super::*;
 /// Packs the scripts of a directory `bin` as an environment, and returns it as an input.
 fn environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
     let root = world.root.join("packed");
+    crate::remove_tree::remove_tree(&root).expect("removed");
     fs::create_dir_all(root.join("bin")).expect("a directory");
     for (name, script) in scripts {
         let path = root.join("bin").join(name);
@@ -15,11 +16,7 @@ fn environment(world: &World, scripts: &[(&str, &str)]) -> InputFile {
     std::os::unix::fs::symlink("/bin/sh", root.join("bin/outer")).expect("a link");
     let archive = world.root.join("packed.tar.gz");
     let mut tar = Command::new("tar");
-    tar.arg("-czf")
-        .arg(&archive)
-        .arg("-C")
-        .arg(&root)
-        .arg("bin");
+    tar.arg("-czf").arg(&archive).arg("-C").arg(&root).arg(".");
     assert!(tar.status().expect("tar is there").success());
     software(world, &archive)
 }
@@ -104,4 +101,109 @@ fn what_is_no_archive_is_named() {
         "{finished:?}"
     );
     world.close();
+}
+
+#[test]
+fn a_virtual_environment_is_activated_where_it_is_unpacked() {
+    let world = World::new("software-venv");
+    let activate = "export VIRTUAL_ENV=/elsewhere; PATH=$VIRTUAL_ENV/bin:$PATH";
+    let mut run = exec(&["outer", "-c", "echo ${PATH#$VIRTUAL_ENV}"]);
+    run.inputs.push(environment(
+        &world,
+        &[("activate", activate), ("../pyvenv.cfg", "")],
+    ));
+    let finished = world.supervisor(0).run(&run);
+    assert_eq!(
+        text(&finished.stdout),
+        "/bin:/usr/bin:/bin\n",
+        "{finished:?}"
+    );
+    world.close();
+}
+
+#[test]
+fn slots_that_need_new_environments_at_once_all_run() {
+    let world = World::new("software-at-once");
+    let mut supervisors: Vec<_> = (0..8).map(|slot| world.supervisor(slot)).collect();
+    // There are more environments than are kept, so they are also removed and unpacked again.
+    let runs = (0..7).map(|version| {
+        let mut run = exec(&["tool"]);
+        run.inputs
+            .push(environment(&world, &[("tool", &format!("exit {version}"))]));
+        (version, run)
+    });
+    let runs: Vec<_> = runs.collect();
+    for (version, run) in runs.iter().cycle().take(21) {
+        supervisors
+            .iter_mut()
+            .for_each(|supervisor| supervisor.start(run));
+        for supervisor in &mut supervisors {
+            assert_eq!(supervisor.finished().reason, ExitReason::Exited(*version));
+        }
+    }
+    world.close();
+}
+
+#[test]
+fn a_shared_lock_of_another_slot_does_not_delay_unpacking() {
+    let world = World::new("software-shared");
+    let mut run = exec(&["true"]);
+    run.inputs.push(environment(&world, &[]));
+    fs::create_dir(world.root.join("software")).expect("a directory");
+    let lock = world
+        .root
+        .join(format!("software/{}.lock", run.inputs[0].file.digest));
+    let lock = fs::File::create(lock).expect("a file");
+    lock.lock_shared().expect("locked");
+    assert_eq!(world.supervisor(0).run(&run).reason, ExitReason::Exited(0));
+    world.close();
+}
+
+#[test]
+fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
+    let cancel = ToSupervisor::Cancel {
+        run_id: 1,
+        grace_max: Span::ZERO,
+    };
+    for end in ["cancel", "supervisor", "fork server"] {
+        let world = World::confined("software-death", Confinement::Subreaper);
+        let mark = mark("software-death");
+        // It hangs the first time, with a damaged environment.
+        let relocate = format!(
+            "cd ${{0%/*}}; mkdir ../../once || exit 0; rm tool; MARK={mark} setsid -w sleep 1000"
+        );
+        let scripts = [
+            ("python", "#!/bin/sh\nexec sh \"$@\""),
+            ("conda-unpack", &relocate),
+            ("tool", "exit 3"),
+        ];
+        let mut run = exec(&["tool"]);
+        run.inputs.push(environment(&world, &scripts));
+        let mut unpacker = world.supervisor(0);
+        let unpacker_pid = world.supervisors()[0];
+        unpacker.start(&run);
+        until("conda-unpack runs", || !marked(&mark).is_empty());
+        let mut waiter = world.supervisor(1);
+        // The sandbox has this input while the run waits.
+        run.inputs.push(world.input("staged", ""));
+        waiter.start(&run);
+        until_exists(&world.sandbox(1).join("staged"));
+        waiter.send(&cancel);
+        assert_eq!(waiter.finished().reason, ExitReason::Cancelled);
+        waiter.start(&run);
+
+        match end {
+            "cancel" => unpacker.send(&cancel),
+            "supervisor" => send_signal(unpacker_pid, Signal::KILL),
+            _ => {
+                send_signal(world.fork_server_pid(), Signal::KILL);
+                waiter = world.supervisor(2);
+                waiter.start(&run);
+            }
+        }
+
+        assert_eq!(waiter.finished().reason, ExitReason::Exited(3), "{end}");
+        until("conda-unpack is dead", || marked(&mark).is_empty());
+        world.close();
+    }
 }

@@ -105,11 +105,9 @@ fn a_hostile_archive_is_refused_and_changes_nothing_outside() {
     let world = World::new("unpack-hostile");
     let mut supervisor = world.supervisor(0);
     fs::write(world.root.join("protected"), "protected").expect("a file");
-    let outside = world.root.join("protected");
-    let outside = outside.to_str().expect("text");
     let cases = [
         (ArchiveFault::LeadsOut, names_out()),
-        (ArchiveFault::LeadsOut, links_out(outside)),
+        (ArchiveFault::LeadsOut, links_out()),
         (ArchiveFault::Irregular, irregular()),
         (ArchiveFault::Malformed, malformed()),
     ];
@@ -129,6 +127,87 @@ fn a_hostile_archive_is_refused_and_changes_nothing_outside() {
         );
         let protected = fs::read_to_string(world.root.join("protected"));
         assert_eq!(protected.expect("it is there"), "protected", "{what}");
+    }
+    world.close();
+}
+
+#[test]
+fn links_may_lead_out_and_nothing_is_written_through_them() {
+    let world = World::new("unpack-links");
+    let mut supervisor = world.supervisor(0);
+    let outside = world.root.join("o");
+    fs::create_dir_all(outside.join("sub")).expect("directories");
+    fs::write(outside.join("file"), "protected").expect("a file");
+    let describe = || {
+        let mut find = Command::new("find");
+        find.arg(&outside)
+            .args(["-printf", "%p %m %n %s %T@ %C@\n"]);
+        String::from_utf8(find.output().expect("find").stdout).expect("text")
+    };
+    let before = describe();
+    for (kind, up) in [
+        (InputKind::Archive, "../../../.."),
+        (InputKind::Software, "../.."),
+    ] {
+        let target = format!("{up}/o");
+        let links = || {
+            Pack::new()
+                .symlink("sh", "/bin/sh")
+                .symlink("d", &target)
+                .symlink("f", &format!("{target}/file"))
+        };
+        let directory = |pack: Pack, name| pack.raw(name, EntryType::Directory, "", b"");
+        let hard_link = |target| links().raw("h", EntryType::Link, target, b"");
+        let refused = Some(ArchiveFault::LeadsOut);
+        let cases = [
+            (links(), None),
+            (links().file("f", "replaces the link"), None),
+            (hard_link("f").file("h", "replaces the link"), None),
+            (links().file("d/file", "x"), refused),
+            (links().symlink("d/new", "x"), refused),
+            (directory(links(), "d/"), refused),
+            (directory(links(), "d/sub/"), refused),
+            (hard_link("d/file"), refused),
+            (
+                directory(links(), "x/").symlink("x", &target),
+                Some(ArchiveFault::Malformed),
+            ),
+        ];
+        for (number, (pack, fault)) in cases.into_iter().enumerate() {
+            let script = "cd e || cd ${PATH%%/bin:*}; ./sh -c 'grep protected d/file'";
+            let mut run = outputs(
+                sh(script),
+                &["e/d/new/out", "e/d/sub/new/out", "e/d/file", "e/d/*", "e"],
+            );
+            if kind == InputKind::Software {
+                run.outputs.clear();
+            }
+            run.inputs.push(InputFile {
+                kind,
+                ..archive(&world, "e", &pack.done())
+            });
+            let expected = fault.map_or(ExitReason::Exited(0), |fault| ExitReason::BadArchive {
+                name: rel("e"),
+                fault,
+            });
+            assert_eq!(supervisor.run(&run).reason, expected, "{kind:?} {number}");
+            assert_eq!(describe(), before, "{kind:?} {number}");
+        }
+    }
+    let link = archive(
+        &world,
+        "e",
+        &Pack::new().symlink("d", "../../../../o").done(),
+    );
+    let later = Pack::new().file("file", "x").done();
+    for input in [archive(&world, "e/d", &later), world.input("e/d/file", "x")] {
+        let mut run = sh("true");
+        run.inputs = vec![link.clone(), input];
+        assert!(matches!(
+            supervisor.run(&run).reason,
+            ExitReason::BadArchive { .. }
+        ));
+        assert_eq!(describe(), before);
     }
     world.close();
 }
@@ -164,18 +243,9 @@ fn names_out() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Links that lead out of the directory, and names that lead through links.
-fn links_out(outside: &str) -> Vec<(&'static str, Vec<u8>)> {
+/// Hard links that lead out of the directory, and names that lead through links.
+fn links_out() -> Vec<(&'static str, Vec<u8>)> {
     vec![
-        (
-            "links out",
-            Pack::new().symlink("l", "../../../protected").done(),
-        ),
-        ("links to the root", Pack::new().symlink("l", "/etc").done()),
-        (
-            "links to a file outside",
-            Pack::new().symlink("l", outside).done(),
-        ),
         (
             "writes through a link",
             Pack::new()

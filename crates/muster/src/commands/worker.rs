@@ -104,8 +104,8 @@ pub struct WorkerArgs {
     /// Exit within this time, such as 4h, and take no task that would last longer [default: the rest of a Slurm job's time]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     time_limit: Option<Span>,
-    /// Run tasks in a user namespace: they see only their own processes, and large inputs take no copy; setuid programs do not
-    /// work there
+    /// Run tasks in a user namespace: large inputs take no copy, and from Linux 6.12 on a task can
+    /// signal only its own processes; setuid programs do not work there
     #[arg(long)]
     user_namespace: bool,
     /// Keep the state in a new directory below this one, until the worker exits

@@ -175,7 +175,7 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
             EnvSource::Clean | EnvSource::Worker => None,
         },
         kept_dir: options.kept_dir.clone(),
-        confinement: Confinement::PidNamespace,
+        confinement: Confinement::MountNamespace,
         user_namespace: options.user_namespace,
     };
     let command = &options.fork_server_command;

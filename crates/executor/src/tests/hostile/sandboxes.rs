@@ -44,7 +44,7 @@ fn a_worker_starts_whatever_an_earlier_one_has_left() {
         let command = command.args(["-c", script]).current_dir(&root);
         let status = command.env("PROTECTED", protected.path()).status();
         assert!(status.expect("a shell").success(), "{case}");
-        let world = World::at(root, Confinement::PidNamespace);
+        let world = World::at(root, Confinement::MountNamespace);
         let supervisor = world.supervisor(0);
         let inputs = world.hostile_inputs();
         let mut cage = Cage {

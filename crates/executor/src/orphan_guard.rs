@@ -1,0 +1,125 @@
+//! Keeps the processes of a task from outliving the fork server or their supervisor (W2).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::retry_on_intr;
+use rustix::pipe::{PipeFlags, pipe_with};
+use rustix::process::{Pid, Signal, set_parent_process_death_signal, test_kill_process_group};
+
+use super::{process_tree, sys};
+
+/// A supervisor's provisions for its own death and for that of the fork server.
+///
+/// A supervisor without children dies with the fork server, whatever it is doing. One with children
+/// is *armed*: it survives the fork server in order to kill them. If it is killed too, the kernel
+/// kills the process groups that are registered here.
+pub(super) struct OrphanGuard<'a> {
+    /// Readable when the fork server has died.
+    pub fork_server_exit: BorrowedFd<'a>,
+    is_armed: bool,
+    /// For the group that the program leads. It is reused from task to task.
+    program_group: KillOnClose,
+    /// For the groups that were found while the task ran, by their IDs.
+    found_groups: BTreeMap<i32, KillOnClose>,
+}
+
+impl<'a> OrphanGuard<'a> {
+    /// Makes this process a subreaper that dies with the fork server.
+    pub fn new(fork_server_exit: BorrowedFd<'a>) -> io::Result<Self> {
+        rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
+        // A signal to the fork server's group must not kill both.
+        rustix::process::setpgid(None, None)?;
+        let mut guard = Self {
+            fork_server_exit,
+            is_armed: true,
+            program_group: KillOnClose::new()?,
+            found_groups: BTreeMap::new(),
+        };
+        guard.disarm()?;
+        Ok(guard)
+    }
+
+    /// Lets this process survive the fork server. Call it before starting a program.
+    pub fn arm(&mut self) -> io::Result<()> {
+        if !std::mem::replace(&mut self.is_armed, true) {
+            // A stopped supervisor has to continue to notice the death.
+            set_parent_process_death_signal(Some(Signal::CONT))?;
+        }
+        Ok(())
+    }
+
+    /// Lets this process, which has no children, die with the fork server. Exits if that is dead.
+    pub fn disarm(&mut self) -> io::Result<()> {
+        if !std::mem::take(&mut self.is_armed) {
+            return Ok(());
+        }
+        self.found_groups.clear();
+        set_parent_process_death_signal(Some(Signal::KILL))?;
+        let mut exit = [PollFd::new(&self.fork_server_exit, PollFlags::IN)];
+        if retry_on_intr(|| poll(&mut exit, Some(&Timespec::default())))? != 0 {
+            sys::exit_immediately(1);
+        }
+        Ok(())
+    }
+
+    /// Registers the process group of a program that has just started.
+    pub fn register_program(&self, program: Pid) {
+        self.program_group.set_group(program);
+    }
+
+    /// Registers the groups of these processes, and forgets the groups that have ended.
+    pub fn register_groups(&mut self, processes: &[Pid]) {
+        // A listing may miss a live group, and dropping its entry would kill it.
+        self.found_groups.retain(|group, _| {
+            Pid::from_raw(*group).is_some_and(|group| test_kill_process_group(group).is_ok())
+        });
+        for group in processes
+            .iter()
+            .copied()
+            .filter_map(process_tree::find_task_group)
+        {
+            if self.found_groups.len() < GROUPS_MAX
+                && !self.found_groups.contains_key(&group.as_raw_pid())
+                && let Ok(pipe) = KillOnClose::new()
+            {
+                pipe.set_group(group);
+                self.found_groups.insert(group.as_raw_pid(), pipe);
+            }
+        }
+    }
+}
+
+/// A pipe whose closing makes the kernel send SIGKILL to a process group.
+///
+/// Both ends use signal-driven IO, with SIGKILL in place of SIGIO. The end that is closed first
+/// makes the other one ready. The kernel refers to the group itself, so a reused ID is safe.
+struct KillOnClose([OwnedFd; 2]);
+
+impl KillOnClose {
+    fn new() -> io::Result<Self> {
+        let pipe = Self(pipe_with(PipeFlags::CLOEXEC)?.into());
+        pipe.set_option(F_SETSIG, libc::SIGKILL);
+        pipe.set_option(libc::F_SETFL, libc::O_ASYNC);
+        Ok(pipe)
+    }
+
+    fn set_group(&self, group: Pid) {
+        self.set_option(libc::F_SETOWN, -group.as_raw_pid());
+    }
+
+    /// Ignores errors: the group may have ended, and tasks also run without this last resort.
+    fn set_option(&self, command: i32, value: i32) {
+        for end in &self.0 {
+            // SAFETY: the descriptor is open, and these commands take an integer.
+            unsafe { libc::fcntl(end.as_raw_fd(), command, value) };
+        }
+    }
+}
+
+/// From `asm-generic/fcntl.h`.
+const F_SETSIG: i32 = 10;
+/// Registered process groups of one task. They take half of the usual limit of 1 024 descriptors.
+const GROUPS_MAX: usize = 256;

@@ -1,0 +1,217 @@
+//! Lists and signals the descendants of a process, through `/proc`.
+//!
+//! Signals go to process groups. The kernel delivers such a signal atomically with respect to
+//! `fork`, so it also reaches a child that was started after the listing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use rustix::process::{Pid, Signal, getpid, kill_process, kill_process_group};
+
+/// Lists the descendants of this process, parents before their children.
+pub(super) fn list_descendants() -> io::Result<Vec<Pid>> {
+    ProcessTable::open()?.visit_descendants(getpid(), |_| {})
+}
+
+/// Lists the children of this process.
+pub(super) fn list_children() -> io::Result<Vec<Pid>> {
+    ProcessTable::open()?.list_children(getpid())
+}
+
+/// Sends SIGKILL to the descendants of `root`. It may miss one whose parent exits meanwhile, so a
+/// subreaper repeats the call until it has no children.
+pub(super) fn kill_descendants(root: Pid) -> io::Result<()> {
+    kill_trees(ProcessTable::open()?.list_children(root)?)
+}
+
+/// Sends SIGKILL to `roots` and, as [`kill_descendants`] does, to their descendants.
+pub(super) fn kill_trees(roots: Vec<Pid>) -> io::Result<()> {
+    let mut killed = BTreeSet::new();
+    ProcessTable::open()?.visit_trees(roots, |process| {
+        let target = SignalTarget::of(process);
+        if killed.insert(target.key()) {
+            target.send(Signal::KILL);
+        }
+        // It may have changed its group meanwhile.
+        SignalTarget::Process(process).send(Signal::KILL);
+    });
+    Ok(())
+}
+
+/// Sends SIGTERM once to each descendant of this process, and continues those that are stopped.
+///
+/// All are listed before the first signal, so a program that a signal handler starts gets none.
+pub(super) fn terminate_descendants() -> io::Result<()> {
+    let mut known = BTreeSet::new();
+    let mut targets = Vec::new();
+    // The second listing finds the processes whose parents have exited during the first.
+    for _ in 0..2 {
+        ProcessTable::open()?.visit_descendants(getpid(), |process| {
+            let target = SignalTarget::of(process);
+            if known.insert(target.key()) {
+                targets.push(target);
+            }
+        })?;
+    }
+    for signal in [Signal::TERM, Signal::CONT] {
+        targets.iter().for_each(|target| target.send(signal));
+    }
+    Ok(())
+}
+
+/// Returns the process group of a task's process; `None` if the process is gone, or if the group is
+/// that of this process or of the fork server.
+pub(super) fn find_task_group(process: Pid) -> Option<Pid> {
+    // SAFETY: system calls without pointers.
+    let (group, own) = unsafe {
+        let group = libc::getpgid(process.as_raw_pid());
+        (group, [libc::getpgrp(), libc::getsid(0)])
+    };
+    // To `kill`, the group 1 means all processes.
+    if group <= 1 || own.contains(&group) {
+        return None;
+    }
+    Pid::from_raw(group)
+}
+
+/// The receiver of a signal.
+#[derive(Clone, Copy)]
+enum SignalTarget {
+    Group(Pid),
+    Process(Pid),
+}
+
+impl SignalTarget {
+    fn of(process: Pid) -> Self {
+        find_task_group(process).map_or(Self::Process(process), Self::Group)
+    }
+
+    /// The number by which `kill` names it.
+    fn key(self) -> i32 {
+        match self {
+            Self::Group(group) => -group.as_raw_pid(),
+            Self::Process(process) => process.as_raw_pid(),
+        }
+    }
+
+    fn send(self, signal: Signal) {
+        // It may have exited.
+        let _ = match self {
+            Self::Group(group) => kill_process_group(group, signal),
+            Self::Process(process) => kill_process(process, signal),
+        };
+    }
+}
+
+/// A source of the children of processes.
+enum ProcessTable {
+    /// The files `/proc/PID/task/TID/children`.
+    ChildrenFiles,
+    /// All processes by their parents, for kernels without `CONFIG_PROC_CHILDREN`.
+    Snapshot(BTreeMap<i32, Vec<Pid>>),
+}
+
+impl ProcessTable {
+    fn open() -> io::Result<Self> {
+        if Path::new(&format!(
+            "/proc/self/task/{}/children",
+            getpid().as_raw_pid()
+        ))
+        .exists()
+        {
+            Ok(Self::ChildrenFiles)
+        } else {
+            Self::take_snapshot()
+        }
+    }
+
+    fn take_snapshot() -> io::Result<Self> {
+        let mut children: BTreeMap<i32, Vec<Pid>> = BTreeMap::new();
+        for entry in fs::read_dir("/proc")?.flatten() {
+            if let Some(process) = entry.file_name().to_str().and_then(parse_pid)
+                && let Some(parent) = read_parent(process)
+            {
+                children.entry(parent).or_default().push(process);
+            }
+        }
+        Ok(Self::Snapshot(children))
+    }
+
+    fn visit_descendants(&self, root: Pid, visit: impl FnMut(Pid)) -> io::Result<Vec<Pid>> {
+        Ok(self.visit_trees(self.list_children(root)?, visit))
+    }
+
+    /// Visits `roots` and their descendants, each before its children are listed. Returns them all.
+    fn visit_trees(&self, roots: Vec<Pid>, mut visit: impl FnMut(Pid)) -> Vec<Pid> {
+        let mut found = roots;
+        // The youngest come first: a process that forks and exits in a loop is soon gone.
+        found.iter().rev().copied().for_each(&mut visit);
+        let mut at = 0;
+        while let Some(&process) = found.get(at) {
+            // A process that has ended meanwhile has none.
+            let children = self.list_children(process).unwrap_or_default();
+            children.iter().copied().for_each(&mut visit);
+            found.extend(children);
+            at += 1;
+        }
+        found
+    }
+
+    /// Lists the children of all threads of a process.
+    fn list_children(&self, parent: Pid) -> io::Result<Vec<Pid>> {
+        let parent = parent.as_raw_pid();
+        if let Self::Snapshot(children) = self {
+            return Ok(children.get(&parent).cloned().unwrap_or_default());
+        }
+        let mut children = Vec::new();
+        for thread in fs::read_dir(format!("/proc/{parent}/task"))?.flatten() {
+            // A thread that has ended meanwhile has none.
+            let pids = fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            children.extend(pids.split_ascii_whitespace().filter_map(parse_pid));
+        }
+        Ok(children)
+    }
+}
+
+fn read_parent(process: Pid) -> Option<i32> {
+    // The line begins with `PID (NAME) STATE PARENT`. The name may contain any byte.
+    let line = fs::read(format!("/proc/{}/stat", process.as_raw_pid())).ok()?;
+    let line = String::from_utf8_lossy(&line);
+    let (_, fields) = line.rsplit_once(')')?;
+    fields.split_ascii_whitespace().nth(1)?.parse().ok()
+}
+
+fn parse_pid(text: &str) -> Option<Pid> {
+    Pid::from_raw(text.parse().ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader};
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn both_tables_list_a_grandchild_after_its_parent() {
+        let mut shell = Command::new("sh")
+            .args(["-c", "sh -c 'echo $$; read line'; :"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("a shell");
+        let mut lines = BufReader::new(shell.stdout.take().expect("a pipe")).lines();
+        let grandchild = parse_pid(&lines.next().expect("a line").expect("text"));
+        let expected = [Pid::from_child(&shell), grandchild.expect("a PID")];
+
+        for table in [ProcessTable::open(), ProcessTable::take_snapshot()] {
+            let found = table.and_then(|table| table.visit_descendants(getpid(), |_| {}));
+            let mut found = found.expect("listed");
+            found.retain(|process| expected.contains(process));
+            assert_eq!(found, expected);
+        }
+        shell.wait().expect("it exits at the end of its input");
+    }
+}

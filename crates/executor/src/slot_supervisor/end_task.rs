@@ -1,0 +1,211 @@
+//! Waits for the end of a task, enforces its limits, and ends all its processes.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use muster_proto::Span;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
+use rustix::process::getpid;
+
+use super::{LinkState, SlotSupervisor};
+use crate::function_server::{CallState, EXIT_CODE_UNANSWERED, FunctionServer};
+use crate::message::{ExitReason, RunSpec};
+use crate::process_tree;
+use crate::running_program::{RunningProgram, Upkeep};
+use crate::sys::{self, Reaped, WaitMode};
+
+impl SlotSupervisor<'_> {
+    /// Waits until the task has ended and all its processes are dead, except for a function server
+    /// that stays.
+    pub(super) fn wait_for_end(
+        &mut self,
+        run: &RunSpec,
+        program: &mut RunningProgram,
+        upkeep: &mut Upkeep,
+    ) -> io::Result<LinkState> {
+        let link = self.watch_program(run, program, upkeep)?;
+        if let (Some(_), Some((_, ended))) = (&program.stop, &mut program.exit) {
+            // The grace time that other processes have used is part of the run.
+            *ended = self.clock.now();
+        }
+        self.disarm_if_childless()?;
+        Ok(link)
+    }
+
+    fn watch_program(
+        &mut self,
+        run: &RunSpec,
+        program: &mut RunningProgram,
+        upkeep: &mut Upkeep,
+    ) -> io::Result<LinkState> {
+        loop {
+            let ready = self.wait_ready(self.poll_timeout(program, run))?;
+            if self.flush_at.is_some_and(|at| at <= self.clock.now()) {
+                self.flush()?;
+            }
+            if ready.is_server_ready && self.poll_server(program)? {
+                return Ok(LinkState::Open);
+            }
+            if ready.has_exited_children && self.reap_children(program)? {
+                if run.call.is_some() {
+                    self.server = None;
+                    program.fail_if_unanswered();
+                }
+                return Ok(LinkState::Open);
+            }
+            if ready.has_message
+                && let LinkState::Closed = self.read_messages(Some((run.run_id, program)))?
+            {
+                self.kill_survivors(None)?;
+                return Ok(LinkState::Closed);
+            }
+            if program.stop.is_none() && program.time_left(run) == Some(Duration::ZERO) {
+                program.stop(ExitReason::TimedOut, program.grace);
+            }
+            if self.streams.exceed_limit(run)? {
+                program.stop(ExitReason::TooMuchOutput, Span::ZERO);
+            }
+            if let Some(reason) = program
+                .watch
+                .check(&self.clock, &self.group, &mut self.guard)
+            {
+                // Its neighbours cannot wait for it to exit.
+                program.stop(reason, Span::ZERO);
+            }
+            if let Some(reason) = upkeep.perform(&self.clock, &self.sandbox)? {
+                let grace = program.grace_over_limit(&reason);
+                program.stop(reason, grace);
+            }
+            if let Some(stop) = &mut program.stop {
+                if stop.kill_at <= self.clock.now() {
+                    self.kill_survivors(Some(program))?;
+                    return Ok(LinkState::Open);
+                }
+                if !std::mem::replace(&mut stop.is_told, true) {
+                    process_tree::terminate_descendants()?;
+                }
+            }
+        }
+    }
+
+    /// Reaps the children that have exited, and returns whether the task has ended. It ends with
+    /// its program, but during a grace time with its last process.
+    fn reap_children(&mut self, program: &mut RunningProgram) -> io::Result<bool> {
+        sys::drain_signals(self.signals.as_fd());
+        let rest = program.reap_all()?;
+        if program.exit.is_none() {
+            return Ok(false);
+        }
+        if let Reaped::AllAlive = rest {
+            program.stop_if_terminated();
+            if program
+                .stop
+                .as_ref()
+                .is_some_and(|stop| self.clock.now() < stop.kill_at)
+            {
+                return Ok(false);
+            }
+            self.kill_survivors(Some(program))?;
+        }
+        Ok(true)
+    }
+
+    /// Handles the answer of a function server, and returns whether the call is over. A server that does not stay, or
+    /// leaves processes behind, is killed.
+    fn poll_server(&mut self, program: &mut RunningProgram) -> io::Result<bool> {
+        match self
+            .server
+            .as_mut()
+            .map_or(CallState::Pending, FunctionServer::poll)
+        {
+            CallState::Pending => Ok(false),
+            CallState::Failed => {
+                // The socket of a dying server closes a moment before its exit can be seen. That exit counts, not the
+                // kill that follows.
+                poll(
+                    &mut [PollFd::new(&self.signals, PollFlags::IN)],
+                    Some(&SERVER_EXIT_TIMEOUT),
+                )
+                .or_else(|error| match error {
+                    Errno::INTR => Ok(0),
+                    error => Err(error),
+                })?;
+                program.reap_all()?;
+                let has_exited = program.exit.is_some();
+                self.kill_survivors(Some(program))?;
+                match &mut program.exit {
+                    Some((code, _)) if !has_exited => *code = Ok(EXIT_CODE_UNANSWERED),
+                    Some(_) | None => program.fail_if_unanswered(),
+                }
+                Ok(true)
+            }
+            CallState::Answered {
+                code,
+                is_reusable,
+                cpu_time,
+            } => {
+                program.exit = Some((Ok(code), self.clock.now()));
+                program.user_us += cpu_time.0;
+                if !is_reusable || sys::has_several_children() {
+                    self.kill_survivors(None)?;
+                }
+                Ok(true)
+            }
+        }
+    }
+
+    /// Returns the time to wait until the limits must be checked or results must be sent.
+    fn poll_timeout(&self, program: &RunningProgram, run: &RunSpec) -> Duration {
+        let flush_in = self.flush_at.map(|at| self.clock.until(at));
+        program
+            .poll_timeout(run)
+            .min(flush_in.unwrap_or(Duration::MAX))
+    }
+
+    /// Kills all remaining processes of the task and waits until they are dead.
+    pub(super) fn kill_survivors(
+        &mut self,
+        mut program: Option<&mut RunningProgram>,
+    ) -> io::Result<()> {
+        // The socket stays open until the server is dead, so that it cannot react to the closing.
+        let _server = self.server.take();
+        let mut wait_mode = WaitMode::Block;
+        loop {
+            if let WaitMode::Block = wait_mode {
+                process_tree::kill_descendants(getpid())?;
+            }
+            match sys::reap(None, wait_mode)? {
+                Reaped::Child(dead) => {
+                    if let Some(program) = &mut program {
+                        program.record_exit(&dead);
+                    }
+                    wait_mode = WaitMode::NoHang;
+                }
+                Reaped::AllAlive => wait_mode = WaitMode::Block,
+                // Orphans become children of this process before their parent can be reaped.
+                Reaped::NoChildren => break,
+            }
+        }
+        if program.is_none() {
+            // What a function server has read and written is no part of the next task.
+            self.io.take();
+        }
+        self.guard.disarm()
+    }
+
+    /// Disarms the guard after a run, unless a function server stays.
+    pub(super) fn disarm_if_childless(&mut self) -> io::Result<()> {
+        if self.server.is_none() {
+            self.guard.disarm()?;
+        }
+        Ok(())
+    }
+}
+
+/// The time that a function server that has closed its socket may take to exit by itself.
+const SERVER_EXIT_TIMEOUT: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 50_000_000,
+};

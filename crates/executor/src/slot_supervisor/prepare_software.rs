@@ -1,0 +1,93 @@
+//! Prepares the software of a run. The supervisor handles messages while it waits for another slot
+//! or for `conda-unpack`, so such a run can be cancelled.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use muster_proto::Span;
+use muster_proto::task::{Argv, InputFile};
+
+use super::{LinkState, SlotSupervisor};
+use crate::message::{ExitReason, RunSpec};
+use crate::place_inputs::staging_failure;
+use crate::running_program::{RunningProgram, Upkeep};
+use crate::software::{Preparation, Software, UnpackedEnvironment};
+use crate::sys;
+
+impl SlotSupervisor<'_> {
+    /// Returns the software of `run`, if it has any, or the reason why the run does not start.
+    pub(super) fn prepare_software(
+        &mut self,
+        run: &RunSpec,
+    ) -> io::Result<Result<Option<Software>, ExitReason>> {
+        let Some(input) = &run.software else {
+            return Ok(Ok(None));
+        };
+        loop {
+            let step = match self.software.prepare(&self.store, input) {
+                Ok(Preparation::Ready(software)) => return Ok(Ok(Some(software))),
+                Ok(Preparation::Busy) => self.wait_for_other_slot(run.run_id)?,
+                Ok(Preparation::Unpacked(environment)) => {
+                    self.complete_environment(run.run_id, input, environment)?
+                }
+                Err(reason) => Err(reason),
+            };
+            if let Err(reason) = step {
+                return Ok(Err(reason));
+            }
+        }
+    }
+
+    fn wait_for_other_slot(&mut self, run_id: u64) -> io::Result<Result<(), ExitReason>> {
+        self.flush()?;
+        if !self.wait_ready(LOCK_RETRY_INTERVAL)?.has_message {
+            // A SIGCHLD of an earlier task would end every wait at once.
+            sys::drain_signals(self.signals.as_fd());
+            return Ok(Ok(()));
+        }
+        let mut program = RunningProgram::new(0, self.clock, Span::ZERO);
+        require_open(self.read_messages(Some((run_id, &mut program)))?)?;
+        Ok(program.stop.map_or(Ok(()), |_| Err(ExitReason::Cancelled)))
+    }
+
+    /// Runs the environment's `conda-unpack`, if it has one, and marks it as complete.
+    fn complete_environment(
+        &mut self,
+        run_id: u64,
+        input: &InputFile,
+        environment: UnpackedEnvironment,
+    ) -> io::Result<Result<(), ExitReason>> {
+        let failed = |error| staging_failure(&input.name, &error);
+        self.guard.arm()?;
+        let pid = match environment.start_relocation() {
+            Ok(Some(pid)) => pid,
+            Ok(None) => return Ok(environment.mark_complete().map_err(failed)),
+            Err(error) => return Ok(Err(failed(error))),
+        };
+        // The time limit of a task does not include its staging.
+        let limits = RunSpec::new(run_id, Argv::default());
+        let mut program = self.running(&limits, pid, false);
+        require_open(self.wait_for_end(&limits, &mut program, &mut Upkeep::None)?)?;
+        // What it has read and written is no part of the task.
+        self.io.take();
+        Ok(
+            match (program.stop.and_then(|stop| stop.reason), program.exit) {
+                (Some(ExitReason::Stopped), _) => Err(ExitReason::Cancelled),
+                (Some(reason), _) => Err(reason),
+                (None, Some((Ok(0), _))) => environment.mark_complete().map_err(failed),
+                (None, _) => Err(failed(environment.read_relocation_error())),
+            },
+        )
+    }
+}
+
+fn require_open(link: LinkState) -> io::Result<()> {
+    match link {
+        LinkState::Open => Ok(()),
+        LinkState::Closed => Err(io::ErrorKind::BrokenPipe.into()),
+    }
+}
+
+/// Time between two attempts to lock an environment: short beside the time of unpacking one.
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);

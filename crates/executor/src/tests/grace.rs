@@ -1,0 +1,128 @@
+//! After SIGTERM every process of a task has the whole grace time.
+
+use super::*;
+
+#[test]
+fn every_process_gets_sigterm_once_and_may_save_after_its_shell_has_died() {
+    let from_thread = "python3 -S -c 'import subprocess, threading
+threading.Thread(target=subprocess.run, args=([\"setsid\", \"sh\", \"saver\"],)).start()'; :";
+    let cancel = ToSupervisor::Cancel {
+        run_id: 1,
+        grace_max: LONG,
+    };
+    let requests = [
+        (ToSupervisor::Stop { run_id: 1 }, ExitReason::Stopped),
+        (cancel, ExitReason::Cancelled),
+    ];
+    for (confinement, (request, reason)) in CONFINEMENTS.into_iter().zip(requests) {
+        for script in ["sh saver; :", "setsid -f sh saver; sleep 1000", from_thread] {
+            let world = World::confined("grace", confinement);
+            let mut supervisor = start_saver(&world, script, LONG);
+
+            supervisor.send(&request);
+            let finished = finish_saving(&world, &mut supervisor);
+
+            assert_eq!(finished.reason, reason, "{script}");
+            assert_eq!(text(&finished.stdout), "told\nsaved\n", "{script}");
+            world.close();
+        }
+    }
+}
+
+#[test]
+fn a_stopped_process_continues_to_save() {
+    let world = World::new("grace-stopped");
+    let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", LONG);
+    send_signal(read_pid(&world, "ready"), Signal::STOP);
+
+    supervisor.send(&ToSupervisor::Stop { run_id: 1 });
+
+    assert_eq!(
+        text(&finish_saving(&world, &mut supervisor).stdout),
+        "told\nsaved\n"
+    );
+    world.close();
+}
+
+#[test]
+fn a_signal_to_the_whole_batch_job_starts_the_grace_time() {
+    let world = World::new("grace-job");
+    let mut supervisor = start_saver(&world, "sh saver; :", LONG);
+
+    send_signal(world.supervisors()[0], Signal::TERM);
+    rustix::process::kill_process_group(read_pid(&world, "shell"), Signal::TERM).expect("it lives");
+    until_shell_is_reaped(&world);
+    supervisor.send(&ToSupervisor::Stop { run_id: 1 });
+    let finished = finish_saving(&world, &mut supervisor);
+
+    assert_eq!(finished.reason, ExitReason::Stopped);
+    assert_eq!(text(&finished.stdout), "told\nsaved\n");
+    world.close();
+}
+
+#[test]
+fn a_process_that_outlasts_the_grace_time_is_killed() {
+    let world = World::new("grace-over");
+    let grace = Span::millis(300);
+    let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", grace);
+    let saver = read_pid(&world, "ready");
+
+    supervisor.send(&ToSupervisor::Stop { run_id: 1 });
+
+    assert!(supervisor.finished().wall >= grace);
+    assert!(is_reaped(saver));
+    world.close();
+}
+
+#[test]
+fn the_death_of_the_fork_server_ends_the_grace_time() {
+    let world = World::confined("grace-death", Confinement::Subreaper);
+    let mut supervisor = start_saver(&world, "setsid -f sh saver; sleep 1000", LONG);
+    supervisor.send(&ToSupervisor::Stop { run_id: 1 });
+    until_shell_is_reaped(&world);
+
+    send_signal(world.fork_server_pid(), Signal::KILL);
+
+    assert_eq!(supervisor.receive(), None);
+    assert!(is_reaped(read_pid(&world, "ready")));
+    world.close();
+}
+
+/// Starts a task whose `script` starts [`SAVER`], and waits until that handles SIGTERM.
+fn start_saver(world: &World, script: &str, grace: Span) -> Supervisor {
+    let mut run = sh(&format!("echo $$ > shell; {script}"));
+    run.inputs.push(world.input("saver", SAVER));
+    run.grace = grace;
+    let mut supervisor = world.supervisor(0);
+    supervisor.start(&run);
+    until_exists(&world.sandbox(0).join("ready"));
+    supervisor
+}
+
+/// Lets [`SAVER`] finish after the death of the task's shell, and returns the result.
+fn finish_saving(world: &World, supervisor: &mut Supervisor) -> FinishedRun {
+    until_shell_is_reaped(world);
+    until_exists(&world.sandbox(0).join("told"));
+    fs::write(world.sandbox(0).join("finish"), "").expect("a file");
+    supervisor.finished()
+}
+
+fn until_shell_is_reaped(world: &World) {
+    let shell = read_pid(world, "shell");
+    until("the shell is reaped", || is_reaped(shell));
+}
+
+fn is_reaped(process: Pid) -> bool {
+    rustix::process::test_kill_process(process).is_err()
+}
+
+fn read_pid(world: &World, name: &str) -> Pid {
+    let written = fs::read_to_string(world.sandbox(0).join(name)).expect("the task runs");
+    Pid::from_raw(written.trim().parse().expect("a number")).expect("a PID")
+}
+
+/// Prints a line for each SIGTERM, and exits when the file `finish` exists.
+const SAVER: &str = "trap 'echo told; touch told' TERM; echo $$ > new; mv new ready
+until [ -e finish ]; do sleep 0.01; done; sleep 0.05 && echo saved";
+/// A grace time that no test waits for.
+const LONG: Span = Span::secs(3_600);
