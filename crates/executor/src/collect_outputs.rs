@@ -3,11 +3,12 @@
 //! All processes of the task are dead by then, so nothing changes while files are read. The files themselves are
 //! untrusted: no link is followed out of the sandbox. Inputs that the task has left alone are no outputs.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
 use std::io;
 use std::mem::MaybeUninit;
+use std::ops::ControlFlow;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -22,7 +23,7 @@ use muster_store::content::ContentStore;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
-use super::glob;
+use super::glob::{self, PathPattern, SEARCH_STEPS_MAX, SearchError};
 use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
 use super::open_within::open_within;
 use super::pack::OutputPack;
@@ -57,6 +58,7 @@ pub(super) fn collect(
     let mut collector = Collector {
         sources,
         bytes_left: run.output_bytes_max,
+        search_steps_left: SEARCH_STEPS_MAX,
         outputs: Vec::new(),
         missing: Vec::new(),
         taken: HashSet::new(),
@@ -70,7 +72,11 @@ pub(super) fn collect(
         ReturnWhen::Failure => !has_succeeded,
     };
     for output in run.outputs.iter().filter(applies) {
-        collector.collect_declared(output)?;
+        let need = glob::effective_need(output);
+        collector.collect_declared(&OutputFile {
+            need,
+            ..output.clone()
+        })?;
     }
     collector.collect_links()?;
     collector.finish_pack()?;
@@ -126,6 +132,7 @@ pub(super) fn is_no_space(error: &io::Error) -> bool {
 struct Collector<'a> {
     sources: OutputSources<'a>,
     bytes_left: u64,
+    search_steps_left: u64,
     outputs: Vec<ReturnedFile>,
     missing: Vec<MissingOutput>,
     /// The names of everything that is returned.
@@ -143,12 +150,8 @@ struct FoundLink {
     is_named: bool,
 }
 
-/// A name as found in a directory, and as text that patterns are matched with.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct EntryName {
-    text: String,
-    bytes: Vec<u8>,
-}
+/// Names of entries of one directory.
+type EntryNames = BTreeSet<Vec<u8>>;
 
 /// The kind of a directory entry.
 enum EntryKind {
@@ -170,16 +173,19 @@ impl Collector<'_> {
         if name.levels_up() > 0 {
             return self.record_missing(name.as_str(), MissingReason::BadName, output);
         }
-        let (parent, last) = split_name(name.as_str());
-        let dir = match self.open_subdirectory(parent) {
-            Ok(dir) => dir,
-            Err(reason) => return self.record_missing(name.as_str(), reason, output),
-        };
         let found_before = self.taken.len() + self.links.len();
         let mut pending = vec![];
         // A staged directory or matching inputs are no output if the task has written nothing there.
         let mut had_inputs = false;
-        match self.collect_entry(dir.as_fd(), name, output)? {
+        let entry = match self.open_subdirectory(split_name(name.as_str()).0) {
+            // A directory that is called `*` must not hide the other matches.
+            _ if glob::name_to_prepare(output).parts().count() < name.parts().count() => {
+                Err(MissingReason::Absent)
+            }
+            Ok(dir) => self.collect_entry(dir.as_fd(), name, output)?,
+            Err(reason) => Err(reason),
+        };
+        match entry {
             Ok(EntryKind::File) => {}
             Ok(EntryKind::Directory) => {
                 had_inputs = self.sources.staged.contains(&name.as_bytes());
@@ -193,15 +199,8 @@ impl Collector<'_> {
             Ok(EntryKind::Unchanged) => {
                 return self.record_missing(name.as_str(), MissingReason::Unchanged, output);
             }
-            Err(MissingReason::Absent) if glob::is_pattern(last) => {
-                let names = self.list_directory(dir.as_fd(), name.as_str(), |found| {
-                    glob::matches(last, found)
-                })?;
-                had_inputs = !names.is_empty();
-                if names.is_empty() && !self.has_collected(last, parent) {
-                    self.record_missing(name.as_str(), MissingReason::Absent, output)?;
-                }
-                self.collect_entries(dir.as_fd(), parent, names, (output, &mut pending))?;
+            Err(MissingReason::Absent) if glob::is_pattern(name.as_str()) => {
+                had_inputs = self.collect_matches(output, &mut pending)?;
             }
             Err(reason) => self.record_missing(name.as_str(), reason, output)?,
         }
@@ -213,7 +212,7 @@ impl Collector<'_> {
                     continue;
                 }
             };
-            let names = self.list_directory(dir.as_fd(), name.as_str(), |_| true)?;
+            let names = self.list_directory(dir.as_fd(), name.as_str())?;
             if names.is_empty() {
                 self.add_directory(&name, dir.as_fd(), output)?;
             }
@@ -223,6 +222,69 @@ impl Collector<'_> {
             self.record_missing(name.as_str(), MissingReason::Unchanged, output)?;
         }
         Ok(())
+    }
+
+    /// Collects the entries that match a pattern, and appends directories among them to `pending`.
+    /// Returns whether there are any.
+    fn collect_matches(
+        &mut self,
+        output: &OutputFile,
+        pending: &mut Vec<RelPath>,
+    ) -> Result<bool, ExitReason> {
+        let name = output.name.as_str();
+        let pattern = PathPattern::new(name);
+        let matches = match self.open_subdirectory(&pattern.base()) {
+            Ok(base) => self.find_matches(&pattern, base.as_fd(), name)?,
+            Err(reason) => return self.record_missing(name, reason, output).map(|()| false),
+        };
+        let has_matches = !matches.is_empty();
+        // An earlier declaration may have moved the matches into the store.
+        if !has_matches
+            && !self
+                .taken
+                .iter()
+                .any(|taken| pattern.covers(taken.as_str()))
+        {
+            self.record_missing(name, MissingReason::Absent, output)?;
+        }
+        for (parent, names) in matches {
+            match self.open_subdirectory(&parent) {
+                Ok(dir) => self.collect_entries(dir.as_fd(), &parent, names, (output, pending))?,
+                Err(reason) => self.record_missing(&parent, reason, output)?,
+            }
+        }
+        Ok(has_matches)
+    }
+
+    /// Returns the entries that match the pattern `name`, by the names of their directories.
+    fn find_matches(
+        &mut self,
+        pattern: &PathPattern,
+        base: BorrowedFd<'_>,
+        name: &str,
+    ) -> Result<BTreeMap<String, EntryNames>, ExitReason> {
+        let mut matches: BTreeMap<String, EntryNames> = BTreeMap::new();
+        let (base_name, mut count) = (pattern.base(), 0);
+        let searched = pattern.search(base, &mut self.search_steps_left, |path| {
+            let path = format!(
+                "{base_name}/{}",
+                os_text::encode_except(&path, char::is_control)
+            );
+            let (parent, last) = split_name(path.trim_start_matches('/'));
+            let names = matches.entry(parent.to_owned()).or_default();
+            names.insert(os_text::decode(last).into_owned());
+            count += 1;
+            if count > LISTED_MAX {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        });
+        match searched {
+            Ok(()) if count <= LISTED_MAX => Ok(matches),
+            Ok(()) | Err(SearchError::TooLarge) => Err(ExitReason::TooMuchOutput),
+            Err(SearchError::Io(error)) => Err(store_failure(name, &error)),
+        }
     }
 
     /// Adds an empty directory that the task has made.
@@ -255,11 +317,11 @@ impl Collector<'_> {
         &mut self,
         dir: BorrowedFd<'_>,
         parent: &str,
-        names: BTreeSet<EntryName>,
+        names: EntryNames,
         (output, pending): (&OutputFile, &mut Vec<RelPath>),
     ) -> Result<(), ExitReason> {
         let first = pending.len();
-        for EntryName { bytes, .. } in names {
+        for bytes in names {
             let full = os_text::encode_except(&bytes, char::is_control);
             let full = match parent {
                 "" => full.into_owned(),
@@ -534,14 +596,6 @@ impl Collector<'_> {
         Ok(found)
     }
 
-    /// Returns whether an earlier declaration has collected a file of the directory `parent` whose name matches.
-    fn has_collected(&self, pattern: &str, parent: &str) -> bool {
-        self.taken.iter().any(|name| {
-            let (dir, last) = split_name(name.as_str());
-            dir == parent && matches_name(pattern, last)
-        })
-    }
-
     /// Opens the directory `name` of the sandbox, component by component; the empty name is the sandbox itself. Mount
     /// points are refused, because what is mounted there does not belong to the sandbox.
     fn open_subdirectory(&self, name: &str) -> Result<OwnedFd, MissingReason> {
@@ -568,22 +622,12 @@ impl Collector<'_> {
         Ok(dir)
     }
 
-    /// Lists the entries of `dir`, called `name`, that are `wanted`, in order.
-    fn list_directory(
-        &self,
-        dir: BorrowedFd<'_>,
-        name: &str,
-        mut wanted: impl FnMut(&str) -> bool,
-    ) -> Result<BTreeSet<EntryName>, ExitReason> {
+    /// Lists the entries of `dir`, called `name`, in order.
+    fn list_directory(&self, dir: BorrowedFd<'_>, name: &str) -> Result<EntryNames, ExitReason> {
         let mut buffer = [MaybeUninit::uninit(); remove_tree::BUFFER_BYTES];
         let mut names = BTreeSet::new();
         let listed = remove_tree::read_entries(dir, &mut buffer, |entry: &CStr, _| {
-            let bytes = entry.to_bytes();
-            let text = os_text::encode_except(bytes, glob::is_special);
-            if wanted(&text) {
-                let (text, bytes) = (text.into_owned(), bytes.to_vec());
-                names.insert(EntryName { text, bytes });
-            }
+            names.insert(entry.to_bytes().to_vec());
             names.len() <= LISTED_MAX
         });
         listed.map_err(|error| store_failure(name, &error))?;
@@ -626,24 +670,7 @@ fn split_name(name: &str) -> (&str, &str) {
 
 /// Returns whether a declaration names a file: as such, by its directory or by a pattern.
 fn names(output: &OutputFile, name: &RelPath) -> bool {
-    let mut declared = output.name.parts().peekable();
-    let mut parts = name.parts();
-    while let Some(part) = declared.next() {
-        let Some(found) = parts.next() else {
-            return false;
-        };
-        let is_last = declared.peek().is_none();
-        if found != part && !(is_last && matches_name(part, found)) {
-            return false;
-        }
-    }
-    true
-}
-
-/// Returns whether the last component of a returned name matches a pattern.
-fn matches_name(pattern: &str, last: &str) -> bool {
-    let bytes = os_text::decode(last);
-    glob::matches(pattern, &os_text::encode_except(&bytes, glob::is_special))
+    PathPattern::new(output.name.as_str()).covers(name.as_str())
 }
 
 /// Returns the name that the target of the link `name` has, if it stays in the sandbox by its text.
@@ -682,7 +709,7 @@ fn is_same_file(a: &Stat, b: &Stat) -> bool {
 const SEPARATE_FILES_MAX: usize = 256;
 /// Length up to which files are packed.
 const PACKED_BYTES_MAX: u64 = 1 << 20;
-/// Entries of one directory that are collected.
+/// Entries of one directory, or matches of one pattern, that are collected.
 const LISTED_MAX: usize = 1 << 20;
 /// Files without a declaration that are named.
 const UNNAMED_MAX: usize = 4;

@@ -25,7 +25,7 @@ mod disk_quota;
 mod fork_server;
 mod fork_server_main;
 mod function_server;
-mod glob;
+pub mod glob;
 mod in_place;
 mod io_counter;
 mod kept_sandboxes;

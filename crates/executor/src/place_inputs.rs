@@ -103,7 +103,7 @@ impl Sandbox {
         }
         let outputs = run.outputs.iter();
         for output in outputs.filter(|output| output.name.levels_up() == 0) {
-            self.create_parents(&output.name)
+            self.create_parents(&super::glob::name_to_prepare(output))
                 .map_err(|error| staging_failure(&output.name, &error))?;
         }
         let names = run.inputs.iter().map(|input| &input.name);

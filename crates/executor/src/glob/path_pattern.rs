@@ -1,0 +1,228 @@
+//! Matches paths against a pattern, and searches a directory tree for matches.
+
+use std::fs::File;
+use std::io;
+use std::mem::MaybeUninit;
+use std::ops::ControlFlow;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::path::Path;
+
+use muster_proto::limits::PATH_BYTES_MAX;
+use muster_proto::os_text;
+use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
+use rustix::io::Errno;
+
+use super::{is_pattern, is_special, matches};
+use crate::open_within::open_within;
+use crate::remove_tree::{BUFFER_BYTES, read_entries};
+
+/// Comparisons of names and opened path components that the patterns of one task may take.
+pub const SEARCH_STEPS_MAX: u64 = 20_000_000;
+
+/// A path with wildcards in any component. `**` matches zero or more directories that are not
+/// hidden. A component also matches its own text.
+///
+/// It is matched as a nondeterministic automaton whose states are indexes of components. So each
+/// directory is read once, however many `**` there are.
+#[derive(Clone, Debug)]
+pub struct PathPattern {
+    parts: Vec<String>,
+    /// The number of leading components that are directories without a wildcard.
+    base_length: usize,
+}
+
+/// The reason why a search is incomplete.
+#[derive(Debug)]
+pub enum SearchError {
+    /// It has used up its steps, or a path is longer than any output's name.
+    TooLarge,
+    /// A directory cannot be listed.
+    Io(io::Error),
+}
+
+impl PathPattern {
+    /// Parses a relative path, written as [`os_text`] says.
+    pub fn new(text: &str) -> PathPattern {
+        let mut parts: Vec<String> = components(text).map(escape_controls).collect();
+        parts.dedup_by(|next, part| next == ANY_DEPTH && part == ANY_DEPTH);
+        // A directory that matches is returned whole.
+        if let Some(last) = parts.last_mut().filter(|last| *last == ANY_DEPTH) {
+            "*".clone_into(last);
+        }
+        let first_wildcard = parts.iter().position(|part| is_pattern(part));
+        let base_length = first_wildcard.unwrap_or(parts.len().saturating_sub(1));
+        PathPattern { parts, base_length }
+    }
+
+    /// Returns the directory before the first wildcard. It may be empty.
+    pub fn base(&self) -> String {
+        self.parts[..self.base_length].join("/")
+    }
+
+    /// Returns whether `name` matches, or is below a directory that matches.
+    pub fn covers(&self, name: &str) -> bool {
+        let mut states = self.states_from([0]);
+        components(name).any(|part| {
+            states = self.advance(&states, &os_text::decode(part));
+            states.contains(&self.parts.len())
+        })
+    }
+
+    /// Searches the user's directory `dir`, and passes `visit` the path of each match, relative to
+    /// [`PathPattern::base`]. No link below the base is followed.
+    ///
+    /// # Errors
+    /// The search is incomplete.
+    pub fn search_directory(
+        &self,
+        dir: &Path,
+        steps_left: &mut u64,
+        visit: impl FnMut(Vec<u8>) -> ControlFlow<()>,
+    ) -> Result<(), SearchError> {
+        let dir = File::open(dir).map_err(SearchError::Io)?;
+        let base = format!("./{}", self.base());
+        match rustix::fs::openat(dir, &*os_text::decode(&base), DIRECTORY, Mode::empty()) {
+            Ok(base) => self.search(base.as_fd(), steps_left, visit),
+            Err(Errno::NOENT | Errno::NOTDIR) => Ok(()),
+            Err(error) => Err(SearchError::Io(error.into())),
+        }
+    }
+
+    /// Returns whether a complete search of the user's directory `dir` finds no match.
+    pub fn matches_nothing_in(&self, dir: &Path, steps_left: &mut u64) -> bool {
+        let mut is_found = false;
+        let searched = self.search_directory(dir, steps_left, |_| {
+            is_found = true;
+            ControlFlow::Break(())
+        });
+        searched.is_ok() && !is_found
+    }
+
+    /// Searches the opened base directory. Enters neither links, mount points, nor matches.
+    pub(crate) fn search(
+        &self,
+        base: BorrowedFd<'_>,
+        steps_left: &mut u64,
+        mut visit: impl FnMut(Vec<u8>) -> ControlFlow<()>,
+    ) -> Result<(), SearchError> {
+        let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+        let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
+        let mut pending = vec![(Vec::new(), 0, self.states_from([self.base_length]))];
+        let mut is_stopped = false;
+        while let Some((prefix, depth, states)) = pending.pop().filter(|_| !is_stopped) {
+            if prefix.len() > PATH_BYTES_MAX {
+                return Err(SearchError::TooLarge);
+            }
+            let path: &[u8] = prefix.strip_suffix(b"/").unwrap_or(b".");
+            let dir = match open_within(base, path, DIRECTORY, within) {
+                Ok(dir) => dir,
+                Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::XDEV | Errno::ACCESS) => {
+                    continue;
+                }
+                Err(error) => return Err(SearchError::Io(error.into())),
+            };
+            let listed = read_entries(dir.as_fd(), &mut buffer, |entry, kind| {
+                let mut steps = states.len();
+                let next = self.advance(&states, entry.to_bytes());
+                if next.contains(&self.parts.len()) {
+                    is_stopped = visit([&prefix, entry.to_bytes()].concat()).is_break();
+                } else if !next.is_empty()
+                    && matches!(kind, FileType::Directory | FileType::Unknown)
+                {
+                    steps += depth;
+                    pending.push(([&prefix, entry.to_bytes(), b"/"].concat(), depth + 1, next));
+                }
+                *steps_left = steps_left.saturating_sub(steps as u64);
+                !is_stopped && *steps_left > 0
+            });
+            listed.map_err(SearchError::Io)?;
+            if *steps_left == 0 {
+                return Err(SearchError::TooLarge);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the states that follow `states` after the component `name`.
+    fn advance(&self, states: &[usize], name: &[u8]) -> Vec<usize> {
+        let text = os_text::encode_except(name, is_special);
+        self.states_from(states.iter().filter_map(|&state| {
+            let part = self.parts.get(state)?;
+            if part == ANY_DEPTH {
+                return (!name.starts_with(b".")).then_some(state);
+            }
+            let is_match =
+                *os_text::decode(part) == *name || (is_pattern(part) && matches(part, &text));
+            is_match.then_some(state + 1)
+        }))
+    }
+
+    /// Returns `reached`, and the states in which a `**` among them has matched nothing more.
+    fn states_from(&self, reached: impl IntoIterator<Item = usize>) -> Vec<usize> {
+        let mut states = Vec::new();
+        for state in reached {
+            states.push(state);
+            if self.parts.get(state).is_some_and(|part| part == ANY_DEPTH) {
+                states.push(state + 1);
+            }
+        }
+        states.sort_unstable();
+        states.dedup();
+        states
+    }
+}
+
+fn components(path: &str) -> impl Iterator<Item = &str> {
+    path.split('/').filter(|part| !matches!(*part, "" | "."))
+}
+
+/// Escapes control characters, as they are in the names that are matched.
+fn escape_controls(part: &str) -> String {
+    let mut escaped = String::new();
+    for character in part.chars() {
+        if character.is_control() {
+            escaped += &os_text::encode_except(character.to_string().as_bytes(), is_special);
+        } else {
+            escaped.push(character);
+        }
+    }
+    escaped
+}
+
+const ANY_DEPTH: &str = "**";
+const DIRECTORY: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_match_in_every_component() {
+        for (pattern, yes, no) in [
+            (
+                "out/*/stats",
+                "out/a/stats out/a/stats/x",
+                "out/stats out/a/b/stats out/.a/stats",
+            ),
+            ("**/*.txt", "a.txt a/b/c.txt", ".git/a.txt a/b.dat"),
+            ("a/**/**/b", "a/b a/x/y/b", "b a/x"),
+            ("./a/**", "a/b a/b/c", "a b/a"),
+            ("run[1]/x", "run[1]/x run1/x", "run2/x"),
+        ] {
+            let parsed = PathPattern::new(pattern);
+            assert!(yes.split(' ').all(|name| parsed.covers(name)), "{pattern}");
+            assert!(!no.split(' ').any(|name| parsed.covers(name)), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_search_reads_each_directory_once_and_ends_with_its_steps() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(dir.path().join("a/".repeat(60))).unwrap();
+        std::os::unix::fs::symlink(".", dir.path().join("loop")).unwrap();
+        let pattern = PathPattern::new(&("**/a/".repeat(20) + "b"));
+        assert!(pattern.matches_nothing_in(dir.path(), &mut 5_000));
+        let cut = pattern.search_directory(dir.path(), &mut 100, |_| ControlFlow::Continue(()));
+        assert!(matches!(cut, Err(SearchError::TooLarge)));
+    }
+}
