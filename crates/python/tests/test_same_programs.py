@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-#: What stands in place of ``EXECUTOR`` in the programs.
-THERE = "from concurrent.futures import ProcessPoolExecutor as Executor"
+#: The import that the programs have, and the one that replaces it.
 HERE = "from muster import Executor"
+THERE = "from concurrent.futures import ProcessPoolExecutor as Executor"
 
 PROGRAMS = sorted(Path(__file__).with_name("programs").glob("*.py"))
 
@@ -24,7 +24,7 @@ def run(program: Path, executor: str) -> dict[str, object]:
     place = Path(program.stem)
     place.mkdir()
     # The same path for both, since messages name it.
-    (place / "program.py").write_text(program.read_text().replace("EXECUTOR", executor))
+    (place / "program.py").write_text(program.read_text().replace(HERE, executor))
     words = [sys.executable, "program.py"]
     # Or lines of several processes would be mixed there.
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}
@@ -54,7 +54,8 @@ def test_a_program_does_the_same(program: Path, home: Path) -> None:
         pytest.importorskip(needed[1])
     since = re.match(r"# since 3\.(\d+)", program.read_text())
     if since is not None and sys.version_info < (3, int(since[1])):
-        pytest.skip("the library has less")
+        pytest.skip(f"it needs Python 3.{since[1]}")
+    assert HERE in program.read_text().splitlines()
     assert run(program, HERE) == run(program, THERE)
 
 

@@ -1,4 +1,4 @@
-EXECUTOR
+from muster import Executor
 
 executor = Executor(1)
 future = executor.submit(abs, -1)

@@ -1,5 +1,6 @@
 from concurrent.futures import as_completed, wait
-EXECUTOR
+
+from muster import Executor
 
 
 def square(number):

@@ -1,4 +1,4 @@
-EXECUTOR
+from muster import Executor
 
 ended = []
 with Executor(1) as executor:

@@ -1,4 +1,4 @@
-EXECUTOR
+from muster import Executor
 
 
 class Point:

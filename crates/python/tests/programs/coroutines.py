@@ -1,5 +1,6 @@
 import asyncio
-EXECUTOR
+
+from muster import Executor
 
 
 def cube(number):

@@ -1,5 +1,6 @@
 import os
-EXECUTOR
+
+from muster import Executor
 
 os.mkdir("below")
 os.chdir("below")

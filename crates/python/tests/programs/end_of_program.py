@@ -1,7 +1,7 @@
 import atexit
 import time
 
-EXECUTOR
+from muster import Executor
 
 
 def tell():

@@ -1,6 +1,7 @@
 import collections
 import enum
-EXECUTOR
+
+from muster import Executor
 
 Sample = collections.namedtuple("Sample", "name state")
 

@@ -1,5 +1,6 @@
 import os
-EXECUTOR
+
+from muster import Executor
 
 os.environ["SAMPLE"] = "blue"
 os.environ.pop("LANG", None)

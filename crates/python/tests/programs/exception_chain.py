@@ -1,4 +1,4 @@
-EXECUTOR
+from muster import Executor
 
 
 def read(name):

@@ -1,5 +1,6 @@
 from pathlib import Path
-EXECUTOR
+
+from muster import Executor
 
 Path("data").mkdir()
 for number in range(4):

@@ -1,5 +1,6 @@
 import functools
-EXECUTOR
+
+from muster import Executor
 
 
 @functools.singledispatch

@@ -1,4 +1,4 @@
-EXECUTOR
+from muster import Executor
 
 table = {number: number**2 for number in range(200_000)}
 

@@ -1,5 +1,6 @@
 import hashlib
-EXECUTOR
+
+from muster import Executor
 
 
 def turn(data):

@@ -1,7 +1,7 @@
 import decimal
-import locale
 import sys
-EXECUTOR
+
+from muster import Executor
 
 decimal.getcontext().prec = 40
 sys.setrecursionlimit(5000)

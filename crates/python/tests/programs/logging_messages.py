@@ -1,5 +1,6 @@
 import logging
-EXECUTOR
+
+from muster import Executor
 
 logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s %(message)s")
 log = logging.getLogger("work")

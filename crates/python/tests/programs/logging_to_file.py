@@ -1,5 +1,6 @@
 import logging
-EXECUTOR
+
+from muster import Executor
 
 logging.basicConfig(filename="run.log", level=logging.WARNING, format="%(message)s")
 

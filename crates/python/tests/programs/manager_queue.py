@@ -1,5 +1,6 @@
 import multiprocessing
-EXECUTOR
+
+from muster import Executor
 
 
 def produce(queue, number):

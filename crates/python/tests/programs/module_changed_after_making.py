@@ -1,8 +1,9 @@
 from pathlib import Path
-EXECUTOR
+
+from muster import Executor
 
 Path("model.py").write_text("options = {'depth': 1}\nscale = 1\n\n\ndef run(x):\n    return x * scale, options\n")
-import model
+import model  # noqa: E402 - the line above writes the module
 
 executor = Executor(1)
 model.scale = 10

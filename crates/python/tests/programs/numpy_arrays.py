@@ -1,6 +1,6 @@
 # needs numpy
 import numpy
-EXECUTOR
+from muster import Executor
 
 weights = numpy.arange(5.0)
 numpy.set_printoptions(precision=2)

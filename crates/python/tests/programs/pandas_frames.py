@@ -1,6 +1,6 @@
 # needs pandas
 import pandas
-EXECUTOR
+from muster import Executor
 
 frame = pandas.DataFrame({"group": list("aabb"), "value": [1, 2, 3, 4]})
 

@@ -1,5 +1,6 @@
 import math
-EXECUTOR
+
+from muster import Executor
 
 math.tau = 6
 

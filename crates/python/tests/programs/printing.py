@@ -1,5 +1,6 @@
 import sys
-EXECUTOR
+
+from muster import Executor
 
 
 def speak(number):

@@ -1,5 +1,6 @@
 import functools
-EXECUTOR
+
+from muster import Executor
 
 
 @functools.lru_cache(maxsize=None)

@@ -1,6 +1,7 @@
 import os
 import sys
-EXECUTOR
+
+from muster import Executor
 
 os.mkdir("lib")
 with open("lib/late.py", "w") as file:

@@ -1,5 +1,6 @@
 import multiprocessing
-EXECUTOR
+
+from muster import Executor
 
 counter = multiprocessing.Value("i", 0)
 

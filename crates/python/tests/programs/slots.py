@@ -1,6 +1,6 @@
 import dataclasses
-import sys
-EXECUTOR
+
+from muster import Executor
 
 
 class Pair:

@@ -1,5 +1,6 @@
 import subprocess
-EXECUTOR
+
+from muster import Executor
 
 
 def run(word):

@@ -1,5 +1,6 @@
 import threading
-EXECUTOR
+
+from muster import Executor
 
 
 def work(number):

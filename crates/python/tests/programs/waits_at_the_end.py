@@ -1,5 +1,6 @@
 import time
-EXECUTOR
+
+from muster import Executor
 
 
 def late(number):

@@ -1,5 +1,6 @@
 import warnings
-EXECUTOR
+
+from muster import Executor
 
 warnings.simplefilter("always")
 

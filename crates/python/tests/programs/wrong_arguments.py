@@ -1,5 +1,5 @@
 # since 3.11
-EXECUTOR
+from muster import Executor
 
 for arguments in ({"max_workers": 0}, {"initializer": 3}, {"max_tasks_per_child": 0}):
     try:
