@@ -16,7 +16,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 GLIBC = "2.28"
-TOOLS = ["maturin>=1.9,<2", "ziglang>=0.13", "cargo-zigbuild>=0.20", "swig>=4.1,<5"]
+TOOLS = ["maturin==1.16.0", "ziglang==0.17.1", "cargo-zigbuild==0.24.1", "swig==4.5.1"]
 
 
 def main() -> None:
