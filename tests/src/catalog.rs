@@ -384,7 +384,7 @@ fn a_single_replica_that_is_killed_loses_no_acknowledged_write() {
 /// C1, C2: the history of each key is linearizable while hosts are disconnected.
 #[test]
 fn histories_are_linearizable_while_replicas_are_disconnected() {
-    let Some(net) = Net::new(3) else {
+    let Some(net) = Net::create_or_skip(3) else {
         return;
     };
     let fixture = Fixture::new();

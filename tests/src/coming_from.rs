@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+
+use muster_testkit::{require_program, skip};
 
 use crate::exec::script;
 use crate::fixture::{Fixture, finished};
@@ -60,14 +61,13 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     found.collect()
 }
 
-/// Returns whether a program can be used. `sbatch` needs a cluster as well.
-fn is_usable(program: &str) -> bool {
-    let script = match program {
-        "sbatch" => "sinfo",
-        _ => "command -v \"$0\"",
-    };
-    let found = Command::new("sh").args(["-c", script, program]).output();
-    found.expect("sh runs").status.success()
+/// Returns whether a program can be used. `sbatch` needs a cluster that `SLURM_CONF` names.
+fn is_usable_or_skip(program: &str) -> bool {
+    if program == "sbatch" && std::env::var_os("SLURM_CONF").is_none() {
+        skip(program, "SLURM_CONF names no Slurm cluster");
+        return false;
+    }
+    require_program(program, program)
 }
 
 #[test]
@@ -78,8 +78,7 @@ fn both_commands_of_a_line_do_the_same() {
     for (number, (theirs, ours)) in pairs.iter().enumerate() {
         let program = ["parallel", "sbatch", "xargs", "make"];
         let program = program.into_iter().find(|program| theirs.contains(program));
-        if !is_usable(program.expect("a known program")) {
-            println!("skipped, for its program cannot be used: {theirs}");
+        if !is_usable_or_skip(program.expect("a known program")) {
             continue;
         }
         let run = |side: &str, text: &str| {

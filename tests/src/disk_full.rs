@@ -1,6 +1,6 @@
 //! M6, X7: work continues when a full disk has space again.
 //!
-//! The disk is a small tmpfs. Only root may mount one; for other users these tests print that they are skipped.
+//! The disk is a small tmpfs. Only root may mount one.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use muster_proto::Time;
+use muster_testkit::{require_root, skip};
 use muster_transport::clock::Clock;
 use serde_json::Value;
 
@@ -21,8 +22,11 @@ struct Disk {
 }
 
 impl Disk {
-    /// Mounts a file system of `mebibytes`. Prints that the test is skipped if this is not permitted.
-    fn mount(at: PathBuf, mebibytes: u32) -> Option<Disk> {
+    /// Mounts a file system of `mebibytes`.
+    fn mount_or_skip(at: PathBuf, mebibytes: u32) -> Option<Disk> {
+        if !require_root("mounting a disk") {
+            return None;
+        }
         fs::create_dir_all(&at).expect("a directory");
         let size = format!("mode=700,size={mebibytes}m");
         let mounted = Command::new("mount")
@@ -32,7 +36,7 @@ impl Disk {
         if mounted.is_ok_and(|status| status.success()) {
             return Some(Disk { at });
         }
-        println!("skipped: no file system can be mounted here");
+        skip("mounting a disk", "mounts are refused");
         None
     }
 
@@ -60,7 +64,7 @@ impl Drop for Disk {
 #[test]
 fn a_master_with_a_full_disk_loses_no_result() {
     let fixture = Fixture::new();
-    let Some(disk) = Disk::mount(fixture.path("master-p"), 32) else {
+    let Some(disk) = Disk::mount_or_skip(fixture.path("master-p"), 32) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -116,7 +120,7 @@ fn a_master_with_a_full_disk_loses_no_result() {
 #[test]
 fn a_master_whose_journal_is_full_refuses_submits() {
     let fixture = Fixture::new();
-    let Some(disk) = Disk::mount(fixture.path("master-p"), 96) else {
+    let Some(disk) = Disk::mount_or_skip(fixture.path("master-p"), 96) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -155,7 +159,7 @@ fn a_master_whose_journal_is_full_refuses_submits() {
 #[test]
 fn a_foreman_whose_journal_is_full_loses_no_result() {
     let fixture = Fixture::new();
-    let Some(disk) = Disk::mount(fixture.path("foreman-campus"), 96) else {
+    let Some(disk) = Disk::mount_or_skip(fixture.path("foreman-campus"), 96) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -195,7 +199,7 @@ fn a_foreman_whose_journal_is_full_loses_no_result() {
 #[test]
 fn inputs_that_exceed_the_disk_of_a_site_come_one_after_the_other() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount(fixture.path("foreman-campus"), 24) else {
+    let Some(_disk) = Disk::mount_or_skip(fixture.path("foreman-campus"), 24) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -209,7 +213,7 @@ fn inputs_that_exceed_the_disk_of_a_site_come_one_after_the_other() {
 #[test]
 fn inputs_that_exceed_the_disk_of_a_worker_come_one_after_the_other() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount(fixture.path("worker-w"), 30) else {
+    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-w"), 30) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");
@@ -225,7 +229,7 @@ fn inputs_that_exceed_the_disk_of_a_worker_come_one_after_the_other() {
 #[test]
 fn a_task_whose_input_exceeds_the_disk_of_a_worker_runs_at_another() {
     let fixture = Fixture::new();
-    let Some(_disk) = Disk::mount(fixture.path("worker-small"), 6) else {
+    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-small"), 6) else {
         return;
     };
     let mut master = Daemon::master(&fixture, "p");

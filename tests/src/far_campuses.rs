@@ -4,6 +4,8 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
+use muster_testkit::{require_root, skip};
+
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running};
 use crate::wait::{LONG, SOON, until_true};
@@ -17,8 +19,11 @@ struct Campuses {
 }
 
 impl Campuses {
-    /// Makes them. Prints that the test is skipped if this is not possible.
-    fn new() -> Option<Campuses> {
+    /// Creates the networks.
+    fn create_or_skip() -> Option<Campuses> {
+        if !require_root("creating networks") {
+            return None;
+        }
         let number = 101 + std::process::id() % 60 * 2;
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/campuses.py");
         let mut script = Command::new("python3")
@@ -37,7 +42,10 @@ impl Campuses {
         };
         let is_made = campuses.answer() == "ready\n";
         if !is_made {
-            println!("skipped: no network can be made here; it needs root, iproute2 and nftables");
+            skip(
+                "creating networks",
+                "it needs network namespaces, iproute2 and nftables",
+            );
         }
         is_made.then_some(campuses)
     }
@@ -72,7 +80,7 @@ impl Drop for Campuses {
 /// Links survive a firewall that changes its mind, and tasks run once.
 #[test]
 fn work_goes_on_through_nat_a_proxy_and_a_firewall_that_changes() {
-    let Some(mut campuses) = Campuses::new() else {
+    let Some(mut campuses) = Campuses::create_or_skip() else {
         return;
     };
     let mut fixture = Fixture::with_idle_timeout(Duration::from_secs(2));

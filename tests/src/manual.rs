@@ -33,8 +33,8 @@ fn commands(page: &str) -> String {
 }
 
 /// Runs the commands of a page in `directory` of a tree that has the examples. Returns what they print.
-fn run_page(page: &str, directory: &str) -> Option<String> {
-    let prefix = net::loopback_only()?;
+fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
+    let prefix = net::loopback_only_or_skip()?;
     let fixture = Fixture::new();
     for example in ["first-steps", "planning", "workflows", "workflows/digits"] {
         let examples = fixture.work().join("examples").join(example);
@@ -69,17 +69,17 @@ fn run_page(page: &str, directory: &str) -> Option<String> {
 
 #[test]
 fn the_readme_runs_as_typed() {
-    run_page(include_str!("../../README.md"), ".");
+    run_page_or_skip(include_str!("../../README.md"), ".");
 }
 
 #[test]
 fn the_manual_runs_as_typed() {
-    run_page(include_str!("../../docs/manual.md"), "examples/first-steps");
+    run_page_or_skip(include_str!("../../docs/manual.md"), "examples/first-steps");
 }
 
 #[test]
 fn the_page_about_the_catalog_runs_as_typed() {
-    run_page(
+    run_page_or_skip(
         include_str!("../../docs/catalog.md"),
         "examples/first-steps",
     );
@@ -87,7 +87,7 @@ fn the_page_about_the_catalog_runs_as_typed() {
 
 #[test]
 fn the_page_about_workflows_runs_as_typed() {
-    run_page(
+    run_page_or_skip(
         include_str!("../../docs/workflows.md"),
         "examples/workflows",
     );
@@ -95,7 +95,7 @@ fn the_page_about_workflows_runs_as_typed() {
 
 #[test]
 fn the_page_about_the_simulator_runs_as_typed() {
-    run_page(
+    run_page_or_skip(
         include_str!("../../docs/simulator.md"),
         "examples/first-steps",
     );
@@ -105,7 +105,7 @@ fn the_page_about_the_simulator_runs_as_typed() {
 #[test]
 fn the_questions_about_planning_have_the_answers_of_the_page() {
     let page = include_str!("../../docs/planning.md");
-    let Some(printed) = run_page(page, ".") else {
+    let Some(printed) = run_page_or_skip(page, ".") else {
         return;
     };
     let answers = page.split("\n```text\n").skip(1);

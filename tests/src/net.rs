@@ -1,8 +1,10 @@
 //! Simulated hosts: network namespaces on one bridge, each of which can be disconnected.
 //!
-//! They need root and iproute2. Without these, a test prints that it is skipped.
+//! They need iproute2, and the bridge needs root.
 
 use std::process::{Command, Stdio};
+
+use muster_testkit::{require_root, skip};
 
 /// A network of some hosts.
 pub struct Net {
@@ -11,14 +13,20 @@ pub struct Net {
 }
 
 impl Net {
-    /// Makes a network. Prints that the test is skipped if this is not possible.
-    pub fn new(hosts: u8) -> Option<Net> {
+    /// Creates a network.
+    pub fn create_or_skip(hosts: u8) -> Option<Net> {
+        if !require_root("creating a network") {
+            return None;
+        }
         // Tests that run at the same time have different networks.
         let number = std::process::id() % 60_000;
         let net = Net { number, hosts };
         let is_made = net.make();
         if !is_made {
-            println!("skipped: no network can be made here");
+            skip(
+                "creating a network",
+                "it needs network namespaces and iproute2",
+            );
         }
         is_made.then_some(net)
     }
@@ -101,25 +109,26 @@ impl Drop for Net {
     }
 }
 
-/// Returns the words before a command that runs on a host with nothing but a loopback interface. Prints that the test is skipped if
-/// this is not possible.
-pub fn loopback_only() -> Option<Vec<String>> {
-    let words = [
-        "unshare",
-        "--net",
-        "sh",
-        "-c",
-        "ip link set lo up && exec \"$@\"",
-        "sh",
-    ];
-    let words = words.map(str::to_owned).to_vec();
+/// Returns the words before a command that runs on a host with nothing but a loopback interface.
+pub fn loopback_only_or_skip() -> Option<Vec<String>> {
+    let line = if rustix::process::geteuid().is_root() {
+        r#"unshare --net sh -c 'ip link set lo up && exec "$@"' sh"#
+    } else {
+        // The command keeps its user id, and none of the capabilities of the user namespace.
+        r#"unshare --net --map-current-user --keep-caps sh -c
+           'ip link set lo up && exec setpriv --inh-caps=-all --ambient-caps=-all "$@"' sh"#
+    };
+    let words = shlex::split(line).expect("each quote has its end");
     let tried = Command::new(&words[0])
         .args(&words[1..])
         .arg("true")
         .output();
     let is_possible = tried.is_ok_and(|tried| tried.status.success());
     if !is_possible {
-        println!("skipped: no network namespace can be made here");
+        skip(
+            "a host of its own",
+            "it needs user and network namespaces, and iproute2",
+        );
     }
     is_possible.then_some(words)
 }

@@ -2,9 +2,7 @@
 //!
 //! A filter makes system calls fail, for the program under test and all that it starts. It knows the numbers of x86-64.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
+use muster_testkit::{require_root, require_unprivileged};
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
@@ -107,20 +105,15 @@ fn file_systems_without_locks_and_with_locks_of_one_host_are_good_enough() {
 
 #[test]
 fn ordinary_users_in_a_container_run_tasks() {
-    let mut fixture = Fixture::new();
-    // Others may not see the directory in which the program was built.
-    let copy = fixture.path("muster");
-    fs::copy(Fixture::binary(), &copy).expect("a disk");
-    let everyone = fs::Permissions::from_mode(0o755);
-    fs::set_permissions(fixture.path(""), everyone).expect("ours");
-    let mut owned = Command::new("chown");
-    owned.arg("-R").arg("65534:65534").arg(fixture.path(""));
-    assert!(owned.status().expect("POSIX has it").success());
-    let mut before = filter("namespaces");
-    let user = "setpriv --reuid=65534 --regid=65534 --clear-groups".split(' ');
-    before.extend(user.map(str::to_owned));
-    let start = format!("shift; exec {} \"$@\"", copy.display());
-    before.extend(["sh", "-c", &start, "sh"].map(str::to_owned));
-    fixture.set_prefix(before);
-    try_the_core(&fixture);
+    if require_unprivileged("the daemons") {
+        try_the_core(&Fixture::behind(filter("namespaces")));
+    }
+}
+
+#[test]
+fn root_runs_tasks_on_a_host_and_in_a_container() {
+    if require_root("the daemons") {
+        try_the_core(&Fixture::new());
+        try_the_core(&Fixture::behind(filter("namespaces")));
+    }
 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use muster_testkit::{require_program, require_root};
 use serde_json::Value;
 
 use crate::daemon::Daemon;
@@ -177,12 +178,12 @@ fn two_sites_do_not_both_start_workers_for_the_same_tasks() {
     assert!((4..8).contains(&count), "{count} jobs for four tasks");
 }
 
-/// Installs both systems if they are missing.
 #[test]
 fn pools_run_tasks_on_slurm_and_on_ssh_hosts() {
-    let is_debian = Path::new("/usr/bin/apt-get").exists();
-    if !rustix::process::geteuid().is_root() || !is_debian {
-        return eprintln!("skipped: only root on Debian can install Slurm and an ssh server");
+    let case = "starting the servers";
+    let programs = ["dpkg-query", "slurmctld", "slurmdbd", "sshd"];
+    if !require_root(case) || !programs.iter().all(|name| require_program(case, name)) {
+        return;
     }
     let check = Path::new(env!("CARGO_MANIFEST_DIR")).join("batch/check.py");
     let mut command = Command::new("python3");

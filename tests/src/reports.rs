@@ -6,6 +6,8 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
+use muster_testkit::require_program;
+
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, finished, sh};
 use crate::wait::{LONG, SOON, until, until_true};
@@ -93,9 +95,8 @@ fn the_history_of_a_killed_master_is_found_wherever_its_state_is() {
 
 /// Lets a real Prometheus read the metrics, where one is installed.
 fn scrape_by_prometheus(fixture: &Fixture, address: &str) {
-    let is_installed = |program| Command::new(program).arg("--version").output().is_ok();
-    if !is_installed("prometheus") {
-        return eprintln!("skipped: Prometheus is not installed");
+    if !require_program("scraping", "prometheus") {
+        return;
     }
     let config = format!(
         "global: {{ scrape_interval: 1s }}\nscrape_configs:\n- job_name: muster\n  authorization: {{ credentials: {TOKEN} }}\n  static_configs: [{{ targets: ['{address}'] }}]\n"
@@ -189,23 +190,6 @@ fn a_last_task_runs_at_a_worker_when_the_others_have_ended() {
     finished(fixture.muster(&words), SOON).ended_with(0);
     until_true("it has run", LONG, || done.exists());
     fixture.run("wait last --project p", LONG).ended_with(1);
-}
-
-/// Chromium finds no page too wide, no error of a script and no breach of a rule of accessibility.
-#[test]
-fn the_pages_are_readable_in_a_browser_on_a_desk_and_on_a_telephone() {
-    let is_debian = Path::new("/usr/bin/apt-get").exists();
-    if !rustix::process::geteuid().is_root() || !is_debian {
-        return eprintln!("skipped: only root on Debian can install Chromium");
-    }
-    let mut command = Command::new("python3");
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("browser/check.py"));
-    command.env("MUSTER_BIN", Fixture::binary());
-    let printed = finished(command, LONG).ended_with(0).stdout;
-    assert!(
-        printed.contains("6 pages are as they should be"),
-        "{printed}"
-    );
 }
 
 #[test]

@@ -98,11 +98,15 @@ def test_progress_is_shown_in_terminals_alone(federation: Federation, monkeypatc
 def test_results_become_a_table(federation: Federation) -> None:
     rows = [result.row() for result in federation.map("exit {x}", x=[0, 1]).results()]
     assert [row["exit_code"] for row in rows] == [0, 1] and rows[1]["tag"] == {"x": 1}
-    try:
-        import pandas  # noqa: F401
-    except ImportError:
-        with pytest.raises(ImportError, match="pip install pandas"):
-            muster.to_pandas([])
-    else:
-        table = federation.map("exit {x}", x=[0, 1]).to_pandas()
-        assert list(table["x"]) == [0, 1] and list(table["ok"]) == [True, False]
+
+
+def test_a_data_frame_needs_pandas(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "pandas", None)
+    with pytest.raises(ImportError, match="pip install pandas"):
+        muster.to_pandas([])
+
+
+def test_results_become_a_data_frame(federation: Federation) -> None:
+    pytest.importorskip("pandas")
+    table = federation.map("exit {x}", x=[0, 1]).to_pandas()
+    assert list(table["x"]) == [0, 1] and list(table["ok"]) == [True, False]

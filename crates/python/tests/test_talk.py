@@ -51,8 +51,8 @@ def test_the_slides_about_the_module(home: Path) -> None:
     assert Path("output.txt").read_text().strip()
 
 
-def test_distributed_convert(home: Path, convert: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PATH", f"{convert.parent}:{os.environ['PATH']}")
+@pytest.mark.skipif(shutil.which("convert") is None, reason="ImageMagick is not installed")
+def test_distributed_convert(home: Path) -> None:
     Path("images").mkdir()
     for number in range(6):
         picture(Path(f"images/{number}.png"), 40 + number, 30)
@@ -88,53 +88,11 @@ def gomodel(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return program
 
 
-@pytest.fixture(scope="session")
-def convert(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """ImageMagick's convert; where it is not and cannot be installed, a program that does the same to a PNG."""
-    if not magick() and os.geteuid() == 0 and shutil.which("apt-get") is not None:
-        words = ["apt-get", "install", "--yes", "--no-install-recommends", "imagemagick"]
-        try:
-            environment = {**os.environ, "DEBIAN_FRONTEND": "noninteractive"}
-            subprocess.run(words, capture_output=True, timeout=120, env=environment, check=False)
-        except subprocess.TimeoutExpired:
-            # A system without packages at hand.
-            pass
-    found = magick()
-    if found:
-        return Path(found)
-    program = tmp_path_factory.mktemp("convert") / "convert"
-    program.write_text(f"#!{sys.executable}\n{CONVERT}")
-    program.chmod(0o755)
-    return program
-
-
-def magick() -> str | None:
-    found = shutil.which("convert")
-    if found is None:
-        return None
-    told = subprocess.run([found, "-version"], capture_output=True, text=True, check=False)
-    return found if "ImageMagick" in told.stdout else None
-
-
-#: From PNG of 8 bits a colour without filters to PPM, as :func:`picture` writes them.
-CONVERT = """
-import struct, sys, zlib
-data = open(sys.argv[1], "rb").read()
-assert data[:8] == b"\\x89PNG\\r\\n\\x1a\\n"
-at, packed = 8, b""
-while at < len(data):
-    length, kind = struct.unpack(">I4s", data[at:at + 8])
-    body = data[at + 8:at + 8 + length]
-    if kind == b"IHDR":
-        width, height = struct.unpack(">II", body[:8])
-    if kind == b"IDAT":
-        packed += body
-    at += length + 12
-rows = zlib.decompress(packed)
-stride = 1 + 3 * width
-pixels = b"".join(rows[y * stride + 1:(y + 1) * stride] for y in range(height))
-open(sys.argv[2], "wb").write(b"P6\\n%d %d\\n255\\n" % (width, height) + pixels)
-"""
+@pytest.fixture(scope="module", autouse=True)
+def network_namespaces() -> None:
+    tried = subprocess.run([sys.executable, HERE / "alone.py", "true"], capture_output=True, check=False)
+    if tried.returncode != 0:
+        pytest.skip("network namespaces are refused")
 
 
 def picture(path: Path, width: int, height: int) -> None:

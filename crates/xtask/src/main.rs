@@ -5,6 +5,7 @@
 //! those that a change in this crate needs. `soak` repeats chaos tests and process tests for a night. `compare` measures Muster beside a
 //! bare loop and similar systems on one machine; with `--files`, beside `cp` and systems that move files; with `--python`, beside
 //! systems that run Python functions. `package` makes archives for hosts without Rust. `integrations` tests workflow systems from PyPI.
+//! `rust-tests` and `pytest` run selected tests in the same way as `test`.
 //!
 //! This package has few dependencies, because it is compiled before everything else.
 
@@ -14,6 +15,8 @@ mod cargo;
 mod clock;
 mod compare;
 mod python;
+mod runner;
+mod skips;
 mod soak;
 mod steps;
 mod suite;
@@ -22,6 +25,8 @@ mod tidy;
 const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask test            every check
        cargo xtask test CRATE      the checks that a change in one crate needs, in a minute
+       cargo xtask rust-tests ARGUMENT...   some Rust tests, such as `-p muster-tests disk_full`
+       cargo xtask pytest ARGUMENT...       some Python tests, such as `crates/capi/tests -k lua`
        cargo xtask integrations [PYTEST_OPTION...]   Snakemake, Toil, Parsl and others on Muster
        cargo xtask package [PROCESSOR...]   archives of the program, by default for x86_64
        cargo xtask soak [--seeds N] [--rounds N]
@@ -35,6 +40,9 @@ fn main() -> ExitCode {
     let ended = match words.as_slice() {
         ["tidy"] => tidy::run(),
         ["test", names @ ..] => suite::run(names),
+        ["rust-tests", selection @ ..] => suite::run_rust_tests(selection),
+        ["pytest", selection @ ..] if !selection.is_empty() => suite::run_pytest(selection),
+        [runner::SUBCOMMAND, program, arguments @ ..] => runner::run_test(program, arguments),
         ["integrations", options @ ..] => suite::run_integrations(options),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),

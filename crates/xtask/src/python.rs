@@ -5,42 +5,25 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context as _, Result, bail};
 
-use crate::cargo::{self, Artifacts};
+use crate::cargo;
+use crate::runner::Runner;
 use crate::steps::{Report, Steps, Stop};
 
 /// The packages of this workspace, from its root.
 const PACKAGES: [&str; 2] = ["crates/python", "crates/python/compat"];
 
-/// The packages that their tests need, and then those that pip would install for each build.
-const TOOLS: [&str; 8] = [
-    "ruff==0.14.*",
-    "swig>=4.1,<5",
-    "pytest>=8",
-    "pytest-xdist>=3.5",
-    "mypy>=1.11",
-    "cloudpickle>=3",
-    "maturin>=1.9,<2",
-    "setuptools>=68",
-];
+/// The arguments of pip for the pinned packages that builds and tests need.
+const TOOLS: [&str; 2] = ["--requirement", "tests/requirements.txt"];
 
 /// Tests at once. Most of them wait for processes.
 const TESTS_AT_ONCE: &str = "4";
 
 /// Installs the packages from what cargo has built, checks their types and runs their tests. Returns the line that sums these up.
-pub fn test(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
-    let venv = install(steps, artifacts, "test")?;
+pub fn test(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
+    let venv = install(steps, runner, "test")?;
     steps.run(
         "python: linter",
-        python(&venv).args([
-            "-m",
-            "ruff",
-            "check",
-            "--quiet",
-            "--config",
-            "crates/python/pyproject.toml",
-            "--exclude",
-            "programs",
-        ]),
+        python(&venv).args(["-m", "ruff", "check", "--quiet"]),
     )?;
     let here = cargo::root().join(PACKAGES[0]);
     steps.run(
@@ -53,19 +36,22 @@ pub fn test(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
         "plug-ins: types",
         python(&venv).args(["-m", "mypy", "--config-file", "integrations/mypy.ini"]),
     )?;
-    let lines = steps.read(
-        "python: tests",
-        python(&venv)
-            .args(["-m", "pytest", "--numprocesses", TESTS_AT_ONCE])
-            .current_dir(&here)
-            .env("MUSTER_BIN", &artifacts.muster),
-        Report::Stdout,
-    )?;
-    Ok(summary("python", &lines))
+    let words = ["--numprocesses", TESTS_AT_ONCE, "crates/python/tests"];
+    run_pytest(steps, "python", &venv, runner, &words)
+}
+
+/// Installs the packages, and runs the tests that pytest's arguments select.
+pub fn test_selection(
+    steps: &mut Steps,
+    runner: &Runner,
+    selection: &[&str],
+) -> Result<String, Stop> {
+    let venv = install(steps, runner, "test")?;
+    run_pytest(steps, "pytest", &venv, runner, selection)
 }
 
 /// Installs the tools and what cargo has built into the environment of this name.
-fn install(steps: &mut Steps, artifacts: &Artifacts, name: &str) -> Result<PathBuf, Stop> {
+fn install(steps: &mut Steps, runner: &Runner, name: &str) -> Result<PathBuf, Stop> {
     let venv = environment(name)?;
     steps.run("python: tools", pip_install(&venv).args(TOOLS))?;
     steps.run(
@@ -73,21 +59,21 @@ fn install(steps: &mut Steps, artifacts: &Artifacts, name: &str) -> Result<PathB
         pip_install(&venv)
             .arg("--no-build-isolation")
             .args(package_paths())
-            .env("MUSTER_BIN", &artifacts.muster)
-            .env("MUSTER_EXTENSION", &artifacts.extension),
+            .env("MUSTER_BIN", &runner.artifacts.muster)
+            .env("MUSTER_EXTENSION", &runner.artifacts.extension),
     )?;
     Ok(venv)
 }
 
 /// Installs the C libraries from what cargo has built, and runs programs in C, Perl and Lua against them.
-pub fn test_libraries(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
+pub fn test_libraries(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
     let venv = environment("test")?;
     steps.run("libraries: tools", pip_install(&venv).args(TOOLS))?;
-    run_pytest(steps, "libraries", &venv, artifacts, &["crates/capi/tests"])
+    run_pytest(steps, "libraries", &venv, runner, &["crates/capi/tests"])
 }
 
 /// Runs `sbatch` and the other commands against a master.
-pub fn test_slurm_commands(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
+pub fn test_slurm_commands(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
     let venv = environment("test")?;
     steps.run("slurm: tools", pip_install(&venv).args(TOOLS))?;
     let words = [
@@ -95,16 +81,23 @@ pub fn test_slurm_commands(steps: &mut Steps, artifacts: &Artifacts) -> Result<S
         TESTS_AT_ONCE,
         "integrations/tests/test_commands.py",
     ];
-    run_pytest(steps, "slurm", &venv, artifacts, &words)
+    run_pytest(steps, "slurm", &venv, runner, &words)
+}
+
+/// Runs the Python tests in `tests`: the pages in a browser, and the plug-in for skips.
+pub fn test_pages(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
+    let venv = environment("test")?;
+    steps.run("pages: tools", pip_install(&venv).args(TOOLS))?;
+    run_pytest(steps, "pages", &venv, runner, &["tests"])
 }
 
 /// Installs workflow systems and the plug-ins for them, and runs workflows.
 pub fn test_integrations(
     steps: &mut Steps,
-    artifacts: &Artifacts,
+    runner: &Runner,
     options: &[&str],
 ) -> Result<String, Stop> {
-    let venv = install(steps, artifacts, "integrations")?;
+    let venv = install(steps, runner, "integrations")?;
     let requirements = ["--requirement", "integrations/tests/requirements.txt"];
     steps.run(
         "integrations: install",
@@ -114,7 +107,7 @@ pub fn test_integrations(
         steps,
         "integrations",
         &venv,
-        artifacts,
+        runner,
         &[&["integrations/tests"], options].concat(),
     )
 }
@@ -123,14 +116,23 @@ fn run_pytest(
     steps: &mut Steps,
     name: &'static str,
     venv: &Path,
-    artifacts: &Artifacts,
+    runner: &Runner,
     words: &[&str],
 ) -> Result<String, Stop> {
-    let mut pytest = python(venv);
+    let plugins = cargo::root().join("tests/pytest");
+    let mut pytest = runner.command(&venv.join("bin/python"));
     pytest
-        .args(["-m", "pytest", "-q"])
+        .args(["-m", "pytest", "-q", "--rootdir=."])
+        // The user who runs the tests may be unable to write to the workspace.
+        .args(["-p", "no:cacheprovider"])
+        .args([
+            "-p",
+            "skip_log",
+            "-o",
+            &format!("pythonpath=\"{}\"", plugins.display()),
+        ])
         .args(words)
-        .env("MUSTER_BIN", &artifacts.muster);
+        .env("VIRTUAL_ENV", venv);
     add_tools(&mut pytest, venv);
     Ok(summary(
         name,

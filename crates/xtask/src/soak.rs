@@ -4,39 +4,27 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Result;
 
-use crate::cargo::{self, Artifacts};
 use crate::numbers;
+use crate::runner::Runner;
 use crate::steps::{Steps, Stop};
 use crate::suite::{self, Faults};
 
 /// Runs until something fails or all rounds are done.
 pub fn run(options: &[&str]) -> Result<ExitCode> {
     let [seeds, rounds] = numbers(options, [("--seeds", 20_000), ("--rounds", 20)])?;
-    let artifacts = cargo::artifacts()?;
+    let runner = Runner::new()?;
     let mut steps = Steps::default();
-    let ended = run_steps(&mut steps, &artifacts, seeds, rounds);
-    steps.print_times();
-    match ended {
-        Ok(()) => {
-            println!(
-                "soaked: {seeds} seeds and {rounds} rounds of process tests without a failure"
-            );
-            Ok(ExitCode::SUCCESS)
-        }
-        Err(stop) => stop.ended(),
-    }
+    let ended = run_steps(&mut steps, &runner, seeds, rounds);
+    let summary =
+        format!("soaked: {seeds} seeds and {rounds} rounds of process tests without a failure");
+    suite::finish(&steps, &runner, ended.map(|()| summary))
 }
 
-fn run_steps(
-    steps: &mut Steps,
-    artifacts: &Artifacts,
-    seeds: u64,
-    rounds: u64,
-) -> Result<(), Stop> {
+fn run_steps(steps: &mut Steps, runner: &Runner, seeds: u64, rounds: u64) -> Result<(), Stop> {
     suite::build_binary(steps)?;
-    run_chaos(steps, artifacts, "default", seeds)?;
+    run_chaos(steps, runner, "default", seeds)?;
     for (profile, part) in PROFILES {
-        run_chaos(steps, artifacts, profile, seeds / part)?;
+        run_chaos(steps, runner, profile, seeds / part)?;
     }
     // It installs batch systems, so it is for root on a host of its own.
     steps.run(
@@ -44,27 +32,18 @@ fn run_steps(
         Command::new("python3").arg("tests/batch/check.py"),
     )?;
     for round in 1..=rounds {
-        let summary = suite::run_tests(
-            steps,
-            &["--package", "muster-tests"],
-            artifacts,
-            Faults::Long,
-        )?;
+        let summary =
+            suite::run_tests(steps, &["--package", "muster-tests"], runner, Faults::Long)?;
         println!("round {round} of {rounds}: {summary}");
     }
     Ok(())
 }
 
 /// Runs the simulator's chaos tests over `seeds` seeds of a profile.
-fn run_chaos(
-    steps: &mut Steps,
-    artifacts: &Artifacts,
-    profile: &str,
-    seeds: u64,
-) -> Result<(), Stop> {
+fn run_chaos(steps: &mut Steps, runner: &Runner, profile: &str, seeds: u64) -> Result<(), Stop> {
     steps.run(
         &format!("chaos: {profile}"),
-        Command::new(&artifacts.muster)
+        Command::new(&runner.artifacts.muster)
             .args(["sim", "chaos", "--profile", profile, "--seeds"])
             .arg(seeds.to_string()),
     )

@@ -107,13 +107,14 @@ impl Steps {
             return Ok(());
         }
         eprintln!("xtask: the step \"{name}\" failed ({status}); the steps after it were not run.");
-        // A step that died of a signal has no code of its own.
-        let code = status
-            .code()
-            .and_then(|code| u8::try_from(code).ok())
-            .unwrap_or(1);
-        Err(Stop::Failed(ExitCode::from(code)))
+        Err(Stop::Failed(exit_code(status)))
     }
+}
+
+/// Returns the exit code of a process, or 1 if a signal ended it.
+pub fn exit_code(status: ExitStatus) -> ExitCode {
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    ExitCode::from(code.unwrap_or(1))
 }
 
 fn shown(stream: impl Read) -> Result<Vec<String>> {

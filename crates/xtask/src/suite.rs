@@ -5,15 +5,16 @@
 
 use std::process::{Command, ExitCode};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 
-use crate::cargo::{self, Artifacts};
+use crate::cargo;
 use crate::python;
+use crate::runner::Runner;
 use crate::steps::{Report, Steps, Stop};
 use crate::tidy::dependencies::Graph;
 
 /// The package of the tests of real processes.
-const PROCESS_TESTS: &str = "muster-tests";
+pub const PROCESS_TESTS: &str = "muster-tests";
 /// The tests of real processes that a change in any crate of the binary must pass: federations of all kinds run tasks. Seconds.
 const QUICK_PROCESS_TESTS: &str = "topologies::";
 /// The package of the extension, which has no tests in Rust. Selected beside another package, it gives the dependencies of both the
@@ -27,32 +28,56 @@ const SLURM_COMMANDS: &str = "muster-slurm";
 /// Runs all steps, or those for the one crate that is named, and ends with a summary of the tests.
 pub fn run(names: &[&str]) -> Result<ExitCode> {
     check_tools()?;
-    let artifacts = cargo::artifacts()?;
-    let mut steps = Steps::default();
-    let ended = match names {
-        [] => test_workspace(&mut steps, &artifacts),
-        [name] => test_crate(&mut steps, &artifacts, name),
+    match names {
+        [] => run_steps(test_workspace),
+        [name] => run_steps(|steps, runner| test_crate(steps, runner, name)),
         _ => bail!("name one crate, or none for everything"),
-    };
-    finish(&steps, ended)
+    }
+}
+
+/// Runs the Rust tests that cargo's options and names of tests select.
+pub fn run_rust_tests(selection: &[&str]) -> Result<ExitCode> {
+    run_steps(|steps, runner| {
+        build_binary(steps)?;
+        let selection = [&["--package", EXTENSION], selection].concat();
+        run_tests(steps, &selection, runner, Faults::Short)
+    })
+}
+
+/// Runs the Python tests that pytest's arguments select.
+pub fn run_pytest(selection: &[&str]) -> Result<ExitCode> {
+    run_steps(|steps, runner| {
+        build_artifacts(steps)?;
+        python::test_selection(steps, runner, selection)
+    })
 }
 
 /// Runs the tests with workflow systems from PyPI.
 pub fn run_integrations(options: &[&str]) -> Result<ExitCode> {
-    let artifacts = cargo::artifacts()?;
-    let mut steps = Steps::default();
-    let words = ["build", "--workspace", "--lib", "--bins", "--examples"];
-    let ended = steps
-        .run("build", &mut cargo::command(&words))
-        .and_then(|()| python::test_integrations(&mut steps, &artifacts, options));
-    finish(&steps, ended)
+    run_steps(|steps, runner| {
+        build_artifacts(steps)?;
+        python::test_integrations(steps, runner, options)
+    })
 }
 
-fn finish(steps: &Steps, ended: Result<String, Stop>) -> Result<ExitCode> {
+fn run_steps(run: impl FnOnce(&mut Steps, &Runner) -> Result<String, Stop>) -> Result<ExitCode> {
+    let runner = Runner::new()?;
+    let mut steps = Steps::default();
+    let ended = run(&mut steps, &runner);
+    finish(&steps, &runner, ended)
+}
+
+/// Prints the times of the steps, the skipped cases and the summary. Returns the exit code.
+pub fn finish(steps: &Steps, runner: &Runner, ended: Result<String, Stop>) -> Result<ExitCode> {
     steps.print_times();
+    let are_skips_acceptable = runner.report_skips()?;
     match ended {
         Ok(summary) => {
-            println!("{summary}");
+            println!("\n{summary}");
+            ensure!(
+                are_skips_acceptable,
+                "tests were skipped that must run with CI=true"
+            );
             Ok(ExitCode::SUCCESS)
         }
         Err(stop) => stop.ended(),
@@ -75,20 +100,26 @@ pub fn build_binary(steps: &mut Steps) -> Result<(), Stop> {
     steps.run("build: muster", &mut cargo::command(&words))
 }
 
+/// Builds the program, the extension for Python and the C libraries.
+fn build_artifacts(steps: &mut Steps) -> Result<(), Stop> {
+    let words = ["build", "--workspace", "--lib", "--bins", "--examples"];
+    steps.run("build", &mut cargo::command(&words))
+}
+
 /// Runs the tests that `selection` (cargo's options and names of tests) selects, and returns one line that sums them up.
 pub fn run_tests(
     steps: &mut Steps,
     selection: &[&str],
-    artifacts: &Artifacts,
+    runner: &Runner,
     faults: Faults,
 ) -> Result<String, Stop> {
     let nextest = cargo::has_nextest();
-    let mut command = cargo::command(if nextest {
+    let mut command = runner.cargo(if nextest {
         &["nextest", "run"]
     } else {
-        &["test", "--no-fail-fast"]
+        &["test", "--no-fail-fast", "--tests"]
     });
-    command.args(selection).env("MUSTER_BIN", &artifacts.muster);
+    command.args(selection);
     match faults {
         Faults::Short => command.env_remove("MUSTER_SOAK"),
         Faults::Long => command.env("MUSTER_SOAK", "1"),
@@ -97,46 +128,30 @@ pub fn run_tests(
         let lines = steps.read("tests", &mut command, Report::Stderr)?;
         Ok(nextest_summary(&lines))
     } else {
-        // The tests of one binary share a process here. Those that fork, or count what their process does, need it for themselves.
-        // Tests of real processes do all that in other processes, and mostly wait.
-        let is_apart = selection.contains(&PROCESS_TESTS);
-        command.env("RUST_TEST_THREADS", if is_apart { "8" } else { "1" });
         let lines = steps.read("tests", &mut command, Report::Stdout)?;
         Ok(harness_summary(&lines))
     }
 }
 
-fn test_workspace(steps: &mut Steps, artifacts: &Artifacts) -> Result<String, Stop> {
+fn test_workspace(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
     steps.run("fmt", &mut cargo::command(&["fmt", "--all", "--check"]))?;
     run_clippy(steps, &["--workspace"])?;
     let words = ["build", "--workspace", "--lib", "--bins", "--tests"];
     steps.run("build", &mut cargo::command(&words))?;
-    let mut summaries = Vec::new();
-    if cargo::has_nextest() {
-        summaries.push(run_tests(
-            steps,
-            &["--workspace"],
-            artifacts,
-            Faults::Short,
-        )?);
-        // nextest runs no examples of the documentation; plain `cargo test` does.
-        let words = ["test", "--workspace", "--doc", "--quiet"];
-        steps.run("doc tests", &mut cargo::command(&words))?;
-    } else {
-        for selection in [
-            ["--workspace", "--exclude", PROCESS_TESTS],
-            ["--workspace", "--package", PROCESS_TESTS],
-        ] {
-            summaries.push(run_tests(steps, &selection, artifacts, Faults::Short)?);
-        }
-    }
-    summaries.insert(0, python::test(steps, artifacts)?);
-    summaries.insert(0, python::test_libraries(steps, artifacts)?);
-    summaries.insert(0, python::test_slurm_commands(steps, artifacts)?);
+    let rust = run_tests(steps, &["--workspace"], runner, Faults::Short)?;
+    let words = ["test", "--workspace", "--doc", "--quiet"];
+    steps.run("doc tests", &mut cargo::command(&words))?;
+    let summaries = [
+        python::test(steps, runner)?,
+        python::test_libraries(steps, runner)?,
+        python::test_slurm_commands(steps, runner)?,
+        python::test_pages(steps, runner)?,
+        rust,
+    ];
     Ok(summaries.join("\n"))
 }
 
-fn test_crate(steps: &mut Steps, artifacts: &Artifacts, name: &str) -> Result<String, Stop> {
+fn test_crate(steps: &mut Steps, runner: &Runner, name: &str) -> Result<String, Stop> {
     let graph = Graph::read(&cargo::metadata()?)?;
     let package = graph.member(name).with_context(|| {
         format!("{name} is no crate of this workspace: name one as in `ls crates`, or `tests`")
@@ -146,25 +161,23 @@ fn test_crate(steps: &mut Steps, artifacts: &Artifacts, name: &str) -> Result<St
     let selection = ["--package", package, "--package", EXTENSION];
     run_clippy(steps, &selection)?;
     if package == EXTENSION || package == LIBRARIES {
-        build_binary(steps)?;
-        let words = ["build", "--workspace", "--lib", "--examples"];
-        steps.run("build: extension", &mut cargo::command(&words))?;
+        build_artifacts(steps)?;
         if package == EXTENSION {
-            return python::test(steps, artifacts);
+            return python::test(steps, runner);
         }
-        run_tests(steps, &selection, artifacts, Faults::Short)?;
-        return python::test_libraries(steps, artifacts);
+        run_tests(steps, &selection, runner, Faults::Short)?;
+        return python::test_libraries(steps, runner);
     }
     if package == SLURM_COMMANDS {
         build_binary(steps)?;
-        run_tests(steps, &selection, artifacts, Faults::Short)?;
-        return python::test_slurm_commands(steps, artifacts);
+        run_tests(steps, &selection, runner, Faults::Short)?;
+        return python::test_slurm_commands(steps, runner);
     }
     if package == PROCESS_TESTS {
         build_binary(steps)?;
-        return run_tests(steps, &selection, artifacts, Faults::Short);
+        return run_tests(steps, &selection, runner, Faults::Short);
     }
-    let mut summary = run_tests(steps, &selection, artifacts, Faults::Short)?;
+    let mut summary = run_tests(steps, &selection, runner, Faults::Short)?;
     if graph.links("muster", package) {
         build_binary(steps)?;
         let selection = [
@@ -174,7 +187,7 @@ fn test_crate(steps: &mut Steps, artifacts: &Artifacts, name: &str) -> Result<St
             EXTENSION,
             QUICK_PROCESS_TESTS,
         ];
-        let processes = run_tests(steps, &selection, artifacts, Faults::Short)?;
+        let processes = run_tests(steps, &selection, runner, Faults::Short)?;
         summary = format!("{summary}\n{processes}");
     }
     Ok(summary)

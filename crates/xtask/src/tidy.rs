@@ -17,6 +17,7 @@ use crate::cargo;
 pub mod dependencies;
 mod documents;
 mod guarantees;
+mod skips;
 mod sources;
 
 /// One broken rule: where, and what to do about it.
@@ -95,6 +96,7 @@ fn findings() -> Result<Vec<Finding>> {
     let graph = dependencies::Graph::read(&cargo::metadata()?)?;
     let mut findings = dependencies::check(&graph);
     findings.extend(files.iter().flat_map(sources::check));
+    findings.extend(files.iter().flat_map(skips::check));
     findings.extend(documents::check(&files, &graph.outside));
     findings.extend(guarantees::check(&files));
     findings.sort();

@@ -165,8 +165,7 @@ struct Folder {
 
 impl Folder {
     fn new(name: &str) -> Folder {
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR"))
-            .join(format!("gomodel-{name}-{}", std::process::id()));
+        let path = std::env::temp_dir().join(format!("gomodel-{name}-{}", std::process::id()));
         fs::create_dir_all(&path).unwrap();
         Folder { path }
     }

@@ -10,10 +10,10 @@ use std::{fs, io};
 
 use anyhow::{Context as _, Result};
 
+use crate::runner::unprivileged::NOBODY;
+
 /// The variable with the path of the binary, for a process that was started by [`again`].
 const BINARY: &str = "MUSTER_COMPARED_BINARY";
-/// The user `nobody`.
-const NOBODY: u32 = 65_534;
 
 /// Returns the binary to compare, in a process that was started by [`again`].
 pub fn binary() -> Option<PathBuf> {

@@ -1,8 +1,7 @@
-"""Opens the pages of ``muster web`` and a report in headless Chromium: ``python3 tests/browser/check.py [DIRECTORY]``.
+"""Opens the pages of ``muster web`` and a report in headless Chromium.
 
-As root on Debian. It installs Chromium, and Selenium with axe-core in an environment of its own. Each page is opened for a desk and for a telephone,
-light and dark. None may be wider than the screen, log an error, or break a rule of accessibility. The pictures are in the directory, by default
-``target/pages``. ``MUSTER_BIN`` names the program; by default it is the one in ``target/debug``.
+Each page is opened for a desk and for a telephone, light and dark. None may be wider than the
+screen, log an error, or break a rule of accessibility. Screenshots stay in pytest's ``tmp_path``.
 """
 
 from __future__ import annotations
@@ -10,34 +9,26 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import sys
-import tempfile
 import time
-import venv
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
-PICTURES = Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "target" / "pages")
-MUSTER = os.environ.get("MUSTER_BIN", str(ROOT / "target" / "debug" / "muster"))
+import pytest
+
+MUSTER = os.environ["MUSTER_BIN"]
 TOKEN = "0123456789abcdef"
-PACKAGES = ["selenium==4.51.0", "axe-core-python==0.1.0"]
 SIZES = {"desk": (1280, 900), "telephone": (400, 800)}
 
 
-def install() -> None:
-    """Installs what is missing, and goes on in the environment that has it."""
-    if not shutil.which("chromedriver"):
-        apt = ["apt-get", "-qq", "-o", "DPkg::Lock::Timeout=300"]
-        wanted = ["install", "--yes", "--no-install-recommends", "chromium", "chromium-driver"]
-        if subprocess.run([*apt, *wanted], stdout=subprocess.DEVNULL).returncode != 0:
-            subprocess.run([*apt, "update"], stdout=subprocess.DEVNULL, check=True)
-            subprocess.run([*apt, *wanted], stdout=subprocess.DEVNULL, check=True)
-    python = ROOT / "target" / "python" / "browser" / "bin" / "python"
-    if Path(sys.prefix) != python.parents[1]:
-        if not python.exists():
-            venv.create(python.parents[1], with_pip=True)
-        subprocess.run([str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check", *PACKAGES], check=True)
-        os.execv(python, [str(python), __file__, str(PICTURES)])
+@pytest.mark.skipif(not (shutil.which("chromium") and shutil.which("chromedriver")), reason="chromium or chromedriver is not installed")
+def test_the_pages_are_readable_on_a_desk_and_on_a_telephone(tmp_path: Path) -> None:
+    pytest.importorskip("selenium")
+    project = Project(tmp_path)
+    try:
+        pages = links(project)
+        assert len(pages) == 6
+        assert check(pages, tmp_path) == []
+    finally:
+        project.stop()
 
 
 class Project:
@@ -95,7 +86,7 @@ def links(project: Project) -> dict[str, str]:
     return {**pages, "report": (project.home / "report.html").as_uri()}
 
 
-def check(pages: dict[str, str], profile: Path) -> list[str]:
+def check(pages: dict[str, str], directory: Path) -> list[str]:
     """Opens each page in each size and colour. Returns what is wrong."""
     from axe_core_python import __file__ as axe
     from selenium import webdriver
@@ -103,7 +94,7 @@ def check(pages: dict[str, str], profile: Path) -> list[str]:
     options = webdriver.ChromeOptions()
     options.binary_location = shutil.which("chromium") or ""
     quiet = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"]
-    for word in [*quiet, "--disable-component-update", "--disable-sync", "--hide-scrollbars", f"--user-data-dir={profile}"]:
+    for word in [*quiet, "--disable-component-update", "--disable-sync", "--hide-scrollbars", f"--user-data-dir={directory}/chromium"]:
         options.add_argument(word)
     if os.geteuid() == 0:
         options.add_argument("--no-sandbox")
@@ -122,7 +113,7 @@ def check(pages: dict[str, str], profile: Path) -> list[str]:
                     driver.get(link)
                     time.sleep(0.3)
                     what = f"{name}-{size}-{colour}"
-                    driver.save_screenshot(str(PICTURES / f"{what}.png"))
+                    driver.save_screenshot(str(directory / f"{what}.png"))
                     wide = driver.execute_script("return document.documentElement.scrollWidth - innerWidth")
                     if wide > 0:
                         wrong.append(f"{what} is {wide} pixels too wide")
@@ -136,24 +127,3 @@ def check(pages: dict[str, str], profile: Path) -> list[str]:
     finally:
         driver.quit()
     return wrong
-
-
-def main() -> None:
-    install()
-    PICTURES.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix="muster-browser-") as home:
-        project = Project(Path(home))
-        try:
-            pages = links(project)
-            wrong = check(pages, Path(home) / "chromium")
-        finally:
-            project.stop()
-    for line in wrong:
-        print(line)
-    if wrong:
-        raise SystemExit(1)
-    print(f"{len(pages)} pages are as they should be; pictures in {PICTURES}")
-
-
-if __name__ == "__main__":
-    main()

@@ -1,0 +1,164 @@
+//! Starts each test program as the right user, and collects the cases that it skips.
+//!
+//! Cargo and nextest start test binaries through `xtask run-test`, their target runner. pytest is
+//! started through it too. Under root it runs the program as an unprivileged user. Then it repeats,
+//! as root, the tests that called `muster_testkit::require_root`.
+
+use std::env;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, ExitStatus};
+
+use anyhow::{Context as _, Result};
+use tempfile::TempDir;
+
+use self::unprivileged::Toolchains;
+use crate::cargo::{self, Artifacts};
+use crate::skips::{self, SkipLog};
+use crate::steps;
+use crate::suite::PROCESS_TESTS;
+
+mod mounts;
+pub mod unprivileged;
+
+/// The subcommand that runs one test program.
+pub const SUBCOMMAND: &str = "run-test";
+
+/// The setup that all test programs of one command share.
+pub struct Runner {
+    /// The program and the extension under test.
+    pub artifacts: Artifacts,
+    /// Holds the skip log and a copy of this program, because a build replaces the original.
+    directory: TempDir,
+    /// Set if tests run as another user.
+    toolchains: Option<Toolchains>,
+}
+
+impl Runner {
+    /// Prepares a run. If root cannot run tests as another user on this host, that is a skip.
+    pub fn new() -> Result<Self> {
+        let mut runner = Self {
+            artifacts: cargo::artifacts()?,
+            directory: TempDir::with_prefix_in("runner-", cargo::target()?)?,
+            toolchains: None,
+        };
+        fs::copy("/proc/self/exe", runner.program())?;
+        let mut log = String::new();
+        if rustix::process::geteuid().is_root() {
+            let toolchains = Toolchains::find()?;
+            match unprivileged::probe(&toolchains) {
+                Ok(()) => runner.toolchains = Some(toolchains),
+                Err(why) => {
+                    eprintln!("xtask: the tests run as root: {why:#}");
+                    log = format!("skipped\tall tests\tas an unprivileged user\t{why:#}\n");
+                }
+            }
+        }
+        fs::write(runner.log(), log)?;
+        Ok(runner)
+    }
+
+    /// Returns a command of cargo that starts its test binaries through the runner.
+    pub fn cargo(&self, arguments: &[&str]) -> Command {
+        // A list of strings in JSON is also one in TOML.
+        let words = serde_json::json!([self.program().to_string_lossy(), SUBCOMMAND]);
+        let mut command = cargo::command(arguments);
+        command.args(["--config", &format!("target.'cfg(unix)'.runner={words}")]);
+        self.set_variables(&mut command);
+        command
+    }
+
+    /// Returns a command that starts `program` through the runner.
+    pub fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new(self.program());
+        command
+            .arg(SUBCOMMAND)
+            .arg(program)
+            .current_dir(cargo::root());
+        cargo::plain(&mut command);
+        self.set_variables(&mut command);
+        command
+    }
+
+    /// Prints the skipped cases. Returns whether they are acceptable.
+    pub fn report_skips(&self) -> Result<bool> {
+        let log = SkipLog::parse(&fs::read_to_string(self.log())?)?;
+        let report = log.report(&skips::Policy::from_environment()?);
+        print!("\n{}", report.text);
+        Ok(report.is_acceptable)
+    }
+
+    fn set_variables(&self, command: &mut Command) {
+        command.env("MUSTER_BIN", &self.artifacts.muster);
+        command.env(skips::LOG_VARIABLE, self.log());
+        if let Some(toolchains) = &self.toolchains {
+            toolchains.pass_to(command);
+        }
+    }
+
+    fn program(&self) -> PathBuf {
+        self.directory.path().join("xtask")
+    }
+
+    fn log(&self) -> PathBuf {
+        self.directory.path().join("skips")
+    }
+}
+
+/// `xtask run-test PROGRAM ARGUMENT...`: runs one test program.
+pub fn run_test(program: &str, arguments: &[&str]) -> Result<ExitCode> {
+    let log = env::var_os(skips::LOG_VARIABLE).context("no skip log is set")?;
+    let package = env::var("CARGO_PKG_NAME").unwrap_or_default();
+    let new_command = || {
+        let mut command = Command::new(program);
+        // Without nextest the tests of a binary share a process. Those that fork, or count what
+        // their process does, need it for themselves. Tests of real processes mostly wait.
+        let threads = if package == PROCESS_TESTS { "8" } else { "1" };
+        command.env("RUST_TEST_THREADS", threads);
+        command
+    };
+    // The tests of this package run cargo, which needs the files of the user who builds.
+    let toolchains = Toolchains::inherited().filter(|_| package != env!("CARGO_PKG_NAME"));
+    let status = match toolchains {
+        Some(toolchains) => run_as_both_users(&toolchains, new_command, arguments, log.as_ref())?,
+        None => new_command().args(arguments).status()?,
+    };
+    if status.code().is_none() {
+        eprintln!("xtask: {program} ended with {status}");
+    }
+    Ok(steps::exit_code(status))
+}
+
+/// Runs a test program without privileges, and then those of its tests that need root.
+fn run_as_both_users(
+    toolchains: &Toolchains,
+    new_command: impl Fn() -> Command,
+    arguments: &[&str],
+    shared_log: &Path,
+) -> Result<ExitStatus> {
+    let account = unprivileged::Account::create()?;
+    let own_log = account.create_file("skips")?;
+    let mut command = new_command();
+    command.args(arguments).env(skips::LOG_VARIABLE, &own_log);
+    let status = account.run(&mut command, toolchains)?;
+
+    let lines = fs::read_to_string(own_log)?;
+    let mut shared_log = OpenOptions::new().append(true).open(shared_log)?;
+    shared_log.write_all(lines.as_bytes())?;
+    let tests = SkipLog::parse(&lines)?.tests_needing_root;
+    if tests.is_empty() {
+        return Ok(status);
+    }
+    eprintln!("Again as root:");
+    // The summary counts the results on standard output, and has these tests already.
+    let as_root = new_command()
+        .arg("--exact")
+        .args(tests)
+        .stdout(io::stderr())
+        .status()?;
+    Ok(if status.success() { as_root } else { status })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,102 @@
+//! Makes directories below a private one, such as root's home, reachable for other users.
+//!
+//! In a new mount namespace, an empty tmpfs covers each private ancestor, and the wanted directories
+//! are bound into it at their old paths. No permission changes, the other contents of the ancestor
+//! stay hidden, and other processes see no difference.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Permissions};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_bind_recursive, mount_change};
+use rustix::thread::{UnshareFlags, unshare_unsafe};
+
+/// Makes the directories reachable for the processes that the calling thread starts.
+pub fn make_reachable(directories: &[PathBuf]) -> Result<()> {
+    let paths = unreachable_paths(directories)?;
+    let Some(first) = paths.first() else {
+        return Ok(());
+    };
+    // SAFETY: only `UnshareFlags::FILES` is unsafe, because it separates the threads' descriptors.
+    unsafe { unshare_unsafe(UnshareFlags::NEWNS) }.with_context(|| {
+        format!(
+            "{} is below a private directory, and mount namespaces are refused",
+            first.display()
+        )
+    })?;
+    mount_change(
+        "/",
+        MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC,
+    )?;
+    // All are opened before any is covered.
+    let sources = paths
+        .iter()
+        .map(File::open)
+        .collect::<Result<Vec<_>, _>>()?;
+    for (path, source) in paths.iter().zip(&sources) {
+        bind(source, path).with_context(|| format!("{} cannot be mounted", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Returns whether a directory exists and every user can enter it.
+pub fn is_reachable(directory: &Path) -> bool {
+    directory.canonicalize().is_ok_and(|resolved| {
+        !directory
+            .ancestors()
+            .chain(resolved.ancestors())
+            .any(is_private)
+    })
+}
+
+fn is_private(directory: &Path) -> bool {
+    fs::metadata(directory).is_ok_and(|found| found.mode() & 0o001 == 0)
+}
+
+/// Returns the paths to bind: parents before their children, and targets before their links.
+fn unreachable_paths(directories: &[PathBuf]) -> Result<Vec<PathBuf>> {
+    let mut paths = BTreeSet::new();
+    for directory in directories.iter().filter(|path| !is_reachable(path)) {
+        // A directory that is private itself gets covered, so each of its entries is bound.
+        if is_private(directory) {
+            let entries = fs::read_dir(directory)?.flatten().map(|entry| entry.path());
+            paths.extend(entries.filter(|path| path.is_dir() || path.is_file()));
+        } else {
+            paths.insert(directory.clone());
+        }
+    }
+    let resolved = paths
+        .iter()
+        .map(fs::canonicalize)
+        .collect::<Result<BTreeSet<_>, _>>()?;
+    Ok(resolved
+        .iter()
+        .chain(paths.difference(&resolved))
+        .cloned()
+        .collect())
+}
+
+/// Covers the private ancestors of `path`, and mounts `source` there if that has hidden it.
+fn bind(source: &File, path: &Path) -> Result<()> {
+    let ancestors: Vec<&Path> = path.ancestors().skip(1).collect();
+    for ancestor in ancestors.into_iter().rev() {
+        if is_private(ancestor) {
+            mount("tmpfs", ancestor, "tmpfs", MountFlags::empty(), c"mode=755")?;
+        } else if !ancestor.exists() {
+            fs::create_dir(ancestor)?;
+            fs::set_permissions(ancestor, Permissions::from_mode(0o755))?;
+        }
+    }
+    if !path.exists() {
+        if source.metadata()?.is_dir() {
+            fs::create_dir(path)?;
+        } else {
+            File::create_new(path)?;
+        }
+        mount_bind_recursive(format!("/proc/self/fd/{}", source.as_raw_fd()), path)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,74 @@
+use std::fs::Permissions;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+
+use muster_testkit::{require_root, skip};
+
+use super::unprivileged::{Account, shared_temp_dir};
+use super::*;
+
+#[test]
+fn the_user_reaches_the_toolchains_below_a_private_directory_and_nothing_else() {
+    if !require_root("changing the user") {
+        return;
+    }
+    if !shell("unshare --mount true").status().unwrap().success() {
+        return skip("private directories", "mount namespaces are refused");
+    }
+    let base = TempDir::new_in(shared_temp_dir()).unwrap();
+    let tree = "umask 022; mkdir -p a/tool private linked; ln -s linked link
+        touch a/tool/file a/secret private/file linked/file; chmod 700 private";
+    assert!(shell(tree).current_dir(&base).status().unwrap().success());
+    fs::set_permissions(&base, Permissions::from_mode(0o700)).unwrap();
+    let toolchains =
+        toolchains_with(&["a/tool", "private", "link"].map(|name| base.path().join(name)));
+
+    let mut check = shell(
+        "cd \"$0\"; cat a/tool/file private/file link/file; test ! -e a/secret; touch ~/file
+        test \"$(id -u) $(id -G)\" = '65534 65534'; grep -qx 'CapEff:.0*' /proc/self/status",
+    );
+    let status = Account::create()
+        .unwrap()
+        .run(check.arg(base.path()), &toolchains);
+
+    assert!(status.unwrap().success());
+    assert_eq!(fs::metadata(&base).unwrap().mode() & 0o777, 0o700);
+    assert!(base.path().join("a/secret").exists(), "no mount is left");
+}
+
+#[test]
+fn only_tests_that_need_root_get_it_and_a_failure_of_either_run_counts() {
+    if !require_root("changing the user") {
+        return;
+    }
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let asks = r#"printf 'needs-root\tdisks::full\tcase\t\n' >> "$MUSTER_SKIP_LOG""#;
+    for (as_user, as_root, wanted) in [
+        ("true", "exit 3", 0),
+        (asks, r#"test "$0 $*" = '--exact disks::full'"#, 0),
+        (asks, "exit 3", 3),
+        (&format!("{asks}; exit 4"), "true", 4),
+    ] {
+        let script = format!("if [ $(id -u) = 0 ]; then {as_root}; else {as_user}; fi");
+        let status = run_as_both_users(
+            &toolchains_with(&["/".into()]),
+            || shell(&script),
+            &[],
+            log.path(),
+        );
+        assert_eq!(status.unwrap().code(), Some(wanted), "{script}");
+    }
+    assert_eq!(fs::read_to_string(&log).unwrap().lines().count(), 3);
+}
+
+fn toolchains_with(directories: &[PathBuf]) -> Toolchains {
+    Toolchains {
+        directories: env::join_paths(directories).unwrap(),
+        search_path: "/bin".into(),
+    }
+}
+
+fn shell(script: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-ec", script]).current_dir("/");
+    command
+}

@@ -1,0 +1,171 @@
+//! Lists the skipped test cases, and decides whether they fail the run.
+//!
+//! `muster_testkit` and the pytest plug-in `tests/pytest/skip_log.py` append to one log. A line has
+//! four tab-separated fields: event, test, case and reason. The events are `skipped`, `needs-root`,
+//! `needs-user` and `ran`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::{env, fs};
+
+use anyhow::{Context as _, Result, bail};
+
+use crate::cargo;
+
+/// The variable with the path of the log.
+pub const LOG_VARIABLE: &str = "MUSTER_SKIP_LOG";
+/// The list of the cases that the continuous integration may skip.
+const ALLOWED_FILE: &str = ".config/allowed-skips.txt";
+
+/// The contents of a log.
+#[derive(Default)]
+pub struct SkipLog {
+    /// The reason for each skipped case, by its name: `TEST` or `TEST (CASE)`.
+    reasons: BTreeMap<String, String>,
+    /// The tests that asked for root.
+    pub tests_needing_root: BTreeSet<String>,
+}
+
+/// The skips that a run accepts.
+pub enum Policy {
+    /// All, on a developer's machine.
+    Any,
+    /// Those with these names, in the continuous integration.
+    Listed(BTreeSet<String>),
+}
+
+/// The list that ends a run.
+pub struct SkipReport {
+    /// The lines to print.
+    pub text: String,
+    /// Whether the policy accepts all skips.
+    pub is_acceptable: bool,
+}
+
+impl SkipLog {
+    /// Reads a log. A case that needs a certain user is not skipped if it also ran as that user.
+    pub fn parse(text: &str) -> Result<Self> {
+        let mut log = Self::default();
+        let (mut wrong_user, mut ran) = (BTreeMap::new(), BTreeSet::new());
+        for line in text.lines() {
+            let [event, test, case, reason] = line.split('\t').collect::<Vec<_>>()[..] else {
+                bail!("the skip log has a malformed line: {line}");
+            };
+            let name = if case.is_empty() {
+                test.to_owned()
+            } else {
+                format!("{test} ({case})")
+            };
+            match event {
+                "skipped" => {
+                    log.reasons.insert(name, reason.to_owned());
+                }
+                "needs-root" => {
+                    log.tests_needing_root.insert(test.to_owned());
+                    wrong_user.insert(name, reason.to_owned());
+                }
+                "needs-user" => {
+                    wrong_user.insert(name, reason.to_owned());
+                }
+                "ran" => {
+                    ran.insert(name);
+                }
+                _ => bail!("the skip log has an unknown event: {line}"),
+            }
+        }
+        wrong_user.retain(|name, _| !ran.contains(name));
+        log.reasons.extend(wrong_user);
+        Ok(log)
+    }
+
+    /// Lists the skipped cases, and marks those that the policy refuses.
+    pub fn report(&self, policy: &Policy) -> SkipReport {
+        let mut text = format!("skipped test cases: {}\n", self.reasons.len());
+        for (name, reason) in &self.reasons {
+            let mark = if policy.accepts(name) { "SKIP" } else { "FAIL" };
+            text += &format!("  {mark} {name}: {reason}\n");
+        }
+        let is_acceptable = self.reasons.keys().all(|name| policy.accepts(name));
+        if !is_acceptable {
+            text += &format!(
+                "With CI=true a skip is a failure. Provide what the test needs (.ci/install-packages), or list it in {ALLOWED_FILE}.\n"
+            );
+        }
+        SkipReport {
+            text,
+            is_acceptable,
+        }
+    }
+}
+
+impl Policy {
+    /// Returns the policy that the variable `CI` selects.
+    pub fn from_environment() -> Result<Self> {
+        if !env::var("CI").is_ok_and(|value| value == "true") {
+            return Ok(Self::Any);
+        }
+        let list = fs::read_to_string(cargo::root().join(ALLOWED_FILE)).context(ALLOWED_FILE)?;
+        Self::parse(&list)
+    }
+
+    /// Reads lines of the form `NAME # REASON`.
+    fn parse(list: &str) -> Result<Self> {
+        let entries = list
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty() && !line.starts_with('#'));
+        let names = entries.map(|line| match line.split_once(" # ") {
+            Some((name, _reason)) => Ok(name.trim().to_owned()),
+            None => bail!("{ALLOWED_FILE} gives no reason for {line}"),
+        });
+        names.collect::<Result<_>>().map(Self::Listed)
+    }
+
+    fn accepts(&self, name: &str) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Listed(names) => names.contains(name),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_case_is_listed_unless_it_ran_as_the_user_that_it_needs() {
+        let log = "needs-root\ta\tone\tno root\nran\ta\tone\t\n\
+                   ran\ta\ttwo\t\nneeds-user\ta\ttwo\tno user\n\
+                   needs-root\tb\tone\tno root\n\
+                   ran\tc\tone\t\nskipped\tc\tone\tno mounts\n";
+        let report = SkipLog::parse(log).unwrap().report(&Policy::Any);
+        assert_eq!(
+            report.text,
+            "skipped test cases: 2\n  SKIP b (one): no root\n  SKIP c (one): no mounts\n"
+        );
+        assert!(report.is_acceptable);
+    }
+
+    #[test]
+    fn the_list_allows_exactly_the_cases_that_it_names() {
+        let policy = Policy::parse("# A comment.\n\na (one) # Why.\nb.py::t[x] # Why.").unwrap();
+        for (line, wanted) in [
+            ("skipped\ta\tone\twhy", true),
+            ("skipped\tb.py::t[x]\t\twhy", true),
+            ("skipped\ta\ttwo\twhy", false),
+            ("needs-root\tc\tone\twhy", false),
+        ] {
+            let report = SkipLog::parse(line).unwrap().report(&policy);
+            assert_eq!(report.is_acceptable, wanted, "{line}");
+            assert_eq!(report.text.contains("FAIL"), !wanted, "{line}");
+        }
+    }
+
+    #[test]
+    fn entries_without_a_reason_and_damaged_lines_are_errors() {
+        assert!(Policy::parse("a (one)").is_err());
+        assert!(Policy::parse("a (one) # ").is_err());
+        assert!(SkipLog::parse("skipped\ta").is_err());
+        assert!(SkipLog::parse("lost\ta\tb\tc").is_err());
+    }
+}
