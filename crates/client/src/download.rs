@@ -25,6 +25,8 @@ pub struct TaskStreams {
     pub stderr: StreamContents,
     /// The names of outputs that came in an archive.
     pub packed: Vec<String>,
+    /// All entries of that archive, links and directories included.
+    pub packed_entries: Vec<RelPath>,
 }
 
 /// Downloads the outputs of `outcomes` to the directories that `output_dir` returns, as `places` allows, and long streams to
@@ -77,7 +79,7 @@ pub async fn download(
         streams.push(TaskStreams {
             stdout: streams_list.add_stream(outcome.task, "stdout", &ran.stdout, streams_dir),
             stderr: streams_list.add_stream(outcome.task, "stderr", &ran.stderr, streams_dir),
-            packed: Vec::new(),
+            ..TaskStreams::default()
         });
     }
     streams_list.download(client).await?;
@@ -86,15 +88,22 @@ pub async fn download(
     }
     for (at, task, pack, dir) in packs {
         let (places, path) = (Arc::clone(places), pack.clone());
-        let locate = move |name: &RelPath| Some((dir.clone(), name.clone()));
-        let unpack = move || unpack_results(&path, task, &places, locate);
-        let unpacked = blocking(unpack).await.map_err(|source| ClientError::File {
+        let unpack = move || {
+            let mut entries = Vec::new();
+            let locate = |name: &RelPath| {
+                entries.push(name.clone());
+                Some((dir.clone(), name.clone()))
+            };
+            unpack_results(&path, task, &places, locate).map(|unpacked| (unpacked, entries))
+        };
+        let (unpacked, entries) = blocking(unpack).await.map_err(|source| ClientError::File {
             path: pack.clone(),
             source: Arc::new(source),
         })?;
         // What stays is removed with the directory.
         drop(std::fs::remove_file(pack));
         let names = unpacked.iter().map(|file| file.name.as_str());
+        streams[at].packed_entries = entries;
         streams[at].packed = names
             .map(|name| os_text::display(name).into_owned())
             .collect();

@@ -21,6 +21,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use muster_executor::glob::declared_need;
 use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::task::{
     Argv, Command, Dependency, DependencyKind, ExtendedProgram, FileRef, GRACE_DEFAULT, InPlace,
@@ -307,17 +308,17 @@ impl Ensemble {
         let returned = self.outputs.iter();
         let returned = returned.filter(|output| output.location == OutputLocation::Master);
         for output in returned.filter(|output| output.when != ReturnWhen::Failure) {
-            let name_of = |row: &Row| {
+            let name_of = |row: &Row, dir: String| {
                 let name = output.name.fill_with(row, escape_pattern);
-                let is_file = !is_pattern(&name) && !self.is_directory(&name, row, output_dir);
-                is_file.then(|| (output_dir.fill(row), name))
+                let is_file = !is_pattern(&name) && !self.is_directory(&name, row, &dir);
+                is_file.then_some((dir, name))
             };
             let shared = |number, name: &str| EnsembleError::SharedOutput {
                 number,
                 name: os_text::display(name).into_owned(),
             };
             if !output.name.has_placeholders() && !output_dir.has_placeholders() {
-                match name_of(&Row::empty()) {
+                match name_of(&Row::empty(), self.fill(output_dir, 0)) {
                     Some((_, name)) => return Err(shared(0, &name)),
                     None => continue,
                 }
@@ -327,7 +328,7 @@ impl Ensemble {
                 let Some(row) = self.sandbox_row(at) else {
                     break;
                 };
-                if let Some(place) = name_of(&row)
+                if let Some(place) = name_of(&row, self.fill(output_dir, at))
                     && !seen.insert(blake3::hash(format!("{}/{}", place.0, place.1).as_bytes()))
                 {
                     return Err(shared(row.number, &place.1));
@@ -339,8 +340,8 @@ impl Ensemble {
 
     /// Returns whether an output is known to be a directory, in which tasks may write files of their own: it ends in a slash, is
     /// one here, or the command writes into it.
-    fn is_directory(&self, name: &str, row: &Row, output_dir: &PlaceholderText) -> bool {
-        let here = local_path(&output_dir.fill(row)).join(local_path(name));
+    fn is_directory(&self, name: &str, row: &Row, output_dir: &str) -> bool {
+        let here = local_path(output_dir).join(local_path(name));
         let inside = format!("{}/", name.trim_end_matches('/'));
         let command = self.command_pattern.fill(row);
         name.ends_with('/') || command.iter().any(|word| word.contains(&inside)) || here.is_dir()
@@ -355,9 +356,11 @@ impl Ensemble {
         let returned = self.outputs.iter();
         let returned = returned.filter(|output| output.location == OutputLocation::Master);
         for output in returned.filter(|_| self.in_place.is_none()) {
-            for row in (0..PLACES_CHECKED_MAX).map_while(|at| self.sandbox_row(at)) {
-                let path =
-                    local_path(&output_dir.fill(&row)).join(local_path(&output.name.fill(&row)));
+            for (at, row) in
+                (0..PLACES_CHECKED_MAX).map_while(|at| Some((at, self.sandbox_row(at)?)))
+            {
+                let path = local_path(&self.fill(output_dir, at))
+                    .join(local_path(&output.name.fill(&row)));
                 if let Some(dir) = path.parent()
                     && seen.insert(dir.to_owned())
                 {
@@ -502,6 +505,10 @@ impl Ensemble {
         } else {
             let mut words = self.command_pattern.fill(&sandbox_row);
             if !self.own_environment.is_empty() {
+                // `env` would take such a program for a variable.
+                if words[0].contains('=') {
+                    words.splice(0..0, ["sh", "-c", r#"exec "$0" "$@""#].map(str::to_owned));
+                }
                 let variables = self.own_environment.iter();
                 let variables =
                     variables.map(|(name, value)| format!("{name}={}", value.fill(row)));
@@ -564,10 +571,23 @@ impl Ensemble {
         row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
     }
 
-    /// Fills a text of [`Ensemble::parse_placeholders`] for the task at `at`, counted from 0.
+    /// Fills a path on this host, from [`Ensemble::parse_placeholders`], for the task at `at`,
+    /// counted from 0.
     pub fn fill(&self, text: &PlaceholderText, at: u64) -> String {
-        let row = self.sandbox_row(at);
-        row.map_or_else(String::new, |row| text.fill(&row))
+        if !text.has_placeholders() {
+            return text.fill(&Row::empty());
+        }
+        let rows = self.sources.row(at).zip(self.sandbox_row(at));
+        rows.map_or_else(String::new, |(row, sandbox_row)| {
+            text.fill_local(&row, &sandbox_row)
+        })
+    }
+
+    /// Returns the name or pattern that an output option has for the task at `at`, counted from 0.
+    pub fn fill_output(&self, name: &str, at: u64) -> String {
+        let row = self.sandbox_row(at).unwrap_or_else(Row::empty);
+        self.parse_placeholders(name)
+            .fill_with(&row, escape_pattern)
     }
 
     fn sandbox_row(&self, at: u64) -> Option<Row> {
@@ -595,6 +615,7 @@ impl OutputOption {
         let text = self.name.fill_with(row, escape_pattern);
         // A pattern may match nothing, and a failed task may not have written everything.
         let need = match self.when {
+            _ if is_pattern(&text) && !in_place => declared_need(&text),
             ReturnWhen::Failure => OutputNeed::Optional,
             ReturnWhen::Always | ReturnWhen::Success if is_pattern(&text) => OutputNeed::Optional,
             ReturnWhen::Always | ReturnWhen::Success => self.need,

@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use muster_proto::{InvalidPath, RelPath, os_text};
 
+pub use muster_executor::glob::is_pattern;
+
 /// Parses a name in the sandbox. Empty and `.` components are dropped; absolute paths and `..` are errors.
 ///
 /// # Errors
@@ -24,11 +26,6 @@ pub fn parse_sandbox_path(text: &str) -> Result<RelPath, InvalidPath> {
         true => RelPath::of_bytes(&os_text::decode(&plain)),
         false => RelPath::new(&plain),
     }
-}
-
-/// Returns whether the name of an output is a pattern, which may match any number of files.
-pub fn is_pattern(name: &str) -> bool {
-    name.contains(['*', '?', '['])
 }
 
 /// Returns the path on this host that a text names.

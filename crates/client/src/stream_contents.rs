@@ -1,8 +1,12 @@
 //! The output of a task to a standard stream: in memory if it is short, else in a file.
 
+mod spool;
+
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::PathBuf;
+
+use spool::SpooledStream;
 
 /// The bytes of one stream. If they are in a file, it is removed when this is dropped.
 #[derive(Debug)]
@@ -11,6 +15,8 @@ pub enum StreamContents {
     Memory(Vec<u8>),
     /// Many bytes, in this file.
     File(PathBuf),
+    /// Many bytes, in an unnamed file of this process.
+    Spooled(SpooledStream),
 }
 
 impl Default for StreamContents {
@@ -29,11 +35,26 @@ impl Drop for StreamContents {
 }
 
 impl StreamContents {
+    /// Returns contents that stay readable when the directory of their file is removed. Blocks
+    /// while the file is copied. If that fails, the file itself is kept.
+    pub(crate) fn into_spooled(self) -> StreamContents {
+        let StreamContents::File(path) = &self else {
+            return self;
+        };
+        match SpooledStream::copy_of(path) {
+            Ok(stream) => StreamContents::Spooled(stream),
+            Err(error) => {
+                tracing::warn!(%error, "a task's stream is readable only until its queue is closed");
+                self
+            }
+        }
+    }
+
     /// Returns the last byte, as far as it is in memory; none if there is nothing.
     pub fn last_byte(&self) -> Option<u8> {
         match self {
             StreamContents::Memory(bytes) => bytes.last().copied(),
-            StreamContents::File(_) => Some(b'\n'),
+            StreamContents::File(_) | StreamContents::Spooled(_) => Some(b'\n'),
         }
     }
 
@@ -45,6 +66,7 @@ impl StreamContents {
         match self {
             StreamContents::Memory(bytes) => sink.write_all(bytes),
             StreamContents::File(path) => io::copy(&mut File::open(path)?, sink).map(|_| ()),
+            StreamContents::Spooled(stream) => stream.write_to(sink),
         }
     }
 
@@ -56,6 +78,7 @@ impl StreamContents {
         match self {
             StreamContents::Memory(bytes) => Ok(bytes.clone()),
             StreamContents::File(path) => fs::read(path),
+            StreamContents::Spooled(stream) => stream.read(),
         }
     }
 }

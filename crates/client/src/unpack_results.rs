@@ -33,7 +33,7 @@ pub(crate) fn unpack_results(
     pack: &Path,
     task: TaskId,
     places: &Arc<ResultPlaces>,
-    locate: impl Fn(&RelPath) -> Option<(PathBuf, RelPath)>,
+    mut locate: impl FnMut(&RelPath) -> Option<(PathBuf, RelPath)>,
 ) -> io::Result<Vec<UnpackedFile>> {
     let mut archive = Archive::new(BufReader::new(File::open(pack)?));
     let mut unpacked = Vec::new();

@@ -7,6 +7,7 @@ mod print;
 mod result_file;
 mod result_notes;
 mod shell_quote;
+mod unmatched_patterns;
 
 pub use matrix::{Matrix, MatrixFormat};
 pub use missing_part::MissingPart;
@@ -15,3 +16,4 @@ pub use print::{print, print_error, stdout_error};
 pub use result_file::ResultFile;
 pub use result_notes::{describe_notes, describe_unplaced};
 pub use shell_quote::shell_quote;
+pub use unmatched_patterns::UnmatchedPatterns;

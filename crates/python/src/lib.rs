@@ -24,7 +24,7 @@ mod _core {
     #[pymodule_export]
     use super::inputs::goes_along;
     #[pymodule_export]
-    use super::outcome::{Outcome, Written};
+    use super::outcome::{Outcome, Written, find_matches};
     #[pymodule_export]
     use super::pattern::Pattern;
     #[pymodule_export]

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use muster_client::StreamContents;
-use muster_client::queue::{EndedTask, WrittenPart};
+use muster_client::queue::{EndedTask, OutputDestination, WrittenPart};
 use muster_proto::wire::OutputSource;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -171,6 +171,12 @@ impl Outcome {
         self.0.downloaded.missing.clone()
     }
 
+    /// Patterns of outputs that match nothing that was returned.
+    #[getter]
+    fn unmatched(&self) -> Vec<String> {
+        self.0.downloaded.unmatched.clone()
+    }
+
     /// The note that was submitted with it, if an earlier process did that.
     #[getter]
     fn note(&self) -> Option<&str> {
@@ -199,9 +205,28 @@ impl Outcome {
     }
 }
 
+/// Returns the paths below `directory` that match the pattern of an output, each with the path that
+/// it gets at `destination`.
+#[pyfunction]
+pub fn find_matches(
+    py: Python<'_>,
+    pattern: String,
+    directory: PathBuf,
+    destination: PathBuf,
+) -> PyResult<Vec<(PathBuf, PathBuf)>> {
+    let output = OutputDestination {
+        name: pattern,
+        path: Some(destination),
+        required: false,
+    };
+    Ok(py.detach(|| output.find_matches(&directory))?)
+}
+
 fn read<'py>(py: Python<'py>, contents: &StreamContents) -> PyResult<Bound<'py, PyBytes>> {
     match contents {
         StreamContents::Memory(bytes) => Ok(PyBytes::new(py, bytes)),
-        StreamContents::File(_) => Ok(PyBytes::new(py, &py.detach(|| contents.read())?)),
+        StreamContents::File(_) | StreamContents::Spooled(_) => {
+            Ok(PyBytes::new(py, &py.detach(|| contents.read())?))
+        }
     }
 }

@@ -113,6 +113,19 @@ impl PlaceholderText {
         self.pieces.iter().map(fill).collect()
     }
 
+    /// Returns the text as a path on this host. A file from outside the current directory has only
+    /// its base name in `sandbox_row`, so `{//}` and `{+/}` are filled from `row`.
+    pub fn fill_local(&self, row: &Row, sandbox_row: &Row) -> String {
+        let fill = |piece: &Piece| match piece {
+            Piece::Text(plain) => plain.clone(),
+            Piece::Placeholder(placeholder) if placeholder.is_directory() => {
+                placeholder.values(row).join(" ")
+            }
+            Piece::Placeholder(placeholder) => placeholder.values(sandbox_row).join(" "),
+        };
+        self.pieces.iter().map(fill).collect()
+    }
+
     /// Returns the text as a script in which each argument of `row` is one word.
     fn fill_script(&self, row: &Row, contexts: &[Context]) -> String {
         if let [Piece::Placeholder(_)] = &self.pieces[..] {
@@ -180,6 +193,16 @@ const FIRST_MARK: u32 = 0xe000;
 const MARKS: u32 = 0x800;
 
 impl Placeholder {
+    fn is_directory(self) -> bool {
+        let (Placeholder::All(part) | Placeholder::One(_, part)) = self else {
+            return false;
+        };
+        matches!(
+            part,
+            ArgumentPart::Directory | ArgumentPart::DirectoryOrNothing
+        )
+    }
+
     fn values(self, row: &Row) -> Vec<String> {
         match self {
             Placeholder::All(part) => row.values.iter().map(|value| part.of(value)).collect(),

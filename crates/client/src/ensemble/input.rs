@@ -17,6 +17,13 @@ use crate::sandbox_path::local_path;
 /// An input option. Its texts may contain placeholders.
 #[derive(Debug)]
 pub(super) struct InputOption {
+    /// The ways to split its text into a path and a name, longest path first. At least one.
+    splits: Vec<SplitInput>,
+}
+
+/// An input whose path and name are told apart.
+#[derive(Debug)]
+struct SplitInput {
     kind: InputOptionKind,
     path: PlaceholderText,
     /// The name in the sandbox, if one is given.
@@ -41,47 +48,115 @@ pub(super) enum InputOptionKind {
 impl InputOption {
     /// The software in the file `path`.
     pub(super) fn of_software(path: &str) -> InputOption {
-        InputOption {
-            kind: InputOptionKind::Software,
-            path: PlaceholderText::new(path, &ArgumentSources::default()),
-            name: None,
-        }
+        let sources = ArgumentSources::default();
+        let splits = vec![SplitInput::new(
+            InputOptionKind::Software,
+            path,
+            None,
+            &sources,
+        )];
+        InputOption { splits }
     }
 
-    /// Parses `PATH` or `PATH=NAME`. If a file has the whole text as its path, there is no name.
+    /// Parses `PATH` or `PATH=NAME`. Both parts may contain `=`: the longest path that exists
+    /// counts, for each task anew.
     pub(super) fn parse(
         kind: InputOptionKind,
         text: &str,
         sources: &ArgumentSources,
     ) -> InputOption {
-        let split = text.rsplit_once('=').filter(|_| !local_path(text).exists());
-        let (path, name) = split.map_or((text, None), |(path, name)| (path, Some(name)));
-        InputOption {
-            kind,
-            path: PlaceholderText::new(path, sources),
-            name: name.map(|name| PlaceholderText::new(name, sources)),
+        let mut splits = vec![SplitInput::new(kind, text, None, sources)];
+        for (at, _) in text.rmatch_indices('=') {
+            splits.push(SplitInput::new(
+                kind,
+                &text[..at],
+                Some(&text[at + 1..]),
+                sources,
+            ));
         }
+        InputOption { splits }
     }
 
     /// An input called `name` that is fetched from `url`.
     pub(super) fn from_url(name: &str, url: &str, sources: &ArgumentSources) -> InputOption {
-        InputOption {
-            kind: InputOptionKind::Url,
-            path: PlaceholderText::new(url, sources),
-            name: Some(PlaceholderText::new(name, sources)),
-        }
+        let splits = vec![SplitInput::new(
+            InputOptionKind::Url,
+            url,
+            Some(name),
+            sources,
+        )];
+        InputOption { splits }
     }
 
     /// Returns whether the input differs from task to task.
     pub(super) fn has_placeholders(&self) -> bool {
-        let name = self.name.as_ref();
-        self.path.has_placeholders() || name.is_some_and(PlaceholderText::has_placeholders)
+        let SplitInput { path, name, .. } = &self.splits[0];
+        path.has_placeholders() || name.as_ref().is_some_and(PlaceholderText::has_placeholders)
     }
 
     /// Adds the file, or the files below the directory, to a sandbox.
     ///
     /// `row` fills the path, `sandbox_row` the name: there, files have their names in the sandbox.
     pub(super) fn add_to(
+        &self,
+        sandbox_files: &mut SandboxFiles,
+        input_files: &mut InputFiles,
+        row: &Row,
+        sandbox_row: &Row,
+    ) -> Result<(), EnsembleError> {
+        self.choose_split(input_files, row)
+            .add_to(sandbox_files, input_files, row, sandbox_row)
+    }
+
+    /// Returns the split whose path exists here or at a site. Otherwise returns one whose error
+    /// names the whole path.
+    fn choose_split(&self, input_files: &mut InputFiles, row: &Row) -> &SplitInput {
+        if let [only] = &self.splits[..] {
+            return only;
+        }
+        let paths = self
+            .splits
+            .iter()
+            .filter_map(|split| Some((split, split.file_path(row)?)));
+        let paths: Vec<(&SplitInput, String)> = paths.collect();
+        let here = paths.iter().find(|(_, path)| local_path(path).exists());
+        // Renamed ones first: a site is asked again for each path that it does not have.
+        let elsewhere = || {
+            paths.iter().skip(1).find(|(_, path)| {
+                FileRef::of_reference(path).is_some()
+                    || matches!(input_files.site_data(path), Some(Ok(_)))
+            })
+        };
+        here.or_else(elsewhere)
+            .or(paths.first())
+            .map_or(&self.splits[0], |(split, _)| split)
+    }
+}
+
+impl SplitInput {
+    fn new(
+        kind: InputOptionKind,
+        path: &str,
+        name: Option<&str>,
+        sources: &ArgumentSources,
+    ) -> SplitInput {
+        SplitInput {
+            kind,
+            path: PlaceholderText::new(path, sources),
+            name: name.map(|name| PlaceholderText::new(name, sources)),
+        }
+    }
+
+    /// Returns the path of the file that is read; none for a piece without a valid range.
+    fn file_path(&self, row: &Row) -> Option<String> {
+        let text = self.path.fill(row);
+        if self.kind == InputOptionKind::Piece {
+            return parse_piece(&text).map(|(whole, _)| whole.to_owned());
+        }
+        Some(text)
+    }
+
+    fn add_to(
         &self,
         sandbox_files: &mut SandboxFiles,
         input_files: &mut InputFiles,

@@ -1,18 +1,22 @@
 //! Downloads the outputs of a queue's tasks to the paths that the program chose.
 
+use std::io;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 use muster_proto::os_text;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::OutputLocation;
 use muster_proto::{RelPath, TaskId};
+use muster_transfer::store_handle::blocking;
 
 use super::outcome::{DownloadedFiles, EndedTask, OutputDestination, ReturnedOutput, TaskRecord};
 use crate::download::DownloadList;
-use crate::sandbox_path::is_pattern;
+use crate::sandbox_path::{is_pattern, local_path};
 use crate::unpack_results::unpack_results;
-use crate::{Client, ClientError, DownloadTarget};
+use crate::{Client, ClientError, DownloadTarget, StreamContents};
 
 /// Downloads the files of outcomes.
 #[derive(Debug)]
@@ -67,6 +71,7 @@ impl Downloader {
                     | ClientError::OtherProject { .. }
                     | ClientError::Version { .. }
                     | ClientError::NotAllowed(_)
+                    | ClientError::TasksLost { .. }
                     | ClientError::SubmitRefused(_)
                     | ClientError::TooLarge { .. }
                     | ClientError::InputChanged { .. } => return Err(error),
@@ -74,6 +79,16 @@ impl Downloader {
             }
             if let Some(pack) = files.pack.take() {
                 unpack(&pack, task.outcome.task, &task.destinations, &mut files);
+            }
+            // The program may read the streams after the queue and its directory are gone.
+            for stream in [&mut files.stdout, &mut files.stderr] {
+                if matches!(stream, StreamContents::File(_)) {
+                    let downloaded = std::mem::take(stream);
+                    match blocking(move || Ok(downloaded.into_spooled())).await {
+                        Ok(spooled) => *stream = spooled,
+                        Err(error) => files.error = Some(error.to_string()),
+                    }
+                }
             }
             ended.push(EndedTask::with_outcome(task.record, &task.outcome, files));
         }
@@ -89,6 +104,8 @@ impl Downloader {
     ) -> (DownloadList, DownloadedFiles) {
         let mut list = DownloadList::default();
         let mut files = DownloadedFiles::default();
+        let names = destinations.iter().map(|wanted| &wanted.name);
+        files.unmatched = names.filter(|name| is_pattern(name)).cloned().collect();
         let mut is_returned = vec![false; destinations.len()];
         for output in ran
             .outputs
@@ -100,6 +117,7 @@ impl Downloader {
                 continue;
             }
             let name = output.name.as_str();
+            files.note_returned(name);
             let declared = destinations.iter().position(|wanted| wanted.covers(name));
             if let Some(index) = declared {
                 is_returned[index] = true;
@@ -140,9 +158,10 @@ fn unpack(
     files: &mut DownloadedFiles,
 ) {
     let locate = |name: &RelPath| {
+        files.note_returned(name.as_str());
         let covers = |wanted: &&OutputDestination| wanted.covers(name.as_str());
         let path = destinations.iter().find(covers)?.path_of(name.as_str())?;
-        let last = RelPath::new(path.file_name()?.to_str()?).ok()?;
+        let last = RelPath::of_bytes(path.file_name()?.as_encoded_bytes()).ok()?;
         Some((path.parent()?.to_owned(), last))
     };
     match unpack_results(pack, task, &Arc::default(), locate) {
@@ -160,29 +179,75 @@ fn unpack(
     drop(std::fs::remove_file(pack));
 }
 
+impl DownloadedFiles {
+    fn note_returned(&mut self, name: &str) {
+        self.unmatched
+            .retain(|pattern| !PathPattern::new(pattern).covers(name));
+    }
+}
+
 impl OutputDestination {
-    /// Returns whether the returned file `name` belongs to this output.
-    fn covers(&self, name: &str) -> bool {
-        let (dir, last) = split_path(&self.name);
-        if !is_pattern(last) {
-            return self.strip_name(name).is_some();
+    /// Finds the matches of this pattern in the directory `dir` of this host. Returns their paths
+    /// and their destinations.
+    ///
+    /// # Errors
+    /// The directory cannot be searched completely.
+    pub fn find_matches(&self, dir: &Path) -> io::Result<Vec<(PathBuf, PathBuf)>> {
+        let pattern = PathPattern::new(&self.name);
+        let (mut matches, mut steps_left) = (Vec::new(), SEARCH_STEPS_MAX);
+        let searched = pattern.search_directory(dir, &mut steps_left, |path| {
+            let name = format!("{}/{}", pattern.base(), os_text::encode(&path));
+            let name = name.trim_start_matches('/');
+            matches.extend(
+                self.path_of(name)
+                    .map(|path| (dir.join(local_path(name)), path)),
+            );
+            ControlFlow::Continue(())
+        });
+        match searched {
+            Ok(()) => Ok(matches),
+            Err(SearchError::Io(error)) => Err(error),
+            Err(SearchError::TooLarge) => {
+                Err(io::Error::other("the directory is too large to search"))
+            }
         }
-        // The worker has matched the pattern, so comparing the directory is enough.
-        let rest = name.strip_prefix(dir);
-        dir.is_empty() || rest.is_some_and(|rest| rest.starts_with('/'))
     }
 
-    /// Returns the path of the returned file `name`: the given path for a file, below it for a directory or pattern.
+    /// Returns whether the returned file `name` belongs to this output.
+    fn covers(&self, name: &str) -> bool {
+        self.strip_name(name).is_some()
+            || (is_pattern(&self.name) && PathPattern::new(&self.name).covers(name))
+    }
+
+    /// Returns the path of the returned file `name`: the given path for a file, and below it for a
+    /// directory. The path of a pattern stands for the directory before the first wildcard, unless
+    /// it ends with the pattern itself.
     fn path_of(&self, name: &str) -> Option<PathBuf> {
-        let path = self.path.as_ref()?;
-        let (dir, last) = split_path(&self.name);
-        if is_pattern(last) {
-            let rest = name.strip_prefix(dir).unwrap_or(name);
-            return Some(path.join(rest.trim_start_matches('/')));
+        let path = self.path.as_deref()?;
+        let below = |dir: &str| {
+            Some(
+                local_path(name)
+                    .strip_prefix(local_path(dir))
+                    .ok()?
+                    .to_owned(),
+            )
+        };
+        if is_pattern(&self.name) {
+            let base = PathPattern::new(&self.name).base();
+            let wildcards = local_path(self.name.get(base.len()..)?.trim_start_matches('/'));
+            if path.ends_with(&wildcards) {
+                let top = path.ancestors().nth(wildcards.components().count())?;
+                return Some(top.join(below(&base)?));
+            }
+            // A directory such as `run[1]` may have matched by its own text.
+            let (dir, last) = split_path(&self.name);
+            if is_pattern(last) || self.strip_name(name).is_none() {
+                return Some(path.join(below(dir).or_else(|| below(&base))?));
+            }
         }
         match self.strip_name(name) {
-            Some("") | None => Some(path.clone()),
-            Some(rest) => Some(path.join(rest)),
+            Some("") | None => Some(path.to_owned()),
+            Some(rest) => Some(path.join(local_path(rest))),
         }
     }
 
@@ -203,11 +268,41 @@ fn split_path(name: &str) -> (&str, &str) {
 
 /// Returns the directory of a download and its target there; `None` if the path has no valid file name.
 fn download_target<'a>(path: &'a Path, file: &ReturnedFile) -> Option<(&'a Path, DownloadTarget)> {
-    let name = RelPath::new(&os_text::encode(path.file_name()?.as_encoded_bytes())).ok()?;
+    let name = RelPath::of_bytes(path.file_name()?.as_encoded_bytes()).ok()?;
     let target = DownloadTarget {
         name,
         file: file.file,
         executable: file.executable,
     };
     Some((path.parent()?, target))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_keep_their_paths_from_the_first_wildcard_on() {
+        for (declared, path, returned, wanted) in [
+            ("out/*/stats", "/to", "out/a/stats", "/to/a/stats"),
+            (
+                "out/*/stats",
+                "/to/out/*/stats",
+                "out/a/stats",
+                "/to/out/a/stats",
+            ),
+            ("**/*.txt", "/to/**/*.txt", "a.txt", "/to/a.txt"),
+            ("d/*.txt", "/to", "d/a.txt", "/to/a.txt"),
+            ("run[1]/*.txt", "/to", "run[1]/a.txt", "/to/a.txt"),
+            ("run[1]/x", "/to/y", "run[1]/x", "/to/y"),
+        ] {
+            let destination = OutputDestination {
+                name: declared.to_owned(),
+                path: Some(path.into()),
+                required: false,
+            };
+            assert!(destination.covers(returned) && !destination.covers("d/other"));
+            assert_eq!(destination.path_of(returned), Some(wanted.into()));
+        }
+    }
 }

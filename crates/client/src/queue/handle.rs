@@ -203,7 +203,7 @@ impl Queue {
     ) -> Result<(), CallError> {
         self.check_process()?;
         let argv = parse_command(&task.command)?;
-        let (outputs, mut destinations) = parse_outputs(task.outputs)?;
+        let (outputs, mut destinations) = parse_outputs(task.outputs, template)?;
         if template.command.in_place().is_some() {
             // They are where the task writes them.
             destinations.clear();

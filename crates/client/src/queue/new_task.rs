@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use muster_executor::glob::declared_need;
 use muster_proto::limits::{
     BODY_BYTES_MAX, ENVIRONMENT_MAX, FILES_PER_TASK_MAX, HOST_BYTES_MAX, NAME_BYTES_MAX,
     PREFERRED_MAX, TEXT_BYTES_MAX,
@@ -81,6 +82,7 @@ impl NewOutput {
 /// Returns the outputs of a task, and where they go.
 pub(super) fn parse_outputs(
     outputs: Vec<NewOutput>,
+    template: &Template,
 ) -> Result<(Vec<OutputFile>, Vec<OutputDestination>), CallError> {
     if outputs.len() > FILES_PER_TASK_MAX {
         return Err(CallError::invalid(format!(
@@ -103,6 +105,9 @@ pub(super) fn parse_outputs(
             path,
             required: need != OutputNeed::Optional && when == ReturnWhen::Always,
         };
+        if is_pattern(name.as_str()) && template.command.in_place().is_none() {
+            need = declared_need(name.as_str());
+        }
         Ok((
             OutputFile {
                 name,

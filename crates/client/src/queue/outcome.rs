@@ -56,6 +56,8 @@ pub struct DownloadedFiles {
     pub site_outputs: Vec<(String, String)>,
     /// Declared outputs that were not returned.
     pub missing: Vec<String>,
+    /// Patterns of outputs that match nothing that was returned.
+    pub unmatched: Vec<String>,
     /// Standard output.
     pub stdout: StreamContents,
     /// Standard error.

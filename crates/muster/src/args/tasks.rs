@@ -88,7 +88,7 @@ pub struct TaskArgs {
     #[arg(long, value_name = "FILE", value_parser = os_text_parser(), help_heading = "Files")]
     software: Option<String>,
     /// Input file from a URL, downloaded once with curl
-    #[arg(long = "url", value_name = "NAME=URL", value_parser = parse_variable, help_heading = "Files")]
+    #[arg(long = "url", value_name = "NAME=URL", value_parser = parse_named_url, help_heading = "Files")]
     urls: Vec<(String, String)>,
     /// Part of a file as input, such as data:0-1023; bytes count from 0, and both ends are included
     #[arg(
@@ -98,7 +98,7 @@ pub struct TaskArgs {
         help_heading = "Files"
     )]
     pieces: Vec<String>,
-    /// Output file or directory that the task writes; * ? [] match several
+    /// Output file or directory that the task writes; * ? [] match several, ** any directories
     #[arg(long = "output", value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     outputs: Vec<String>,
     /// Output file that is returned only if the task succeeds
@@ -414,8 +414,15 @@ fn parse_grace(text: &str) -> Result<Span, String> {
     }
 }
 
-fn parse_variable(text: &str) -> Result<(String, String), String> {
-    let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
+/// Parses `NAME=URL`. Both may contain `=`; the last one before the URL's scheme separates them.
+fn parse_named_url(text: &str) -> Result<(String, String), String> {
+    let before_scheme = text
+        .split_once("://")
+        .and_then(|(start, _)| start.rfind('='));
+    let equals = before_scheme
+        .or_else(|| text.find('='))
+        .filter(|at| *at > 0);
+    let pair = equals.map(|at| (&text[..at], &text[at + 1..]));
     pair.map(|(name, value)| (name.to_owned(), value.to_owned()))
         .ok_or_else(|| "it begins with a name and =".to_owned())
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use muster_client::Client;
-use muster_client::download::{TaskStreams, download, keep_unplaced};
+use muster_client::download::{download, keep_unplaced};
 use muster_client::embedded::{Federation, FederationPlan};
 use muster_client::ensemble::{Ensemble, EnsembleSpec};
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
@@ -27,7 +27,7 @@ use crate::args::environment::{PassedVariables, select_variables};
 use crate::args::values::{os_text_parser, parse_cores, parse_memory, parse_span};
 use crate::args::{CatalogAddressArgs, MasterAddressArgs, NoMarker, RECONNECT_TIMEOUT};
 use crate::commands::run::HostCapacity;
-use crate::output::{describe_unplaced, print_error, stdout_error};
+use crate::output::{UnmatchedPatterns, describe_unplaced, print_error, stdout_error};
 use crate::runtime::{Interrupt, runtime};
 
 use streams::StreamPaths;
@@ -162,7 +162,7 @@ impl ExecArgs {
                 includes_runs: false,
             };
             let client = master.connect(RECONNECT_TIMEOUT).await?;
-            let code = run_task(&client, &ensemble, scratch, &mut interrupt).await;
+            let code = run_task(&client, spec, &ensemble, scratch, &mut interrupt).await;
             client.close().await;
             return code;
         }
@@ -173,7 +173,14 @@ impl ExecArgs {
             ..plan
         })
         .await?;
-        let code = run_task(federation.client(), &ensemble, scratch, &mut interrupt).await;
+        let code = run_task(
+            federation.client(),
+            spec,
+            &ensemble,
+            scratch,
+            &mut interrupt,
+        )
+        .await;
         federation.kill().await;
         code
     }
@@ -182,6 +189,7 @@ impl ExecArgs {
 /// Runs the only task of an ensemble, and returns the exit code of its program.
 async fn run_task(
     client: &Client,
+    spec: &EnsembleSpec,
     ensemble: &Arc<Ensemble>,
     scratch: &Scratch,
     interrupt: &mut Interrupt,
@@ -226,10 +234,19 @@ async fn run_task(
     .await?;
     let kept = keep_unplaced(client, &places).await?;
     eprint!("{}", describe_unplaced(&kept));
-    for TaskStreams { stdout, stderr, .. } in &written {
-        stdout.write_to(&mut io::stdout()).map_err(stdout_error)?;
-        stderr.write_to(&mut io::stderr()).map_err(stdout_error)?;
+    let mut patterns = UnmatchedPatterns::of_spec(spec);
+    for streams in &written {
+        streams
+            .stdout
+            .write_to(&mut io::stdout())
+            .map_err(stdout_error)?;
+        streams
+            .stderr
+            .write_to(&mut io::stderr())
+            .map_err(stdout_error)?;
+        patterns.add(&outcome, streams);
     }
+    patterns.warn();
     client.mark_delivered(&[outcome.task]).await?;
     Ok(match is_interrupted && outcome.is_cancelled() {
         true => INTERRUPTED,

@@ -42,7 +42,7 @@ use crate::args::{
 };
 use crate::commands::events::{EventSource, LAST_RUN, read_history};
 use crate::commands::report::write_page;
-use crate::output::{describe_notes, describe_unplaced, run_on_done};
+use crate::output::{UnmatchedPatterns, describe_notes, describe_unplaced, run_on_done};
 use crate::runtime::{Interrupt, runtime};
 
 use dry_run::dry_run;
@@ -193,7 +193,8 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         ensemble.shuffle();
     }
     let runtime = runtime()?;
-    let exit = runtime.block_on(execute(args, ensemble, job_log));
+    let patterns = UnmatchedPatterns::of_spec(&spec);
+    let exit = runtime.block_on(execute(args, ensemble, job_log, patterns));
     // Does not wait for a file that is still being hashed.
     runtime.shutdown_background();
     if let Ok(exit) = exit {
@@ -206,6 +207,7 @@ async fn execute(
     args: &RunArgs,
     mut ensemble: Ensemble,
     job_log: JobLog,
+    patterns: UnmatchedPatterns,
 ) -> Result<ExitCode, CommandError> {
     let clock = Clock::start();
     let mut interrupt = Interrupt::listen()?;
@@ -240,6 +242,7 @@ async fn execute(
         tasks_at_master,
         format: args.format(),
         result_files,
+        patterns,
         streams: args.streams(&scratch),
         progress: args.progress(clock),
         tally: Tally::new(total),
@@ -258,6 +261,7 @@ async fn execute(
     }
     let kept = keep_unplaced(client, &execution.places).await?;
     let events = args.keep_events(client, master_use, &scratch).await;
+    execution.patterns.warn();
     let notes = execution.places.notes();
     let (tally, elapsed) = (execution.tally, execution.progress.elapsed());
     tokio::select! {

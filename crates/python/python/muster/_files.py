@@ -146,9 +146,7 @@ def landings(given: Mapping[str, str | None], base: str, when: str = "always") -
         if path == AT_SITE:
             places.append((name, None, True, "site"))
             continue
-        if path is None:
-            path = os.path.dirname(name) if is_pattern(name) else name
-        places.append((name, os.path.join(base, path), True, when))
+        places.append((name, os.path.join(base, name if path is None else path), True, when))
     return places
 
 

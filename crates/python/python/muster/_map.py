@@ -10,7 +10,7 @@ import warnings
 from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, Sequence
 
 from . import _files
-from ._core import Pattern, goes_along
+from ._core import Pattern, find_matches, goes_along
 from ._progress import track
 from ._task import Result, Task, TaskFailed, meant
 
@@ -59,6 +59,13 @@ class Ensemble:
         self.tasks: list[Task] = [
             _task(pattern, _Row(pattern, number, row), common, output_dir, len(rows)) for number, row in enumerate(rows, 1)
         ]
+        self._directory = os.getcwd()
+        #: The patterns of outputs that are not checked yet, each with its filled text for every task.
+        self._patterns = {
+            name: [_Row(pattern, number, row).fill(name) for number, row in enumerate(rows, 1)]
+            for name in _files.outputs(common.get("outputs"))
+            if _files.is_pattern(name)
+        }
         for task in self.tasks:
             queue.submit(task)
 
@@ -66,7 +73,8 @@ class Ensemble:
         return len(self.tasks)
 
     def __iter__(self) -> Iterator[Result]:
-        return self._queue.as_completed(self.tasks)
+        yield from self._queue.as_completed(self.tasks)
+        self._warn_of_unmatched()
 
     def progress(self, label: str = "tasks") -> Iterator[Result]:
         """Iterates as usual, and shows in the terminal or notebook how far it is."""
@@ -78,6 +86,7 @@ class Ensemble:
         :raises TimeoutError: if some are missing after ``timeout`` seconds.
         """
         by_number = {result.id: result for result in self._queue.as_completed(self.tasks, timeout)}
+        self._warn_of_unmatched()
         return [by_number.get(task.id or 0) or _known(task) for task in self.tasks]
 
     def check(self) -> list[Result]:
@@ -94,6 +103,20 @@ class Ensemble:
     def to_pandas(self) -> Any:
         """All results as a data frame, a row for each task, with a column for each parameter."""
         return to_pandas(self.results())
+
+    def _warn_of_unmatched(self) -> None:
+        """Warns once of each pattern that has matched nothing, unless all tasks have failed."""
+        patterns, self._patterns = self._patterns, {}
+        for pattern, names in patterns.items():
+            ran = [(task.result, os.path.normpath(name)) for task, name in zip(self.tasks, names) if task.result and task.result.worker]
+            if not any(result.ok for result, _ in ran):
+                continue
+            if self.tasks[0].in_place:
+                has_matched = any(_may_match(name, self._directory) for name in {name for _, name in ran})
+            else:
+                has_matched = any(name not in result._outcome.unmatched for result, name in ran)
+            if not has_matched:
+                warnings.warn(f"the output pattern {pattern!r} matched nothing in any task", stacklevel=3)
 
     def __repr__(self) -> str:
         ended = sum(task.result is not None for task in self.tasks)
@@ -129,6 +152,13 @@ def to_pandas(results: Iterable[Result]) -> Any:
             row = {**row.pop("tag"), **row}
         rows.append(row)
     return pandas.DataFrame(rows)
+
+
+def _may_match(pattern: str, directory: str) -> bool:
+    try:
+        return bool(find_matches(pattern, directory, "."))
+    except OSError:
+        return True
 
 
 def _known(task: Task) -> Result:
@@ -238,14 +268,9 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
     base = row.fill(output_dir).replace("{#}", str(row.number))
     fields.setdefault("tag", row.values)
     command = pattern.fill(row.number, words)
-    task = Task(command, outputs={name: path or _landing(base, name) for name, path in outputs.items()}, **fields)
+    task = Task(command, outputs={name: path or os.path.join(base, name) for name, path in outputs.items()}, **fields)
     task.inputs = inputs
     return task
-
-
-def _landing(base: str, name: str) -> str:
-    is_pattern = any(char in name for char in "*?[")
-    return os.path.join(base, os.path.dirname(name) if is_pattern else name)
 
 
 def _inside(value: Any) -> str:

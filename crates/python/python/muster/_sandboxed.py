@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import glob
 import os
 import shutil
 import tempfile
 from typing import Any, Callable
 
+from ._core import find_matches
 from ._files import CallFiles, is_pattern
 from ._runner import call, variables_set
 
@@ -48,8 +48,8 @@ def _bring(name: str, target: str) -> None:
         if not os.path.exists(name):
             raise FileNotFoundError(f"the call did not leave {name}")
         return _move(name, target)
-    for found in glob.glob(name):
-        _move(found, os.path.join(target, os.path.basename(found)))
+    for found, destination in find_matches(os.path.normpath(name), ".", target):
+        _move(os.fspath(found), os.fspath(destination))
 
 
 def _move(source: str, target: str) -> None:

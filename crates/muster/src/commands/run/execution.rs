@@ -32,7 +32,7 @@ use super::task_rows::TaskRows;
 use super::tasks_at_master::TasksAtMaster;
 use super::window::Window;
 use crate::commands::outcome_json::outcome_json;
-use crate::output::{shell_quote, stdout_error};
+use crate::output::{UnmatchedPatterns, shell_quote, stdout_error};
 use crate::runtime::Interrupt;
 
 /// The execution of an ensemble.
@@ -48,6 +48,8 @@ pub struct Execution<'a> {
     pub output_dir: PlaceholderText,
     /// The place where the outputs may go.
     pub places: Arc<ResultPlaces>,
+    /// The patterns of outputs that have matched nothing yet.
+    pub patterns: UnmatchedPatterns,
     /// Directory for long streams until they are printed.
     pub scratch: PathBuf,
     /// More failures than this end the execution.
@@ -337,6 +339,8 @@ impl Execution<'_> {
         let mut last_printed = None;
         for (outcome, written) in outcomes.iter().zip(written) {
             let row = self.rows.row(outcome.task).unwrap_or_default();
+            let fill = |name: &str| self.ensemble.fill_output(name, row);
+            self.patterns.add_filled(outcome, &written, fill);
             if let Some(files) = &self.result_files {
                 files.write(&self.ensemble, row, &written)?;
             }

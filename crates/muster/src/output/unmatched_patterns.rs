@@ -1,0 +1,185 @@
+//! Warns of output patterns that have matched nothing in any task.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use muster_client::download::TaskStreams;
+use muster_client::ensemble::EnsembleSpec;
+use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory, is_pattern};
+use muster_proto::os_text;
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
+use muster_proto::task::OutputLocation;
+use muster_report::escape::escape_control;
+
+/// The patterns of one submit that no outcome has matched yet.
+///
+/// Create it with [`UnmatchedPatterns::new`], [`add`](UnmatchedPatterns::add) each downloaded
+/// outcome, and call [`warn`](UnmatchedPatterns::warn) at the end.
+#[derive(Debug, Default)]
+pub struct UnmatchedPatterns {
+    patterns: Vec<OpenPattern>,
+    /// The directory of tasks that run in place. They return nothing, so it is searched at the end.
+    in_place: Option<PathBuf>,
+    /// A worker that has failed a task because its release cannot match a pattern.
+    outdated_worker: Option<String>,
+}
+
+#[derive(Debug)]
+struct OpenPattern {
+    /// As the user wrote it, with placeholders.
+    text: String,
+    /// Whether failed tasks are expected to match it, and not successful ones.
+    is_for_failures: bool,
+    /// What the tasks that were expected to match it have made of `text`.
+    filled: BTreeSet<String>,
+}
+
+impl UnmatchedPatterns {
+    /// Watches the outputs `names`, which may have placeholders. Ignores names without a wildcard.
+    pub fn new(names: impl IntoIterator<Item = impl AsRef<str>>) -> UnmatchedPatterns {
+        let patterns = names
+            .into_iter()
+            .filter(|name| is_pattern(name.as_ref()))
+            .map(|name| OpenPattern {
+                text: name.as_ref().to_owned(),
+                is_for_failures: false,
+                filled: BTreeSet::new(),
+            });
+        UnmatchedPatterns {
+            patterns: patterns.collect(),
+            ..UnmatchedPatterns::default()
+        }
+    }
+
+    /// Watches all outputs of an ensemble that is submitted from the current directory.
+    pub fn of_spec(spec: &EnsembleSpec) -> UnmatchedPatterns {
+        let names = [&spec.outputs, &spec.output_on_success, &spec.output_at_site];
+        let mut all = UnmatchedPatterns::new(names.into_iter().flatten());
+        for pattern in UnmatchedPatterns::new(&spec.output_on_failure).patterns {
+            all.patterns.push(OpenPattern {
+                is_for_failures: true,
+                ..pattern
+            });
+        }
+        if spec.in_place.is_some() {
+            all.in_place(Path::new("."))
+        } else {
+            all
+        }
+    }
+
+    /// Says that the tasks run in place, in `dir`.
+    #[must_use]
+    pub fn in_place(self, dir: &Path) -> UnmatchedPatterns {
+        UnmatchedPatterns {
+            in_place: Some(dir.to_owned()),
+            ..self
+        }
+    }
+
+    /// Adds an outcome and what `download` returned for it. Placeholders match any text.
+    pub fn add(&mut self, outcome: &Outcome, written: &TaskStreams) {
+        self.add_filled(outcome, written, widen_placeholders);
+    }
+
+    /// Adds the outcome of a task whose arguments are known: `fill` puts them into a pattern.
+    pub fn add_filled(
+        &mut self,
+        outcome: &Outcome,
+        written: &TaskStreams,
+        fill: impl Fn(&str) -> String,
+    ) {
+        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+            return;
+        };
+        if let Err(Failure::OutputMissing(name)) = &ran.result
+            && has_wildcard_directory(name.as_str())
+        {
+            self.outdated_worker = Some(ran.worker.clone());
+        }
+        let names = ran
+            .outputs
+            .iter()
+            .filter(|output| output.location.is_kept() && output.location != OutputLocation::Packed)
+            .map(|output| &output.name)
+            .chain(&written.packed_entries);
+        self.patterns.retain_mut(|pattern| {
+            let filled = fill(&pattern.text);
+            let parsed = PathPattern::new(&filled);
+            if pattern.is_for_failures != outcome.is_done() {
+                let has_room = pattern.filled.len() < FILLED_MAX;
+                pattern.filled.insert(if has_room {
+                    filled
+                } else {
+                    widen_placeholders(&pattern.text)
+                });
+            }
+            !names.clone().any(|name| parsed.covers(name.as_str()))
+        });
+    }
+
+    /// Prints a warning for each pattern without a match to standard error.
+    pub fn warn(&self) {
+        for pattern in self
+            .patterns
+            .iter()
+            .filter(|pattern| self.is_unmatched(pattern))
+        {
+            let text = escape_control(&os_text::display(&pattern.text));
+            eprintln!(" warning: the output pattern '{text}' matched nothing in any task");
+        }
+        if let Some(worker) = &self.outdated_worker {
+            let worker = escape_control(worker);
+            eprintln!(
+                " warning: worker {worker} cannot match wildcards in directories; upgrade it, or name the whole directory with --output"
+            );
+        }
+    }
+
+    fn is_unmatched(&self, pattern: &OpenPattern) -> bool {
+        let mut steps_left = SEARCH_STEPS_MAX;
+        !pattern.filled.is_empty()
+            && self.in_place.as_ref().is_none_or(|dir| {
+                pattern
+                    .filled
+                    .iter()
+                    .all(|text| PathPattern::new(text).matches_nothing_in(dir, &mut steps_left))
+            })
+    }
+}
+
+/// Returns a pattern that matches whatever arguments, paths included, fill the placeholders.
+fn widen_placeholders(pattern: &str) -> String {
+    let mut widened = String::new();
+    let mut rest = pattern;
+    while let Some((before, after)) = rest.split_once('{')
+        && let Some((_, after)) = after.split_once('}')
+    {
+        widened += before;
+        widened.truncate(widened.rfind('/').map_or(0, |slash| slash + 1));
+        // Before a slash, the value may be `.`.
+        widened += if after.starts_with('/') { "**" } else { "**/*" };
+        rest = after.trim_start_matches('*');
+    }
+    widened + rest
+}
+
+/// Filled forms of one pattern that are kept. The widened pattern stands for the others.
+const FILLED_MAX: usize = 100;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_argument_matches_any_path() {
+        for (pattern, yes, no) in [
+            ("{//}/*.txt", "a.txt", "a.dat"),
+            ("out/r{}_*.txt", "out/rd/a_1.txt", "in/ra_1.txt"),
+            ("{1}-{2}/*/x", "a-b/c/x", "a-b/c/y"),
+        ] {
+            let widened = PathPattern::new(&widen_placeholders(pattern));
+            assert!(widened.covers(yes) && !widened.covers(no), "{pattern}");
+        }
+    }
+}
