@@ -150,8 +150,8 @@ struct FoundLink {
     is_named: bool,
 }
 
-/// Names of entries of one directory.
-type EntryNames = BTreeSet<Vec<u8>>;
+/// Names of entries of one directory, as components of a [`RelPath`].
+type EntryNames = BTreeSet<String>;
 
 /// The kind of a directory entry.
 enum EntryKind {
@@ -272,7 +272,7 @@ impl Collector<'_> {
             );
             let (parent, last) = split_name(path.trim_start_matches('/'));
             let names = matches.entry(parent.to_owned()).or_default();
-            names.insert(os_text::decode(last).into_owned());
+            names.insert(last.to_owned());
             count += 1;
             if count > LISTED_MAX {
                 ControlFlow::Break(())
@@ -321,11 +321,10 @@ impl Collector<'_> {
         (output, pending): (&OutputFile, &mut Vec<RelPath>),
     ) -> Result<(), ExitReason> {
         let first = pending.len();
-        for bytes in names {
-            let full = os_text::encode_except(&bytes, char::is_control);
+        for last in names {
             let full = match parent {
-                "" => full.into_owned(),
-                _ => format!("{parent}/{full}"),
+                "" => last,
+                _ => format!("{parent}/{last}"),
             };
             let Ok(name) = RelPath::new(&full) else {
                 self.record_missing(&full, MissingReason::BadName, output)?;
@@ -627,7 +626,7 @@ impl Collector<'_> {
         let mut buffer = [MaybeUninit::uninit(); remove_tree::BUFFER_BYTES];
         let mut names = BTreeSet::new();
         let listed = remove_tree::read_entries(dir, &mut buffer, |entry: &CStr, _| {
-            names.insert(entry.to_bytes().to_vec());
+            names.insert(os_text::encode_except(entry.to_bytes(), char::is_control).into_owned());
             names.len() <= LISTED_MAX
         });
         listed.map_err(|error| store_failure(name, &error))?;
