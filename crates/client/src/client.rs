@@ -3,7 +3,7 @@
 //! A [`Client`] has one control connection, and a bulk connection once files move. After an interruption or a restart
 //! of the master it reconnects and repeats the requests that were not answered. A submit is counted once, and an
 //! outcome is returned once. When the master cannot be reached for [`ClientOptions::reconnect_timeout`], all methods
-//! return a [`ClientError`].
+//! return a [`ClientError`]. So they do when a restored master lacks a task that the client has used.
 //!
 //! What to submit is in `ensemble` and `queue`, how a master is found in `find_master`.
 
@@ -34,24 +34,24 @@ use crate::result_places::ResultPlaces;
 mod data_finder;
 mod error;
 mod files;
+mod identity_check;
 mod local_store;
 mod receive_files;
 mod send_files;
 mod session;
-mod task_set;
+mod task_states;
 pub(crate) mod write_files;
 
 pub use data_finder::DataFinder;
 pub use error::ClientError;
+pub use muster_proto::task_set::TaskRange;
 pub use muster_transfer::host_share::ShareDir;
 pub use receive_files::DownloadTarget;
 pub use write_files::ResultFile;
 
 use files::FileTransfers;
+use identity_check::IdentityCheck;
 use session::{ReplySender, Session, SessionRequest};
-
-/// First and last of consecutive tasks.
-pub type TaskRange = (TaskId, TaskId);
 
 /// Returns the ranges of tasks that are given in the order of their numbers.
 pub fn to_ranges(tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskRange> {
@@ -76,6 +76,7 @@ pub struct Client {
     /// Number of [`Client::read_output`] calls so far; matches replies to them.
     reads: AtomicU64,
     failure: Arc<OnceLock<ClientError>>,
+    identity: IdentityCheck,
     tasks: Tasks,
     user: Peer,
 }
@@ -116,7 +117,13 @@ impl Client {
         let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
         let failure = Arc::new(OnceLock::new());
         let (connected, connected_receiver) = oneshot::channel();
-        let session = Session::new(options.clone(), receiver, Arc::clone(&failure));
+        let identity = IdentityCheck::default();
+        let session = Session::new(
+            options.clone(),
+            receiver,
+            Arc::clone(&failure),
+            identity.clone(),
+        );
         let mut tasks = Tasks::new();
         tasks.spawn("client", session.run(connected));
         let client = Client {
@@ -129,6 +136,7 @@ impl Client {
             files: FileTransfers::new(options),
             reads: AtomicU64::new(0),
             failure,
+            identity,
             tasks,
         };
         connected_receiver
@@ -188,11 +196,13 @@ impl Client {
     }
 
     /// Subscribes to the outcomes of `ranges`, present and future. It ends an earlier subscription.
+    /// A range that ends at `u64::MAX` holds only the tasks of this user.
     ///
     /// # Errors
     /// The master cannot be reached or refuses.
     pub async fn watch(&self, ranges: Vec<TaskRange>) -> Result<OutcomeStream, ClientError> {
         self.check_allowed(FrameKind::Watch)?;
+        self.identity.note_named(&ranges);
         let (sender, receiver) = mpsc::channel(session::OUTCOMES_WAITING_MAX);
         self.send_request(SessionRequest::Watch(ranges, sender))
             .await?;
@@ -220,6 +230,7 @@ impl Client {
     /// # Errors
     /// The master cannot be reached or refuses.
     pub async fn cancel(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
+        self.identity.note_named(&ranges);
         self.request(CancelTasks { ranges }.into(), ReplySender::Cancelled)
             .await
     }
@@ -230,6 +241,7 @@ impl Client {
     /// # Errors
     /// The master cannot be reached or refuses.
     pub async fn stop(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
+        self.identity.note_named(&ranges);
         self.request(StopTasks { ranges }.into(), ReplySender::Cancelled)
             .await
     }
@@ -239,6 +251,7 @@ impl Client {
     /// # Errors
     /// The master cannot be reached or refuses.
     pub async fn cancel_waiting(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
+        self.identity.note_named(&ranges);
         self.request(CancelWaiting { ranges }.into(), ReplySender::Cancelled)
             .await
     }
@@ -355,6 +368,7 @@ impl Client {
         source: OutputSource,
         from: u64,
     ) -> Result<Result<OutputChunk, OutputUnavailable>, ClientError> {
+        self.identity.note_named(&[(task, task)]);
         let read = self.reads.fetch_add(1, Ordering::Relaxed);
         let frame = ReadOutput {
             ask: read,

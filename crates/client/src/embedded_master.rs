@@ -9,6 +9,7 @@ use std::thread::{self, JoinHandle};
 use muster_node::daemon::{
     DaemonError, DaemonOptions, Discovery, MasterOptions, ShareDir, run_embedded_master,
 };
+use muster_proto::wire::QueueSize;
 use tokio::sync::oneshot;
 
 /// A running master. Dropped, it stops the master and waits for its thread.
@@ -44,6 +45,7 @@ impl EmbeddedMaster {
     pub fn start(options: EmbeddedMasterOptions) -> Result<EmbeddedMaster, DaemonError> {
         let daemon_options = MasterOptions {
             takes_over: false,
+            open_max: QueueSize::DEFAULT_MAX,
             keeps_event_log: options.register.is_some(),
             common: DaemonOptions {
                 listen_tcp: Vec::new(),

@@ -137,6 +137,7 @@ fn run(
             log: SubmissionLog::none(),
             next_task: TaskId(1),
         };
+        let numbering = client.numbering().await?;
         if options.master_use == MasterUse::Exclusive {
             let tasks = client.status().await?.tasks;
             let open = tasks.waiting + tasks.leased + tasks.undelivered;
@@ -144,8 +145,8 @@ fn run(
             if let Some(path) = &options.submission_log {
                 (position.log, entries) = SubmissionLog::open(path, open)?;
             }
-            position.next_task = TaskId(tasks.submitted + 1);
-            state.resume(TaskId(tasks.submitted), open, entries);
+            position.next_task = numbering.next_task();
+            state.resume(numbering.last_used, open, entries);
         }
         // The receiver waits for this.
         connected_sender.send(Ok(())).ok();

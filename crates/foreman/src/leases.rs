@@ -257,6 +257,34 @@ impl Foreman {
         }
     }
 
+    /// Keeps the leases with this template number from being sent to a child again. Those that a
+    /// child holds go on as after a restart, and the others are returned.
+    pub(crate) fn forget_tasks_of(&mut self, master: MasterId, number: TemplateId) {
+        let has_number = |lease: &Lease| {
+            lease
+                .assigned()
+                .is_some_and(|task| task.template_id == number)
+        };
+        let leases = self.leases.iter();
+        let leases = leases.filter(|(key, lease)| key.master == master && has_number(lease));
+        let mut keys: Vec<TaskKey> = leases.map(|(key, _)| *key).collect();
+        keys.sort_unstable();
+        for key in keys {
+            match self.leases.get(&key).map(|lease| &lease.stage) {
+                Some(&LeaseStage::Leased { child }) => {
+                    if let Some(lease) = self.end_lease(key) {
+                        let attempt_no = lease.attempt_no;
+                        self.adopt(child, AttemptId { key, attempt_no }, lease.resources());
+                    }
+                }
+                Some(LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Ready) => {
+                    self.lose_lease(key, Loss::Evicted);
+                }
+                Some(LeaseStage::Arriving) | None => {}
+            }
+        }
+    }
+
     /// Ends a lease, and releases its inputs.
     pub(crate) fn end_lease(&mut self, key: TaskKey) -> Option<Lease> {
         self.sched.remove(key);

@@ -23,6 +23,7 @@ mod demand;
 mod event;
 mod inputs;
 mod leases;
+mod master_copies;
 mod offers;
 mod parents;
 mod recall;
@@ -48,7 +49,7 @@ use muster_proto::limits::SETTLE;
 use muster_proto::machine::{Deadline, Gate, Input, Machine, Output, Relation};
 use muster_proto::outcome::Loss;
 use muster_proto::task::FileRef;
-use muster_proto::wire::{CloseCode, ExplainSubject, Frame, MasterProcess};
+use muster_proto::wire::{CloseCode, ExplainSubject, Frame};
 use muster_proto::{AttemptId, LinkId, Lsn, MasterId, Peer, Role, TaskKey, Time, WallStart};
 use muster_sched::{
     Admission, ArrivingResult, AwaitedInventories, Cache, ChildRegistry, DemandShares, Gates,
@@ -56,6 +57,7 @@ use muster_sched::{
 };
 
 use crate::leases::LeaseMap;
+use crate::master_copies::MasterCopies;
 use crate::offers::ChildOffers;
 use crate::parents::{KnownMaster, ParentState};
 use crate::site_rules::FullOffers;
@@ -97,6 +99,7 @@ pub struct Foreman {
     /// The link to the parent that brings a master's tasks, while it is connected.
     link_by_master: BTreeMap<MasterId, LinkId>,
     masters: BTreeMap<MasterId, KnownMaster>,
+    copies: MasterCopies,
     leases: LeaseMap,
     /// Whether leases have become ready since the last turn.
     has_new_leases: bool,
@@ -168,6 +171,7 @@ impl Foreman {
             parent_by_link: BTreeMap::new(),
             link_by_master: BTreeMap::new(),
             masters: BTreeMap::new(),
+            copies: MasterCopies::default(),
             leases: LeaseMap::default(),
             has_new_leases: false,
             arriving: BTreeMap::new(),
@@ -263,7 +267,8 @@ impl Foreman {
 
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
         match frame {
-            Frame::MasterProcess(process) => self.note_process(link, process, out),
+            Frame::MasterProcess(process) => self.note_process(now, link, process, out),
+            Frame::CopyStarted(copy) => self.note_copy(now, link, copy, out),
             Frame::Assign(assign) => self.accept_assignment(link, assign, out),
             Frame::Ack(ack) => self.release_acknowledged(link, &ack, out),
             Frame::Cancel(cancel) => self.cancel_attempts(link, &cancel, out),
@@ -301,6 +306,11 @@ impl Foreman {
             Frame::ReadOutput(read) => self.read_output(link, read, out),
             Frame::ReadOutputReply(reply) => self.queries.forward_output(link, reply, out),
             Frame::Hello(_)
+            | Frame::RaiseEpoch(_)
+            | Frame::DescribeQueue(_)
+            | Frame::QueueInfo(_)
+            | Frame::QueryStates(_)
+            | Frame::TaskStates(_)
             | Frame::Submit(_)
             | Frame::Submitted(_)
             | Frame::Watch(_)
@@ -325,26 +335,10 @@ impl Foreman {
         }
     }
 
-    /// Notes which process of a master speaks. One with a copy of the state of another is refused: both would number their attempts
-    /// alike.
-    fn note_process(&mut self, link: LinkId, said: MasterProcess, out: &mut Vec<Effect>) {
-        let known = self.spool.processes.get(&said.master).copied();
-        let is_other = known.is_some_and(|(epoch, process)| {
-            epoch > said.epoch || epoch == said.epoch && process != said.process
-        });
-        if is_other {
-            let code = CloseCode::OtherCopy;
-            return out.push(Output::Close { link, code });
-        }
-        if known != Some((said.epoch, said.process)) {
-            let event = SpoolEvent::Process(said.master, said.epoch, said.process);
-            self.record(event, out);
-        }
-    }
-
     /// Handles a lost link, of a parent, a child or a user.
     fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
         self.outbox.disconnect(link);
+        self.copies.disconnect(link);
         self.queries.disconnect(link);
         if let Some(pools) = &mut self.pools {
             pools.disconnect(link);
@@ -393,6 +387,7 @@ impl Machine for Foreman {
             Input::Fetched { link, digest, end } => self.finish_fetch(link, digest, end, out),
             Input::Arriving { digest } => self.start_streaming(digest),
             Input::Missed { digest } => self.replace_missing_input(digest, out),
+            Input::Announced { .. } => {}
             Input::Drain => self.is_draining = true,
             Input::Local(ForemanInput::Rules(rules)) => self.set_rules(rules),
             Input::Local(ForemanInput::Found(request, found)) => {

@@ -139,13 +139,7 @@ impl Foreman {
             return out.push(Output::Close { link, code });
         }
         for (number, template) in templates {
-            let before = known.templates.insert(number, Arc::clone(&template));
-            // A restarted master counts the templates anew that it makes itself.
-            if before.is_some_and(|before| before != template)
-                && let Some(class) = known.classes.remove(&number)
-            {
-                self.sched.release_class(class);
-            }
+            self.add_template(master, number, template);
         }
         if let Some(peer) = new_bringer {
             let link_to_peer = self.parents.get(&peer).and_then(|parent| parent.link);
@@ -160,6 +154,22 @@ impl Foreman {
         for task in tasks {
             self.take_lease(master, task, out);
         }
+    }
+
+    /// Adds a template. A restarted master of wire version 8 gives old numbers to new variants, so
+    /// whatever refers to another template by this number is dropped.
+    fn add_template(&mut self, master: MasterId, number: TemplateId, template: Arc<Template>) {
+        let known = self.masters.entry(master).or_default();
+        let before = known.templates.insert(number, Arc::clone(&template));
+        if before.is_none_or(|before| before == template) {
+            return;
+        }
+        if let Some(class) = known.classes.remove(&number) {
+            self.sched.release_class(class);
+        }
+        // The children get the new template before its first task.
+        self.children.retire_template((master, number));
+        self.forget_tasks_of(master, number);
     }
 
     /// Whether the peer of `link` brings the tasks of `master`. Other peers may not change them.

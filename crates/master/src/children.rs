@@ -19,7 +19,7 @@ impl Master {
     }
 
     /// Handles a lost link, of a child or a user.
-    pub(crate) fn disconnect(&mut self, now: Time, link: LinkId) {
+    pub(crate) fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
         let child = self.children.disconnect(now, link, &mut self.sched);
         self.slots_changed.extend(child);
         self.fetches.disconnect(link);
@@ -28,7 +28,17 @@ impl Master {
         for digest in awaited {
             self.await_site(now, digest);
         }
-        self.watchers.remove(&link);
+        if let Some(session) = self
+            .watchers
+            .remove(&link)
+            .and_then(|watcher| watcher.session)
+            && self
+                .watchers
+                .values()
+                .all(|other| other.session != Some(session))
+        {
+            self.end_sessions(vec![session], out);
+        }
         self.queries.disconnect(link);
         if let Some(pools) = &mut self.pools {
             pools.disconnect(link);

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use muster_proto::batch::cut;
 use muster_proto::limits::OUTCOMES_OUT_MAX;
+use muster_proto::machine::Output;
 use muster_proto::outcome::Outcome;
-use muster_proto::wire::{Delivered, Outcomes, Watch};
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::{CloseCode, Delivered, Outcomes, Watch};
 use muster_proto::{LinkId, TaskId};
 use muster_sched::{SeqMap, send_after};
 
@@ -17,6 +19,10 @@ use crate::{Effect, Master, MasterEvent};
 pub(crate) struct Watcher {
     /// Who uses the link.
     pub person: Person,
+    /// The session of its last submit.
+    pub session: Option<u64>,
+    /// The number from which it also watches the tasks that its person submits later.
+    future_from: Option<TaskId>,
     /// In order, without overlaps.
     ranges: Vec<(TaskId, TaskId)>,
     /// Outcomes that were sent and not acknowledged.
@@ -34,6 +40,8 @@ impl Watcher {
     pub fn new(person: Person) -> Watcher {
         Watcher {
             person,
+            session: None,
+            future_from: None,
             ranges: Vec::new(),
             in_flight: BTreeSet::new(),
             open: 0,
@@ -102,19 +110,66 @@ impl Watcher {
 }
 
 impl Master {
-    pub(crate) fn watch(&mut self, link: LinkId, watch: Watch) {
-        let ranges = merge_ranges(watch.ranges);
+    /// Replaces the watch of a link. Only an owner who names their numbers gets the outcomes of
+    /// other people's tasks.
+    pub(crate) fn watch(&mut self, link: LinkId, watch: Watch, out: &mut Vec<Effect>) {
+        let (state, Some(watcher)) = (&self.state, self.watchers.get_mut(&link)) else {
+            return;
+        };
+        let mut ranges = merge_ranges(watch.ranges);
+        // Clients that check no incarnations would wait for ever, or take the silence for success.
+        if ranges
+            .iter()
+            .any(|(_, last)| state.numbering.is_skipped(*last))
+        {
+            let code = CloseCode::Protocol;
+            return out.push(Output::Close { link, code });
+        }
+        let name = watcher.person.name.as_deref();
+        let future_from = ranges
+            .pop_if(|(_, last)| last.0 == u64::MAX)
+            .map(|(first, _)| first);
+        if watcher.person.is_limited {
+            ranges = state.submitters.own(&ranges, name);
+        }
+        if let Some(first) = future_from {
+            ranges.extend(
+                state
+                    .submitters
+                    .own(&[(first, state.numbering.last_used)], name),
+            );
+        }
         let open = ranges
             .iter()
-            .map(|(first, last)| self.state.open.count(*first..=*last) as u64)
-            .sum();
-        if let Some(watcher) = self.watchers.get_mut(&link) {
-            *watcher = Watcher {
-                ranges,
-                open,
-                is_behind: true,
-                ..Watcher::new(watcher.person.clone())
+            .map(|(first, last)| state.open.count(*first..=*last) as u64);
+        *watcher = Watcher {
+            open: open.sum(),
+            ranges,
+            session: watcher.session,
+            future_from,
+            is_behind: true,
+            ..Watcher::new(watcher.person.clone())
+        };
+    }
+
+    /// Adds the new tasks from `first` on to the watches that include future tasks of their person.
+    pub(crate) fn watch_new_tasks(&mut self, first: TaskId) {
+        for watcher in self.watchers.values_mut() {
+            let Some(from) = watcher.future_from else {
+                continue;
             };
+            let new = [(first.max(from), self.state.numbering.last_used)];
+            for (first, last) in self
+                .state
+                .submitters
+                .own(&new, watcher.person.name.as_deref())
+            {
+                watcher.open += last.0 - first.0 + 1;
+                match watcher.ranges.last_mut() {
+                    Some((_, end)) if end.0 + 1 == first.0 => *end = last,
+                    Some(_) | None => watcher.ranges.push((first, last)),
+                }
+            }
         }
     }
 
@@ -161,15 +216,6 @@ impl Master {
 
 /// Sorts and merges ranges, so that no two overlap or touch: a user may name a task twice, or an empty range, and many submits one after
 /// the other.
-pub(crate) fn merge_ranges(mut ranges: Vec<(TaskId, TaskId)>) -> Vec<(TaskId, TaskId)> {
-    ranges.retain(|(first, last)| first <= last);
-    ranges.sort_unstable();
-    let mut merged: Vec<(TaskId, TaskId)> = Vec::new();
-    for (first, last) in ranges {
-        match merged.last_mut() {
-            Some((_, end)) if first.0 <= end.0.saturating_add(1) => *end = last.max(*end),
-            Some(_) | None => merged.push((first, last)),
-        }
-    }
-    merged
+pub(crate) fn merge_ranges(ranges: Vec<(TaskId, TaskId)>) -> Vec<(TaskId, TaskId)> {
+    TaskSet::from_iter(ranges).ranges().collect()
 }

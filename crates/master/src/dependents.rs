@@ -9,8 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_proto::batch::cut;
+use muster_proto::numbering::IssuedRange;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Dependency, DependencyKind, InputFile, InputKind, OutputLocation};
+use muster_proto::task_set::tasks_of;
+use muster_proto::wire::KnownState;
 use muster_proto::{Digest, TaskId, Time};
 use muster_sched::QueueEnd;
 
@@ -107,18 +110,27 @@ impl DurableState {
         if let Some(task) = retried.iter().find(|task| self.open.contains_key(task)) {
             return Progress::Waiting(*task);
         }
-        let is_failed = |task: TaskId| self.failed.is_unsuccessful(task);
+        let issued = self
+            .numbering
+            .issued_in((first, last))
+            .map(IssuedRange::range);
         let preventing = match kind {
             DependencyKind::Ended => None,
             DependencyKind::Succeeded | DependencyKind::Output => {
-                let own = self.failed.unsuccessful_in(first, last);
-                let mut own = own.filter(|task| self.newest(*task) == *task);
-                own.next()
-                    .or_else(|| retried.into_iter().find(|task| is_failed(*task)))
+                let parts = issued.flat_map(|range| self.unsuccessful.parts_of(range));
+                let own = parts.flat_map(|(range, _)| tasks_of(range));
+                let own = own.filter(|task| self.newest(*task) == *task);
+                own.chain(retried)
+                    .find(|task| self.end_state(*task) != KnownState::Done)
             }
             DependencyKind::Failed => {
-                let mut all = (first.0..=last.0).map(|task| self.newest(TaskId(task)));
-                all.find(|task| !is_failed(*task))
+                let mut all = issued.flat_map(tasks_of).map(|task| self.newest(task));
+                all.find(|task| {
+                    !matches!(
+                        self.end_state(*task),
+                        KnownState::Failed | KnownState::Cancelled
+                    )
+                })
             }
         };
         preventing.map_or(Progress::Met, Progress::Impossible)

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::identity::NewIncarnation;
 use crate::snapshot::StatePart;
 
 /// A fact that a restarted master could not learn again, or only at great cost.
@@ -21,6 +22,14 @@ use crate::snapshot::StatePart;
 pub enum MasterEvent {
     /// The master started.
     Opened(Opened),
+    /// The numbers of a start.
+    NewIncarnation(NewIncarnation),
+    /// The master has taken this epoch, to outrank an earlier take-over.
+    EpochRaised(Epoch),
+    /// The template numbers up to this one are used.
+    TemplatesNumbered(u32),
+    /// These sessions have no link, and keep their templates no longer.
+    SessionsEnded(Vec<u64>),
     /// A user's tasks were accepted.
     Submitted(Submitted),
     /// Tasks have their outcomes.
@@ -57,7 +66,7 @@ pub enum MasterEvent {
 pub struct Opened {
     /// The master's id, drawn when the journal was new.
     pub master: MasterId,
-    /// One more than at the previous start.
+    /// Greater than all before: by one at a restart.
     pub epoch: Epoch,
 }
 
@@ -115,6 +124,10 @@ impl Record for MasterEvent {
             MasterEvent::SubmittedBy(first, last, name) => {
                 write(buffer, (15, SCHEMA), &(first, last, name));
             }
+            MasterEvent::NewIncarnation(new) => write(buffer, (16, SCHEMA), new),
+            MasterEvent::TemplatesNumbered(count) => write(buffer, (17, SCHEMA), count),
+            MasterEvent::SessionsEnded(sessions) => write(buffer, (18, SCHEMA), sessions),
+            MasterEvent::EpochRaised(epoch) => write(buffer, (19, SCHEMA), epoch),
             MasterEvent::Restored(part) => {
                 write_results(buffer, (11, part.schema() as u8), part);
             }
@@ -146,7 +159,11 @@ impl Record for MasterEvent {
             (15, 1) => {
                 read(payload).map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name))
             }
-            (11, SCHEMA..=RESULT_SCHEMA) => {
+            (16, 1) => read(payload).map(MasterEvent::NewIncarnation),
+            (17, 1) => read(payload).map(MasterEvent::TemplatesNumbered),
+            (18, 1) => read(payload).map(MasterEvent::SessionsEnded),
+            (19, 1) => read(payload).map(MasterEvent::EpochRaised),
+            (11, SCHEMA..=RESULT_SCHEMA | STATE_SCHEMA) => {
                 read_results(*schema, payload).map(MasterEvent::Restored)
             }
             (kind, schema) => Err(InvalidRecord::Newer { kind, schema }),
@@ -160,3 +177,5 @@ const SCHEMA: u8 = schema::FIRST as u8;
 const TASK_SCHEMA: u8 = schema::FOURTH as u8;
 /// The newest schema of records with results.
 const RESULT_SCHEMA: u8 = schema::SEVENTH as u8;
+/// The newest schema of parts of the state.
+const STATE_SCHEMA: u8 = schema::NINTH as u8;

@@ -75,6 +75,8 @@ impl Master {
         if !self.state.open.contains_key(&task) {
             let state = if self.was_submitted(task) {
                 "has ended, result delivered"
+            } else if self.state.numbering.is_skipped(task) {
+                "is unknown: the master was restored from a copy that did not have it"
             } else {
                 "was never submitted"
             };
@@ -100,7 +102,7 @@ impl Master {
 
     /// Whether a task was ever submitted.
     pub(crate) fn was_submitted(&self, task: TaskId) -> bool {
-        (1..=self.state.submitted).contains(&task.0)
+        self.state.numbering.is_issued(task)
     }
 
     fn explain_wait(&self, now: Time, task: TaskId) -> String {

@@ -2,10 +2,10 @@
 //!
 //! They are a part of the durable state: the same events give the same tasks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use muster_proto::TaskId;
-use muster_proto::limits::{FAILED_TASKS_MAX, UNSUCCESSFUL_TASKS_MAX};
+use muster_proto::limits::FAILED_TASKS_MAX;
 
 use crate::state::OpenTask;
 
@@ -14,8 +14,6 @@ use crate::state::OpenTask;
 pub struct FailedTasks {
     tasks: BTreeMap<TaskId, OpenTask>,
     retried: BTreeMap<TaskId, TaskId>,
-    /// All that did not succeed, cancelled ones among them.
-    unsuccessful: BTreeSet<TaskId>,
 }
 
 impl FailedTasks {
@@ -44,31 +42,15 @@ impl FailedTasks {
         self.retried.iter().map(|(task, new)| (*task, *new))
     }
 
-    /// Notes that a task did not succeed.
-    pub(crate) fn note_unsuccessful(&mut self, task: TaskId) {
-        self.unsuccessful.insert(task);
-        if self.unsuccessful.len() > UNSUCCESSFUL_TASKS_MAX {
-            self.unsuccessful.pop_first();
-        }
-    }
-
-    /// Whether a task ended without success.
-    pub(crate) fn is_unsuccessful(&self, task: TaskId) -> bool {
-        self.unsuccessful.contains(&task)
-    }
-
-    /// Those from `first` to `last` that did not succeed.
-    pub(crate) fn unsuccessful_in(
-        &self,
-        first: TaskId,
-        last: TaskId,
-    ) -> impl Iterator<Item = TaskId> {
-        self.unsuccessful.range(first..=last).copied()
+    /// Returns a task that can run again.
+    pub(crate) fn get(&self, task: TaskId) -> Option<&OpenTask> {
+        self.tasks.get(&task)
     }
 
     /// Those from `first` to `last` that were submitted again.
     pub(crate) fn retried_in(&self, first: TaskId, last: TaskId) -> impl Iterator<Item = TaskId> {
-        self.retried.range(first..=last).map(|(task, _)| *task)
+        let retried = self.retried.range(first..).map(|(task, _)| *task);
+        retried.take_while(move |task| *task <= last)
     }
 
     /// The new number of a task that was submitted again.
@@ -79,7 +61,6 @@ impl FailedTasks {
     /// Adds a failed task. Beyond a limit, the oldest one is returned, which cannot run again any more.
     #[must_use]
     pub(crate) fn add(&mut self, task: TaskId, failed: OpenTask) -> Option<OpenTask> {
-        self.note_unsuccessful(task);
         self.tasks.insert(task, failed);
         let is_full = self.tasks.len() > FAILED_TASKS_MAX;
         let (_, oldest) = is_full.then(|| self.tasks.pop_first())??;

@@ -21,6 +21,13 @@ impl FileTimers {
         self.queue.insert((due, digest));
     }
 
+    /// Removes the timer of a file.
+    pub fn remove(&mut self, digest: Digest) {
+        if let Some(due) = self.due.remove(&digest) {
+            self.queue.remove(&(due, digest));
+        }
+    }
+
     /// Whether a file has a timer.
     pub fn contains(&self, digest: Digest) -> bool {
         self.due.contains_key(&digest)

@@ -1,18 +1,22 @@
 //! Deletes files that nothing refers to any more, here and at sites.
 
-use muster_proto::limits::{SITE_OUTPUT_GRACE, UNNEEDED_GRACE};
+use muster_proto::limits::{ANNOUNCED_GRACE, SITE_OUTPUT_GRACE, UNNEEDED_GRACE};
 use muster_proto::machine::{Gate, Output};
-use muster_proto::{Span, Time};
+use muster_proto::{Digest, Span, Time};
 
 use crate::{Effect, Master};
 
 impl Master {
+    /// Keeps a file until a submit names it: its user relies on the answer that it is here.
+    pub(crate) fn keep_for_submit(&mut self, now: Time, digest: Digest) {
+        self.announced.set(now + ANNOUNCED_GRACE, digest);
+    }
+
     /// Deletes files that neither the durable state nor an arriving result has referred to for a grace period.
-    ///
-    /// The grace is for users who were told that a file is here and are about to submit tasks that need it.
     pub(crate) fn delete_unreferenced(&mut self, now: Time, out: &mut Vec<Effect>) {
         let mut unreferenced = std::mem::take(&mut self.maybe_unreferenced);
         unreferenced.extend(self.state.take_unreferenced());
+        unreferenced.extend(std::iter::from_fn(|| self.announced.pop_due(now)));
         unreferenced.sort_unstable();
         unreferenced.dedup();
         for digest in unreferenced {
@@ -42,7 +46,9 @@ impl Master {
             }
         }
         while let Some(digest) = self.unreferenced.pop_due(now) {
-            let is_in_use = self.arriving_files.contains_key(&digest) || self.is_kept_here(digest);
+            let is_in_use = self.arriving_files.contains_key(&digest)
+                || self.announced.contains(digest)
+                || self.is_kept_here(digest);
             if !self.state.is_referenced(digest) && !is_in_use {
                 out.push(Output::Forget {
                     digest,

@@ -116,6 +116,7 @@ impl Master {
 
     pub(crate) fn assign(&mut self, child: ChildId, tasks: Vec<Assigned>, out: &mut Vec<Effect>) {
         self.record_lessee(child, out);
+        self.record_template_numbers(out);
         let assignment = Assignment {
             master: self.state.master,
             epoch: self.state.epoch,

@@ -31,6 +31,7 @@ mod failed_tasks;
 mod file_timers;
 mod files;
 mod history;
+mod identity;
 mod leases;
 mod lineage;
 mod pacing;
@@ -42,6 +43,7 @@ mod retry;
 mod site_data;
 mod site_outputs;
 mod snapshot;
+mod starts;
 mod state;
 mod status;
 mod stragglers;
@@ -49,10 +51,14 @@ mod submit;
 mod submitters;
 mod suspects;
 mod task_list;
+mod task_states;
+mod template_numbers;
+mod unsuccessful_tasks;
 mod variants;
 
 pub use event::{MasterEvent, Opened, Submitted};
 pub use failed_tasks::FailedTasks;
+pub use identity::{NewIncarnation, StartHistory};
 pub use lineage::{Lineage, MadeOutputs, Maker};
 pub use recompute::RECOMPUTE_SESSION;
 pub use snapshot::{Counters, StatePart};
@@ -65,16 +71,16 @@ use muster_proto::machine::{Deadline, Input, Machine, Output, Relation};
 use muster_proto::outcome::Loss;
 use muster_proto::task::{Algorithm, FileRef, InputFile};
 use muster_proto::wire::{
-    CancelTasks, CancelWaiting, CloseCode, ExplainReply, ExplainSubject, Frame, MasterProcess,
+    CancelTasks, CancelWaiting, CloseCode, ExplainReply, ExplainSubject, Frame, QueueSize,
     StopTasks,
 };
 use muster_proto::{
-    AttemptId, AttemptNo, Digest, Epoch, LinkId, Lsn, MasterId, Peer, Role, TaskId, TaskKey,
-    TemplateId, Time, WallStart,
+    AttemptId, AttemptNo, Digest, Epoch, LinkId, Lsn, MasterId, Peer, TaskId, TaskKey, TemplateId,
+    Time, WallStart,
 };
 use muster_sched::{
     ChildId, ChildRegistry, ClassId, ClassSpec, DemandShares, Gates, Outbox, PoolTable,
-    RecallTimer, ResultFetches, Scheduler, SeqMap, TaskInputs, UserQueries, send_after, send_now,
+    RecallTimer, ResultFetches, Scheduler, SeqMap, TaskInputs, UserQueries, send_now,
 };
 
 use crate::cancellation::{Cancellation, RunningTasks};
@@ -87,8 +93,10 @@ use crate::pacing::StartPacing;
 use crate::recovery::Recovery;
 use crate::retry::FailedTaskTimers;
 use crate::site_data::DataRequests;
+use crate::starts::Start;
 use crate::submitters::Person;
 use crate::suspects::Suspects;
+use crate::template_numbers::TemplateNumbers;
 use crate::variants::Variants;
 
 /// A request of a master to its driver.
@@ -97,7 +105,7 @@ pub type Effect = Output<MasterEvent, LogRequest>;
 /// The settings of a master.
 #[derive(Clone, Copy, Debug)]
 pub struct MasterConfig {
-    /// Seed of the scheduler's random choices.
+    /// Seed of its incarnation and of other random choices; drawn at random by the driver.
     pub seed: u64,
     /// The master's id if the journal is new; drawn at random by the driver.
     pub new_id: MasterId,
@@ -107,41 +115,27 @@ pub struct MasterConfig {
     pub compacted: Lsn,
     /// The wall time at its start.
     pub wall: WallStart,
-    /// Whether it takes the place of another process with a copy of its state.
-    pub takes_over: bool,
+    /// If it takes the place of another process with a copy of its state: the greatest epoch that
+    /// the other one is known to have had.
+    pub take_over: Option<Epoch>,
+    /// Identifies the directory of the journal. A copy of the directory has another value.
+    pub location: u64,
+    /// The limit of open tasks.
+    pub open_max: QueueSize,
 }
-
-impl MasterConfig {
-    /// The start of the master on its journal, whose last record is `lsn`.
-    fn opened(&self, state: &DurableState, lsn: Lsn) -> Opened {
-        let epochs = if self.takes_over { TAKE_OVER_EPOCHS } else { 1 };
-        Opened {
-            master: if lsn == Lsn(0) {
-                self.new_id
-            } else {
-                state.master
-            },
-            epoch: Epoch(state.epoch.0 + epochs),
-        }
-    }
-}
-
-/// By how much the epoch grows when a master takes over: more than another copy of its state restarts.
-const TAKE_OVER_EPOCHS: u32 = 1_000;
 
 /// The state machine of a master.
 #[derive(Debug)]
 pub struct Master {
     state: DurableState,
-    /// A number that this process has drawn.
-    process: u64,
+    start: Start,
+    template_numbers: TemplateNumbers,
+    open_max: QueueSize,
     wall: WallStart,
     /// The last record given to the journal.
     lsn: Lsn,
     /// Assignments wait until this record is durable: it makes durable the epoch and the tasks that they refer to.
     assign_after: Lsn,
-    /// The event of this start, until it is recorded.
-    unrecorded_start: Option<Opened>,
     /// Whether an event log is kept.
     has_event_log: bool,
     /// Entries that the event log lacks, because the process was killed before they were written.
@@ -159,6 +153,8 @@ pub struct Master {
     maybe_unreferenced: Vec<Digest>,
     /// Unreferenced files, by the time at which they are deleted here.
     unreferenced: FileTimers,
+    /// Files for submits that have not come, by the time until which they are kept.
+    announced: FileTimers,
     /// Unreferenced site outputs, by the time at which their site may delete them.
     unreferenced_at_sites: FileTimers,
     /// The timers after which failed tasks are dropped.
@@ -215,37 +211,24 @@ impl Master {
         files: impl IntoIterator<Item = FileRef>,
         replay: impl IntoIterator<Item = MasterEvent>,
     ) -> Self {
-        let mut state = DurableState::default();
-        let mut lsn = config.compacted;
-        let mut unlogged = VecDeque::new();
-        for event in replay {
-            lsn.0 += 1;
-            if config.logged.is_some_and(|logged| lsn > logged) {
-                unlogged.extend(LogEntry::of(&state, lsn, &event));
-                if unlogged.len() > UNLOGGED_MAX {
-                    unlogged.pop_front();
-                }
-            }
-            state.apply(&event);
-        }
-        state.take_unused_templates();
-        let opened = config.opened(&state, lsn);
-        let master = opened.master;
+        let (state, lsn, unlogged) = replay_journal(&config, replay);
+        let start = Start::new(now, &config, &state);
         let recovery = Recovery::of(now, &state);
         let files: Vec<FileRef> = files.into_iter().collect();
         let failed_timers = FailedTaskTimers::of(now, &state, &files);
         let dependents = Dependents::of(&state);
         let mut sched = Scheduler::new(config.seed);
-        sched.set_drains(master, &state.drains, config.wall);
+        sched.set_drains(start.opened.master, &state.drains, config.wall);
         Self {
             state,
-            process: config.seed,
+            start,
+            template_numbers: TemplateNumbers(start.incarnation.template_count),
+            open_max: config.open_max,
             wall: config.wall,
             lsn,
             assign_after: Lsn(0),
-            unrecorded_start: Some(opened),
             has_event_log: config.logged.is_some(),
-            unlogged: unlogged.into(),
+            unlogged,
             live_tasks: SeqMap::new(),
             sched,
             children: ChildRegistry::default(),
@@ -256,6 +239,7 @@ impl Master {
             arriving_files: BTreeMap::new(),
             maybe_unreferenced: files.into_iter().map(|file| file.digest).collect(),
             unreferenced: FileTimers::default(),
+            announced: FileTimers::default(),
             unreferenced_at_sites: FileTimers::default(),
             failed_timers,
             unrecorded_outputs: Vec::new(),
@@ -358,7 +342,10 @@ impl Master {
             }
             Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
             Frame::Submit(submit) => self.submit(now, link, submit, out),
-            Frame::Watch(watch) => self.watch(link, watch),
+            Frame::Watch(watch) => self.watch(link, watch, out),
+            Frame::DescribeQueue(_) => self.describe_queue(link, out),
+            Frame::QueryStates(query) => self.send_states(link, query.range, out),
+            Frame::RaiseEpoch(raise) => self.raise_epoch(link, raise, out),
             Frame::Delivered(delivered) => self.record_delivered(link, delivered, out),
             Frame::CancelTasks(CancelTasks { ranges }) => self
                 .cancellations
@@ -374,17 +361,7 @@ impl Master {
             Frame::Pools(frame) => self.set_reported_pools(link, frame),
             Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &self.children),
-            Frame::Explain(explain) => match explain.subject {
-                ExplainSubject::Task(task) => {
-                    out.push(send_now(link, self.explain_task(now, task)));
-                }
-                ExplainSubject::Tasks(first, last) => self.list_tasks(link, (first, last), out),
-                ExplainSubject::File(digest) => {
-                    let own = self.explain_file(digest);
-                    self.queries
-                        .ask_about_file(now, link, (digest, own), &self.children, out);
-                }
-            },
+            Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
             Frame::ExplainReply(reply) => self.queries.add_file(link, reply, &self.children),
             Frame::FindData(find) => self.find_data(link, find, out),
             Frame::FoundData(found) => self.answer_data(link, found, out),
@@ -403,6 +380,9 @@ impl Master {
             | Frame::CatalogCancel(_)
             | Frame::Trust(_)
             | Frame::MasterProcess(_)
+            | Frame::CopyStarted(_)
+            | Frame::QueueInfo(_)
+            | Frame::TaskStates(_)
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)
@@ -416,12 +396,17 @@ impl Master {
         }
     }
 
-    /// Says which process this is.
-    fn process(&self) -> MasterProcess {
-        MasterProcess {
-            master: self.state.master,
-            epoch: self.state.epoch,
-            process: self.process,
+    fn explain(&mut self, now: Time, link: LinkId, subject: ExplainSubject, out: &mut Vec<Effect>) {
+        match subject {
+            ExplainSubject::Task(task) => {
+                out.push(send_now(link, self.explain_task(now, task)));
+            }
+            ExplainSubject::Tasks(first, last) => self.list_tasks(link, (first, last), out),
+            ExplainSubject::File(digest) => {
+                let own = self.explain_file(digest);
+                self.queries
+                    .ask_about_file(now, link, (digest, own), &self.children, out);
+            }
         }
     }
 
@@ -474,8 +459,11 @@ impl Machine for Master {
     type Output = Effect;
 
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
-        if let Some(opened) = self.unrecorded_start.take() {
-            self.assign_after = self.record(MasterEvent::Opened(opened), out);
+        if !std::mem::replace(&mut self.start.is_recorded, true) {
+            self.record(MasterEvent::Opened(self.start.opened), out);
+            self.assign_after =
+                self.record(MasterEvent::NewIncarnation(self.start.incarnation), out);
+            self.end_sessions(self.state.sessions.keys().copied().collect(), out);
             let unlogged = std::mem::take(&mut self.unlogged).into_iter();
             out.extend(unlogged.map(|entry| {
                 Output::Local(LogRequest::Add(LogEntry {
@@ -492,11 +480,8 @@ impl Machine for Master {
                 relation,
             } => match relation {
                 Relation::Child => {
-                    let is_foreman = peer.role == Role::Foreman;
+                    self.announce_process(now, link, peer.role, out);
                     self.children.connect(link, peer, &mut self.sched);
-                    if is_foreman {
-                        out.push(send_after(self.lsn, link, self.process()));
-                    }
                     self.tell_drains(link, out);
                 }
                 Relation::User => {
@@ -509,13 +494,14 @@ impl Machine for Master {
             },
             Input::LinkDown { link } => {
                 self.end_data_requests(link, out);
-                self.disconnect(now, link);
+                self.disconnect(now, link, out);
             }
             Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
             Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
             Input::Missed { digest } => self.fetch_from_site(now, digest, out),
             // An outcome is recorded when its files are stored as a whole.
             Input::Arriving { .. } => {}
+            Input::Announced { digest } => self.keep_for_submit(now, digest),
             Input::Drain => self.is_draining = true,
             Input::Local(ListedTasks { link, lines }) => {
                 out.push(send_now(link, ExplainReply { lines }));
@@ -535,6 +521,7 @@ impl Machine for Master {
             recovery,
             self.stopping_deadline(),
             self.unreferenced.deadline(),
+            self.announced.deadline(),
             self.unreferenced_at_sites.deadline(),
             self.absent_outputs.deadline(),
             self.failed_timers.deadline(),
@@ -554,6 +541,28 @@ impl Machine for Master {
         self.sched.check();
         self.check_leases();
     }
+}
+
+/// Returns the fold of a journal, its last record, and the entries that the event log lacks.
+fn replay_journal(
+    config: &MasterConfig,
+    replay: impl IntoIterator<Item = MasterEvent>,
+) -> (DurableState, Lsn, Vec<LogEntry>) {
+    let mut state = DurableState::default();
+    let mut lsn = config.compacted;
+    let mut unlogged = VecDeque::new();
+    for event in replay {
+        lsn.0 += 1;
+        if config.logged.is_some_and(|logged| lsn > logged) {
+            unlogged.extend(LogEntry::of(&state, lsn, &event));
+            if unlogged.len() > UNLOGGED_MAX {
+                unlogged.pop_front();
+            }
+        }
+        state.apply(&event);
+    }
+    state.take_unused_templates();
+    (state, lsn, unlogged.into())
 }
 
 /// Records of the journal whose outcomes are logged after a start. An event log that lacks more was removed.

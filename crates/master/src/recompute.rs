@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use muster_proto::limits::FOREMAN_GRACE;
-use muster_proto::{Digest, TaskId, TemplateId, Time};
+use muster_proto::limits::{FOREMAN_GRACE, TASK_NUMBER_MAX};
+use muster_proto::{Digest, Time};
 use muster_sched::QueueEnd;
 
 use crate::site_outputs::retains_outputs;
@@ -24,22 +24,24 @@ impl Master {
         let Some((of, maker)) = self.state.lineage.maker(digest) else {
             return false;
         };
+        let (contents, body) = (Arc::clone(&maker.template), maker.body.clone());
+        let first = self.state.numbering.next_task();
+        if first.0 > TASK_NUMBER_MAX {
+            return false;
+        }
         let mut templates = self.state.templates.iter().rev();
-        let known = templates.find(|(_, shared)| shared.template == maker.template);
+        let known = templates.find(|(_, shared)| shared.template == contents);
         let (template, contents) = match known {
             Some((known, _)) => (*known, None),
-            None => (
-                TemplateId(self.state.template_count + 1),
-                Some(Arc::clone(&maker.template)),
-            ),
+            None => (self.number_template(), Some(contents)),
         };
         let submitted = Submitted {
             session: RECOMPUTE_SESSION,
             sequence: of.0,
             template,
             contents,
-            first: TaskId(self.state.submitted + 1),
-            tasks: vec![maker.body.clone()],
+            first,
+            tasks: vec![body],
         };
         // The tasks that need the output have waited already.
         self.accept(now, submitted, QueueEnd::Front, out);

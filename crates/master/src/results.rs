@@ -215,7 +215,12 @@ impl Master {
         let live = self.live_tasks.get(&key.task);
         let attempts = live.map_or(0, |live| live.attempts);
         let epoch = self.state.epoch;
-        attempt_no.epoch < epoch || (attempt_no.epoch == epoch && attempt_no.n <= attempts)
+        if attempt_no.epoch < epoch {
+            return self
+                .state
+                .accepts_earlier_attempt(key.task, attempt_no.epoch);
+        }
+        attempt_no.epoch == epoch && attempt_no.n <= attempts
     }
 
     /// Cancels every other attempt at a task, because a result of `attempt` is arriving. Keeps the task's counters.

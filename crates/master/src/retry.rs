@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use muster_proto::limits::FAILED_TASK_AGE_MAX;
+use muster_proto::limits::{FAILED_TASK_AGE_MAX, TASK_NUMBER_MAX};
 use muster_proto::machine::{Deadline, Output};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{CloseCode, Retried, RetryTasks};
@@ -79,17 +79,19 @@ impl Master {
             return out.push(Output::Close { link, code });
         }
         let (mut retried, mut events, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
-        let mut next = self.state.submitted;
+        let mut next = self.state.numbering.last_used.0;
         let followers = self.failed_followers(frame.tasks.iter().map(|(task, _)| *task));
         let followers = followers.into_iter().map(|task| (task, None));
         for (task, submitted) in frame.tasks.into_iter().chain(followers) {
             let new = match (submitted, self.state.failed.retried_as(task)) {
-                (Some(new), _) if new.0 <= self.state.submitted => new,
+                (Some(new), _) if self.state.numbering.is_issued(new) => new,
                 (None, Some(known)) => {
                     retried.push((task, known));
                     continue;
                 }
-                (None, None) if self.state.failed.contains(task) => TaskId(next + 1),
+                (None, None) if self.state.failed.contains(task) && next < TASK_NUMBER_MAX => {
+                    TaskId(next + 1)
+                }
                 (Some(_) | None, _) => continue,
             };
             if seen.insert(task) {
@@ -107,10 +109,11 @@ impl Master {
 
     /// Records which tasks run again, and puts those that are new into their queues.
     fn record_retried(&mut self, now: Time, tasks: Vec<(TaskId, TaskId)>, out: &mut Vec<Effect>) {
-        let submitted = self.state.submitted;
+        let first_new = self.state.numbering.next_task();
         self.assign_after = self.record(MasterEvent::Retried(tasks.clone()), out);
+        self.watch_new_tasks(first_new);
         for (task, new) in tasks {
-            if new.0 <= submitted {
+            if new < first_new {
                 continue;
             }
             let template = self.state.open.get(&new).map(|open| open.template);

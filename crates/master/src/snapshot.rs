@@ -7,14 +7,17 @@ use std::sync::Arc;
 use muster_proto::batch::cut;
 use muster_proto::machine::RecordedState;
 use muster_proto::more_measured::Results;
+use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Outcome, RunResult};
 use muster_proto::schema::{self, Reduce};
 use muster_proto::task::Template;
+use muster_proto::task_set::TaskRange;
+use muster_proto::wire::KnownState;
 use muster_proto::{Digest, Epoch, MasterId, Peer, TaskId, TemplateId};
 use serde::{Deserialize, Serialize};
 
 use crate::lineage::MadeOutputs;
-use crate::{DurableState, MasterEvent, OpenTask, Session, SiteOutput};
+use crate::{DurableState, MasterEvent, OpenTask, Session, SiteOutput, StartHistory};
 
 /// A part of a durable state. The parts of one state are applied to an empty one, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,8 +44,14 @@ pub enum StatePart {
     Makers(Arc<Template>, Vec<(TaskId, MadeOutputs)>),
     /// Tasks that recompute outputs, with these.
     Recomputing(Vec<(TaskId, Vec<Digest>)>),
-    /// Tasks that did not succeed, and of which no other part says so.
+    /// Tasks that did not succeed. It is read, and [`StatePart::Ends`] is written.
     Unsuccessful(Vec<TaskId>),
+    /// The task numbers and the earlier starts. Without it, the numbers are consecutive.
+    Identity(Numbering, StartHistory),
+    /// Tasks that waited for others when the master started on a copy.
+    DependentInCopy(Vec<TaskRange>),
+    /// Ended tasks that are not known to have succeeded.
+    Ends(Vec<(TaskRange, KnownState)>),
 }
 
 /// The counters of a durable state.
@@ -82,6 +91,9 @@ impl StatePart {
                     .max(template.schema())
             }
             StatePart::Unsuccessful(_) => schema::FOURTH,
+            StatePart::Identity(..) | StatePart::DependentInCopy(_) | StatePart::Ends(_) => {
+                schema::NINTH
+            }
             StatePart::Counters(_)
             | StatePart::Retried(_)
             | StatePart::Sessions(_)
@@ -121,6 +133,14 @@ impl RecordedState for DurableState {
             delivered: self.delivered,
             template_count: self.template_count,
         })];
+        parts.push(StatePart::Identity(
+            self.numbering.clone(),
+            self.starts.clone(),
+        ));
+        let batches = cut(self.dependent_in_copy.ranges(), |_| ITEM_BYTES).into_iter();
+        parts.extend(batches.map(StatePart::DependentInCopy));
+        let ends = self.unsuccessful.parts_of((TaskId(1), TaskId(u64::MAX)));
+        parts.extend(cut(ends, |_| ITEM_BYTES).into_iter().map(StatePart::Ends));
         let templates = self.templates.iter();
         let templates = templates.map(|(id, shared)| (*id, Arc::clone(&shared.template)));
         let batches = cut(templates, |(_, template)| template.weight() + ITEM_BYTES);
@@ -136,12 +156,6 @@ impl RecordedState for DurableState {
         parts.extend(batches.map(StatePart::Undelivered));
         let batches = cut(self.failed.retried(), |_| ITEM_BYTES).into_iter();
         parts.extend(batches.map(StatePart::Retried));
-        let all = self.failed.unsuccessful_in(TaskId(0), TaskId(u64::MAX));
-        let is_told =
-            |task: &TaskId| self.failed.contains(*task) || self.undelivered.contains_key(task);
-        let untold = all.filter(|task| !is_told(task));
-        let batches = cut(untold, |_| ITEM_BYTES).into_iter();
-        parts.extend(batches.map(StatePart::Unsuccessful));
         let sessions = self.sessions.iter().map(|(id, session)| (*id, *session));
         let batches = cut(sessions, |_| ITEM_BYTES).into_iter();
         parts.extend(batches.map(StatePart::Sessions));
@@ -155,10 +169,12 @@ impl RecordedState for DurableState {
         let submitters = { self.submitters.iter() }
             .map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name));
         let drained = (!self.drains.is_empty()).then(|| MasterEvent::Drained(self.drains.clone()));
+        let ended = cut(self.ended_sessions.iter().copied(), |_| ITEM_BYTES).into_iter();
         let lessees = self.lessees.iter().cloned().map(MasterEvent::Leased);
         let parts = parts.into_iter().map(MasterEvent::Restored);
         parts
             .chain(submitters)
+            .chain(ended.map(MasterEvent::SessionsEnded))
             .chain(drained)
             .chain(lessees)
             .collect()
@@ -169,17 +185,15 @@ impl DurableState {
     /// Adds a part of the state that a compaction has written.
     pub(crate) fn restore(&mut self, part: &StatePart) {
         match part {
-            StatePart::Counters(counters) => {
-                let Counters {
-                    master,
-                    epoch,
-                    submitted,
-                    delivered,
-                    template_count,
-                } = *counters;
-                (self.master, self.epoch) = (master, epoch);
-                (self.submitted, self.delivered) = (submitted, delivered);
-                self.template_count = template_count;
+            StatePart::Counters(counters) => self.restore_counters(*counters),
+            StatePart::Identity(numbering, starts) => {
+                (self.numbering, self.starts) = (numbering.clone(), starts.clone());
+            }
+            StatePart::DependentInCopy(tasks) => self.dependent_in_copy.extend(tasks.clone()),
+            StatePart::Ends(ends) => {
+                for (range, state) in ends {
+                    self.unsuccessful.add(*range, *state);
+                }
             }
             StatePart::Templates(templates) => {
                 for (id, template) in templates {
@@ -226,7 +240,7 @@ impl DurableState {
             }
             StatePart::Unsuccessful(tasks) => {
                 for task in tasks {
-                    self.failed.note_unsuccessful(*task);
+                    self.unsuccessful.add((*task, *task), KnownState::Failed);
                 }
             }
             StatePart::Recomputing(tasks) => {
@@ -235,6 +249,13 @@ impl DurableState {
                 }
             }
         }
+    }
+
+    fn restore_counters(&mut self, counters: Counters) {
+        (self.master, self.epoch) = (counters.master, counters.epoch);
+        (self.submitted, self.delivered) = (counters.submitted, counters.delivered);
+        self.template_count = counters.template_count;
+        self.numbering = Numbering::consecutive(counters.master, counters.submitted);
     }
 }
 

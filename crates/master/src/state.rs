@@ -7,34 +7,47 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_proto::limits::SESSIONS_MAX;
+use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{InputFile, InputKind, TaskBody, Template};
-use muster_proto::wire::DrainWindow;
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::{DrainWindow, KnownState, QueueSize};
 use muster_proto::{Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId};
 use muster_sched::SeqMap;
 use serde::{Deserialize, Serialize};
 
 use crate::event::{MasterEvent, Submitted};
 use crate::failed_tasks::FailedTasks;
+use crate::identity::StartHistory;
 use crate::lineage::Lineage;
 use crate::recompute::RECOMPUTE_SESSION;
 use crate::submitters::Submitters;
+use crate::task_states::state_of;
+use crate::unsuccessful_tasks::UnsuccessfulTasks;
 
 /// The durable state of a master.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct DurableState {
     /// The master's id, drawn when the journal was new.
     pub master: MasterId,
-    /// The number of starts of the master.
+    /// The epoch of the last start.
     pub epoch: Epoch,
+    /// The task numbers that were issued.
+    pub numbering: Numbering,
+    pub(crate) starts: StartHistory,
+    /// Tasks that waited for others when the master started on a copy.
+    pub(crate) dependent_in_copy: TaskSet,
+    pub(crate) unsuccessful: UnsuccessfulTasks,
     /// Tasks without an outcome.
     pub open: SeqMap<TaskId, OpenTask>,
     /// Outcomes that have not been delivered to their user.
     pub undelivered: SeqMap<TaskId, Outcome>,
-    /// Templates of open tasks, and those of recent sessions.
+    /// Templates of open tasks, and those of connected sessions.
     pub templates: BTreeMap<TemplateId, SharedTemplate>,
     /// The last submit of each recent session, to answer a repeated one.
     pub sessions: BTreeMap<u64, Session>,
+    /// Those of the sessions that have no link, and do not keep their templates.
+    pub(crate) ended_sessions: BTreeSet<u64>,
     /// Children that may hold leases.
     pub lessees: BTreeSet<Peer>,
     /// Outputs that stay at their site.
@@ -49,12 +62,14 @@ pub struct DurableState {
     pub submitters: Submitters,
     /// Times in which tasks are kept away from hosts.
     pub drains: Vec<DrainWindow>,
-    /// Tasks accepted since the journal began; also the number of the last one.
+    /// Tasks accepted since the journal began.
     pub submitted: u64,
     /// Outcomes that users have.
     pub delivered: u64,
-    /// Templates numbered since the journal began; also the number of the last one.
+    /// The last template number that was used or skipped.
     pub template_count: u32,
+    /// The weight of the open tasks and the templates.
+    open_weight: usize,
     /// The number of references to each file by open tasks, templates and undelivered outcomes.
     references: BTreeMap<Digest, u32>,
     /// Files that lost their last reference since these were last taken.
@@ -98,7 +113,7 @@ pub struct Session {
     pub first: TaskId,
     /// The number of tasks that it had.
     pub count: u32,
-    /// Its template.
+    /// Its template, which is kept for the next submit until the session has ended.
     pub template: TemplateId,
     /// The number of submitted tasks at its last use.
     pub last_used: u64,
@@ -111,10 +126,11 @@ impl DurableState {
     /// Applies an event. The same events give the same state.
     pub fn apply(&mut self, event: &MasterEvent) {
         match event {
-            MasterEvent::Opened(opened) => {
-                self.master = opened.master;
-                self.epoch = opened.epoch;
-            }
+            MasterEvent::Opened(opened) => self.begin_epoch(*opened),
+            MasterEvent::NewIncarnation(new) => self.begin_incarnation(*new),
+            MasterEvent::EpochRaised(epoch) => self.advance_epoch(*epoch, 0),
+            MasterEvent::TemplatesNumbered(count) => self.template_count = *count,
+            MasterEvent::SessionsEnded(ended) => ended.iter().for_each(|id| self.end_session(*id)),
             MasterEvent::Submitted(submitted) => self.submit(submitted),
             MasterEvent::Accounted(outcomes) => {
                 outcomes.iter().for_each(|outcome| self.account(outcome));
@@ -175,6 +191,11 @@ impl DurableState {
     /// Returns the number of tasks that have an outcome.
     pub fn accounted(&self) -> u64 {
         self.delivered + self.undelivered.len() as u64
+    }
+
+    /// Returns the size of the open tasks.
+    pub fn open_size(&self) -> QueueSize {
+        QueueSize::of(self.open.len() as u64, self.open_weight as u64)
     }
 
     /// The inputs of an open task: those of its template and its own.
@@ -252,7 +273,7 @@ impl DurableState {
             let (template, body) = (*template, body.clone());
             self.add_task(task, OpenTask { template, body });
         }
-        self.submitted += tasks.len() as u64;
+        self.count_new_tasks(tasks.len() as u64);
         if *session == RECOMPUTE_SESSION {
             self.add_users(*template, tasks.len() as u64);
             return self.lineage.begin(*first, TaskId(*sequence));
@@ -265,17 +286,38 @@ impl DurableState {
             template: *template,
             last_used: self.submitted,
         };
-        if let Some(before) = self.sessions.insert(*session, last_submit) {
-            self.remove_user(before.template);
-        }
+        self.remove_session(*session);
+        self.sessions.insert(*session, last_submit);
         if self.sessions.len() > SESSIONS_MAX {
             self.drop_oldest_session();
         }
     }
 
+    fn count_new_tasks(&mut self, count: u64) {
+        self.submitted += count;
+        let last = TaskId(self.numbering.last_used.0 + count);
+        self.numbering.issue_up_to(last, self.epoch);
+    }
+
+    /// Releases the template of a session, unless that is done.
+    fn end_session(&mut self, id: u64) {
+        if let Some(session) = self.sessions.get(&id)
+            && self.ended_sessions.insert(id)
+        {
+            self.remove_user(session.template);
+        }
+    }
+
+    fn remove_session(&mut self, id: u64) {
+        self.end_session(id);
+        self.ended_sessions.remove(&id);
+        self.sessions.remove(&id);
+    }
+
     /// Adds a template without users.
     pub(crate) fn add_template(&mut self, id: TemplateId, template: &Arc<Template>) {
         self.add_references(&template.inputs);
+        self.open_weight += template.weight();
         let template = Arc::clone(template);
         self.templates
             .insert(id, SharedTemplate { template, users: 0 });
@@ -284,6 +326,7 @@ impl DurableState {
     /// Adds an open task. Its template has one more user.
     pub(crate) fn add_task(&mut self, task: TaskId, open: OpenTask) {
         self.add_references(&open.body.inputs);
+        self.open_weight += open.body.weight();
         self.open.insert(task, open);
     }
 
@@ -293,8 +336,8 @@ impl DurableState {
             .iter()
             .min_by_key(|(_, session)| session.last_used)
             .map(|(id, _)| *id);
-        if let Some(session) = oldest.and_then(|id| self.sessions.remove(&id)) {
-            self.remove_user(session.template);
+        if let Some(oldest) = oldest {
+            self.remove_session(oldest);
         }
     }
 
@@ -302,6 +345,7 @@ impl DurableState {
         let Some(task) = self.open.remove(&outcome.task) else {
             return;
         };
+        self.open_weight -= task.body.weight();
         let is_failed = !outcome.is_done() && !outcome.is_cancelled();
         let kept = is_failed.then(|| OpenTask {
             template: task.template,
@@ -326,9 +370,8 @@ impl DurableState {
     /// Keeps an outcome and its files until it is delivered.
     pub(crate) fn keep_outcome(&mut self, outcome: &Outcome) {
         for_each_file(outcome, |digest| self.add_reference(digest));
-        if !outcome.is_done() {
-            self.failed.note_unsuccessful(outcome.task);
-        }
+        self.unsuccessful
+            .add((outcome.task, outcome.task), state_of(outcome));
         self.undelivered.insert(outcome.task, outcome.clone());
     }
 
@@ -336,6 +379,7 @@ impl DurableState {
     pub(crate) fn keep_failed(&mut self, task: TaskId, failed: OpenTask) {
         self.add_references(&failed.body.inputs);
         self.add_users(failed.template, 1);
+        self.unsuccessful.add((task, task), KnownState::Failed);
         let dropped = self.failed.add(task, failed);
         dropped.iter().for_each(|task| self.release(task));
     }
@@ -343,11 +387,12 @@ impl DurableState {
     /// Runs a failed task again as `new`, unless a user has submitted `new` for it.
     fn retry(&mut self, task: TaskId, new: TaskId) {
         match self.failed.take(task, Some(new)) {
-            Some(failed) if new.0 > self.submitted => {
+            Some(failed) if new > self.numbering.last_used => {
                 if let Some(name) = self.submitters.of(task).map(str::to_owned) {
                     self.submitters.add(new, new, &name);
                 }
-                self.submitted = new.0;
+                self.count_new_tasks(1);
+                self.open_weight += failed.body.weight();
                 self.open.insert(new, failed);
             }
             Some(failed) => self.release(&failed),
@@ -363,11 +408,13 @@ impl DurableState {
         let names: BTreeSet<&RelPath> = saved.iter().map(|input| &input.name).collect();
         let is_replaced =
             |input: &InputFile| input.kind != InputKind::Archive && names.contains(&input.name);
+        self.open_weight -= open.body.weight();
         let before = std::mem::take(&mut open.body.inputs).into_iter();
         let (replaced, mut inputs): (Vec<InputFile>, Vec<InputFile>) =
             before.partition(is_replaced);
         inputs.extend_from_slice(saved);
         open.body.inputs = inputs.into();
+        self.open_weight += open.body.weight();
         self.add_references(saved);
         self.remove_references(&replaced);
     }
@@ -375,10 +422,12 @@ impl DurableState {
     /// Gives an open task these inputs in the place of its dependencies.
     fn make_ready(&mut self, task: TaskId, found: &[InputFile]) {
         if let Some(open) = self.open.get_mut(&task) {
+            self.open_weight -= open.body.weight();
             let mut inputs = std::mem::take(&mut open.body.inputs).into_vec();
             inputs.retain(|input| input.dependency().is_none());
             inputs.extend_from_slice(found);
             open.body.inputs = inputs.into();
+            self.open_weight += open.body.weight();
             self.add_references(found);
         }
     }
@@ -411,6 +460,7 @@ impl DurableState {
             && let Some(shared) = self.templates.remove(&template)
         {
             self.remove_references(&shared.template.inputs);
+            self.open_weight -= shared.template.weight();
             self.unused_templates.push(template);
         }
     }

@@ -2,9 +2,9 @@
 
 use muster_proto::machine::Output;
 use muster_proto::served_people::set_submitter;
-use muster_proto::task::InputFile;
-use muster_proto::wire::{self, CloseCode, Submit, SubmitRefusal};
-use muster_proto::{LinkId, TaskId, TemplateId, Time};
+use muster_proto::task::{Dependency, InputFile, TaskBody};
+use muster_proto::wire::{self, CloseCode, QueueSize, Submit, SubmitRefusal};
+use muster_proto::{LinkId, TaskId, Time};
 use muster_sched::{QueueEnd, send_after, send_now};
 
 use crate::history::TaskEvent;
@@ -26,26 +26,30 @@ impl Master {
             mut template,
             tasks,
         } = submit;
+        if let Some(watcher) = self.watchers.get_mut(&link) {
+            watcher.session = Some(session);
+        }
         let before = self.state.sessions.get(&session).copied();
         let reply = |result| wire::Submitted { sequence, result };
         if let Some(before) = before.filter(|before| before.sequence >= sequence) {
             let accepted = reply(Ok((before.first, before.count)));
             return out.push(send_after(self.lsn, link, accepted));
         }
-        if self.is_draining {
-            return out.push(send_now(link, reply(Err(SubmitRefusal::Leaving))));
-        }
         if session == RECOMPUTE_SESSION {
             let code = CloseCode::Protocol;
             return out.push(Output::Close { link, code });
         }
-        let first = TaskId(self.state.submitted + 1);
-        let inputs = tasks.iter().flat_map(|task| &task.inputs);
-        let mut dependencies = inputs.filter_map(InputFile::dependency);
-        if dependencies.any(|dependency| dependency.last >= first) {
-            // A task that does not exist would never end.
-            return out.push(send_now(link, reply(Err(SubmitRefusal::MissingFile))));
+        if let Err(refusal) = self.check_submit(&tasks) {
+            return out.push(send_now(link, reply(Err(refusal))));
         }
+        for input in tasks
+            .iter()
+            .flat_map(|task| &task.inputs)
+            .chain(&template.inputs)
+        {
+            self.announced.remove(input.file.digest);
+        }
+        let first = self.state.numbering.next_task();
         let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
         let person = { self.watchers.get(&link) }.and_then(|watcher| watcher.person.name.clone());
         set_submitter(&mut template, person.as_deref());
@@ -55,7 +59,7 @@ impl Master {
         });
         let (template, contents) = match known {
             Some(known) => (known, None),
-            None => (TemplateId(self.state.template_count + 1), Some(template)),
+            None => (self.number_template(), Some(template)),
         };
         let submitted = Submitted {
             session,
@@ -66,11 +70,41 @@ impl Master {
             tasks,
         };
         if let Some(name) = person.filter(|_| count > 0) {
-            let last = TaskId(self.state.submitted + u64::from(count));
+            let last = TaskId(first.0 + u64::from(count) - 1);
             self.record(MasterEvent::SubmittedBy(first, last, name), out);
         }
         self.accept(now, submitted, QueueEnd::Back, out);
+        self.watch_new_tasks(first);
         out.push(send_after(self.lsn, link, reply(Ok((first, count)))));
+    }
+
+    /// Checks that the master can accept tasks.
+    fn check_submit(&self, tasks: &[TaskBody]) -> Result<(), SubmitRefusal> {
+        if self.is_draining {
+            return Err(SubmitRefusal::Leaving);
+        }
+        let numbering = &self.state.numbering;
+        let exists = |Dependency { first, last, .. }| {
+            first <= last && numbering.is_issued(first) && numbering.is_issued(last)
+        };
+        let inputs = tasks.iter().flat_map(|task| &task.inputs);
+        if !inputs.filter_map(InputFile::dependency).all(exists) {
+            return Err(SubmitRefusal::MissingFile);
+        }
+        let weight = tasks.iter().map(|task| task.weight() as u64).sum();
+        let added = QueueSize::of(tasks.len() as u64, weight);
+        self.state
+            .open_size()
+            .check_room(added, self.open_max, numbering)
+    }
+
+    /// Releases the templates of sessions without a link, and with them their common inputs.
+    pub(crate) fn end_sessions(&mut self, mut sessions: Vec<u64>, out: &mut Vec<Effect>) {
+        let state = &self.state;
+        sessions.retain(|id| state.sessions.contains_key(id) && !state.ended_sessions.contains(id));
+        if !sessions.is_empty() {
+            self.record(MasterEvent::SessionsEnded(sessions), out);
+        }
     }
 
     /// Records tasks and puts them into their queue.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_proto::certificates::PEOPLE;
+use muster_proto::task_set::TaskRange;
 use muster_proto::wire::Frame;
 use muster_proto::{LinkId, Peer, Role, TaskId, Time};
 
@@ -44,15 +45,30 @@ impl Submitters {
         (*last >= task).then_some(name.as_str())
     }
 
-    /// The parts of `ranges` that `name` has submitted.
-    fn own(&self, ranges: &[(TaskId, TaskId)], name: &str) -> Vec<(TaskId, TaskId)> {
+    /// Returns who submitted the first task of a range, and the task up to which that holds.
+    pub(crate) fn of_range(&self, (first, last): TaskRange) -> (Option<&str>, TaskId) {
+        if let Some((_, (end, name))) = self.ranges.range(..=first).next_back()
+            && *end >= first
+        {
+            return (Some(name), last.min(*end));
+        }
+        let next = self.ranges.range(first..).next();
+        (
+            None,
+            next.map_or(last, |(next, _)| last.min(TaskId(next.0 - 1))),
+        )
+    }
+
+    /// Returns the parts of `ranges` that a person has submitted; without a name, the owner.
+    pub(crate) fn own(&self, ranges: &[TaskRange], name: Option<&str>) -> Vec<TaskRange> {
         let mut own = Vec::new();
         for (first, last) in ranges {
-            let before = self.ranges.range(..*first).next_back();
-            let within = self.ranges.range(*first..=*last);
-            let theirs = before.into_iter().chain(within);
-            let theirs = theirs.filter(|(_, (end, owner))| end >= first && **owner == *name);
-            own.extend(theirs.map(|(begin, (end, _))| (*begin.max(first), *end.min(last))));
+            let mut next = Some(*first);
+            while let Some(first) = next.filter(|first| first <= last) {
+                let (submitter, end) = self.of_range((first, *last));
+                own.extend((submitter == name).then_some((first, end)));
+                next = end.0.checked_add(1).map(TaskId);
+            }
         }
         own
     }
@@ -118,9 +134,7 @@ impl Master {
                 let event = TaskEvent::CancelRefused(name.as_str().into());
                 self.history.add(now, task, event);
             }
-            *ranges = submitters.own(ranges, name);
-        } else if let Frame::Watch(watch) = &mut frame {
-            watch.ranges = submitters.own(&watch.ranges, name);
+            *ranges = submitters.own(ranges, Some(name));
         } else if let Frame::Delivered(delivered) = &mut frame {
             delivered.tasks.retain(|task| is_own(*task));
         } else if let Frame::RetryTasks(retry) = &mut frame {
@@ -155,7 +169,11 @@ mod tests {
             submitters.add(TaskId(first), TaskId(last), name);
         }
         assert_eq!(submitters.len(), 3);
-        let own = |ranges: &[(u64, u64)], name| submitters.own(&ids(ranges), name);
+        let own = |ranges: &[(u64, u64)], name| submitters.own(&ids(ranges), Some(name));
+        assert_eq!(
+            submitters.own(&ids(&[(1, 31), (9, 2)]), None),
+            ids(&[(1, 2), (11, 19), (30, 31)])
+        );
         assert_eq!(own(&[(1, 100)], "carol"), ids(&[(3, 9), (20, 29)]));
         assert_eq!(own(&[(4, 8), (25, 25)], "carol"), ids(&[(4, 8), (25, 25)]));
         assert_eq!(own(&[(9, 20)], "dave"), ids(&[(10, 10)]));

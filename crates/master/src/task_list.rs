@@ -1,13 +1,16 @@
 //! Lists tasks for users, and tells the event log what happens to them.
 //!
 //! The state holds tasks without an outcome. The others are in the event log, which the driver keeps.
+//! Of failed and undelivered tasks that the log has dropped, the state gives what it knows.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use muster_proto::machine::Output;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Argv, InputFile, Template};
 use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::task_set::tasks_of;
 use muster_proto::wire::{Assigned, PoolSummary};
 use muster_proto::{LinkId, Lsn, Peer, TaskId};
 use muster_sched::ChildId;
@@ -31,6 +34,8 @@ pub enum LogRequest {
         last: TaskId,
         /// Tasks without an outcome in that range, as many as are listed at once.
         open: Vec<TaskRecord>,
+        /// Failed and undelivered tasks in that range, for the case that the log lacks them.
+        ended: Vec<TaskRecord>,
     },
 }
 
@@ -216,6 +221,10 @@ impl LogEntry {
             }
             MasterEvent::Retried(tasks) => LogEvent::Retried(tasks.clone()),
             MasterEvent::Opened(_)
+            | MasterEvent::NewIncarnation(_)
+            | MasterEvent::EpochRaised(_)
+            | MasterEvent::TemplatesNumbered(_)
+            | MasterEvent::SessionsEnded(_)
             | MasterEvent::Delivered(_)
             | MasterEvent::Leased(_)
             | MasterEvent::Cleared(_)
@@ -245,6 +254,26 @@ impl DurableState {
             .batch_job()
     }
 
+    /// Returns the record of a task that is undelivered, or else has failed.
+    fn ended_record(&self, task: TaskId) -> TaskRecord {
+        let kept = self.failed.get(task);
+        let argv = kept.map(|kept| self.argv(kept)).unwrap_or_default();
+        let mut record = match self.undelivered.get(&task) {
+            Some(outcome) => TaskRecord::ended(outcome, &argv, None),
+            None => TaskRecord {
+                state: TaskState::Failed,
+                ..TaskRecord::waiting(task, &argv)
+            },
+        };
+        record.retried_as = self.failed.retried_as(task);
+        record.is_partial = kept.is_none();
+        if let Some(shared) = kept.and_then(|kept| self.templates.get(&kept.template)) {
+            record.category.clone_from(&shared.template.category);
+            record.batch_job = shared.template.batch_job().map(str::to_owned);
+        }
+        record
+    }
+
     /// The command line of a task.
     fn argv(&self, task: &OpenTask) -> Argv {
         if !task.body.argv.is_empty() {
@@ -267,11 +296,17 @@ impl Master {
         let open = self.state.open.range(first..=last);
         let open = open.take(LISTED_MAX);
         let open = open.map(|(task, open)| self.open_record(task, open));
+        let failed = self.state.unsuccessful.failed_in((first, last));
+        let mut ended: BTreeSet<TaskId> = failed.flat_map(tasks_of).take(LISTED_MAX).collect();
+        let undelivered = self.state.undelivered.range(first..=last);
+        ended.extend(undelivered.take(LISTED_MAX).map(|(task, _)| task));
+        let ended = ended.into_iter().map(|task| self.state.ended_record(task));
         out.push(Output::Local(LogRequest::List {
             link,
             first,
             last,
             open: open.collect(),
+            ended: ended.collect(),
         }));
     }
 

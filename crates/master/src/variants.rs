@@ -23,7 +23,6 @@ pub(crate) struct Variants {
     numbers: BTreeMap<(TemplateId, Difference), TemplateId>,
     /// The variants of first attempts, by submitted template.
     first: BTreeMap<TemplateId, TemplateId>,
-    made: u32,
     /// What the tasks of each category have used, if their allocation follows that.
     usage: BTreeMap<String, CategoryUsage>,
 }
@@ -68,19 +67,14 @@ impl Variants {
         self.first.get(&template).copied().unwrap_or(template)
     }
 
-    /// Returns the variant of a submitted template that differs in this, made if there is none.
+    /// Adds the variant `number` of a submitted template.
     fn add(
         &mut self,
+        number: TemplateId,
         origin: TemplateId,
         template: &Template,
         difference: Difference,
-    ) -> TemplateId {
-        if let Some(number) = self.numbers.get(&(origin, difference)) {
-            return *number;
-        }
-        // Those of users are counted from the other end.
-        let number = TemplateId(u32::MAX - self.made);
-        self.made += 1;
+    ) {
         let mut template = template.clone();
         template.resources = difference.resources;
         if difference.processor_level > 0 {
@@ -95,7 +89,6 @@ impl Variants {
         let template = Arc::new(template);
         self.variants.insert(number, Variant { origin, template });
         self.numbers.insert((origin, difference), number);
-        number
     }
 
     /// Removes the variants of a submitted template; returns them.
@@ -158,9 +151,24 @@ impl Master {
         } else {
             return None;
         };
-        let variant = self.variants.add(origin, &submitted, difference);
+        let variant = self.variant_of(origin, &submitted, difference);
         self.live_tasks.or_default(task).variant = Some(variant);
         Some(event)
+    }
+
+    /// Returns the variant of a submitted template that differs in this, made if there is none.
+    fn variant_of(
+        &mut self,
+        origin: TemplateId,
+        template: &Template,
+        difference: Difference,
+    ) -> TemplateId {
+        if let Some(number) = self.variants.numbers.get(&(origin, difference)) {
+            return *number;
+        }
+        let number = self.number_template();
+        self.variants.add(number, origin, template, difference);
+        number
     }
 
     /// Returns the amount for a task that had `before` and needs more: twice that, as far as a worker has so much. It may exceed what
@@ -246,7 +254,7 @@ impl Master {
             is_first: true,
         };
         let before = self.variants.first(origin);
-        let first = self.variants.add(origin, template, difference);
+        let first = self.variant_of(origin, template, difference);
         if first == before {
             return;
         }

@@ -21,8 +21,5 @@ pub use master::{MasterAddressArgs, RECONNECT_TIMEOUT};
 pub use people::PersonArgs;
 pub use place::{DebugArgs, PlaceArgs, Unsupported};
 pub use receive::ReceiveArgs;
-pub use task_selector::{
-    BadSelector, TaskSelector, format_ranges, last_submit_time, last_wait, remember_submit,
-    remember_wait,
-};
+pub use task_selector::{BadSelector, TaskSelector, describe_tasks, existing_tasks, format_ranges};
 pub use tasks::{NoMarker, TaskArgs, TaskHosts};

@@ -18,6 +18,7 @@ mod output;
 mod pools;
 mod runtime;
 mod site_rules;
+mod submitted;
 mod unknown_option;
 mod weight;
 

@@ -24,7 +24,12 @@ id!(
     MasterId(u64), "m"
 );
 id!(
-    /// A task of one master, numbered from 1 in order of submission.
+    /// One start of a master, drawn at random. A task is identified by its number and by the
+    /// incarnation that issued the number.
+    Incarnation(u64), "i"
+);
+id!(
+    /// A task of one master, numbered from 1 in order of submission. A restore skips numbers.
     TaskId(u64), "t"
 );
 id!(
@@ -32,7 +37,7 @@ id!(
     TemplateId(u32), "k"
 );
 id!(
-    /// The number of times that a master has started on its journal; a greater one fences a smaller one.
+    /// The rank of a start of a master; a greater one fences a smaller one. A restart adds one.
     Epoch(u32), "e"
 );
 id!(

@@ -17,6 +17,7 @@ mod ids;
 pub mod limits;
 pub mod machine;
 pub mod more_measured;
+pub mod numbering;
 mod origin;
 pub mod os_text;
 pub mod outcome;
@@ -31,11 +32,14 @@ pub mod served_people;
 pub mod site_task;
 pub mod task;
 pub mod task_record;
+pub mod task_set;
 mod time;
 pub mod wire;
 
 pub use digest::{Digest, InvalidDigest};
-pub use ids::{AttemptId, AttemptNo, Epoch, LinkId, Lsn, MasterId, TaskId, TaskKey, TemplateId};
+pub use ids::{
+    AttemptId, AttemptNo, Epoch, Incarnation, LinkId, Lsn, MasterId, TaskId, TaskKey, TemplateId,
+};
 pub use origin::SourceUrl;
 pub use path::{HERE, InvalidPath, PARENT, RelPath};
 pub use peer::{Peer, Role};

@@ -96,9 +96,14 @@ pub const LINGER: Span = Span::millis(5);
 pub const LINGER_BATCH_MIN: usize = 4;
 /// The longer delay: a quarter of the commits and packets that [`LINGER`] would cost each hop; decision 0004 has the figures.
 pub const LINGER_MAX: Span = Span::millis(20);
-/// The time after which a master gives a file up that nothing refers to: longer than a user takes from learning that the file is
-/// there to submitting a task that needs it.
+/// The time after which a master deletes a file that nothing refers to: the next submit often has
+/// the same inputs.
 pub const UNNEEDED_GRACE: Span = Span::secs(60);
+/// The time that a master keeps a file for a submit that has not come: the user may be sending
+/// other files.
+pub const ANNOUNCED_GRACE: Span = Span::secs(24 * 3_600);
+/// The unit in which caches count the size of a file: a block of the usual file systems.
+pub const DISK_BLOCK_BYTES: u64 = 4_096;
 /// The time that an output stays at its site after the last reference to it: a working day in which a user looks at results before
 /// submitting the next tasks, and the night after it.
 pub const SITE_OUTPUT_GRACE: Span = Span::secs(24 * 3_600);
@@ -129,11 +134,23 @@ pub const RANGES_MAX: usize = 4_096;
 pub const SESSIONS_MAX: usize = 4_096;
 /// Failed tasks that a master keeps with their inputs, so that they can run again.
 pub const FAILED_TASKS_MAX: usize = 100_000;
-/// The number of tasks of which a master remembers that they did not succeed, after all else about them is gone. Older ones count as
-/// succeeded when new tasks are to run after them.
-pub const UNSUCCESSFUL_TASKS_MAX: usize = 1_000_000;
 /// The time that it keeps them, counted anew when it starts.
 pub const FAILED_TASK_AGE_MAX: Span = Span::secs(7 * 24 * 60 * 60);
+/// Ranges of failed or cancelled tasks that a master remembers. It forgets how the tasks before
+/// the oldest range have ended, and none of them counts as succeeded.
+pub const UNSUCCESSFUL_RANGES_MAX: usize = 1_000_000;
+/// Tasks without an outcome at one master, unless it is given another limit.
+pub const OPEN_TASKS_MAX: u64 = 20_000_000;
+/// Their memory, where the memory of the master's host is not known.
+pub const OPEN_BYTES_MAX: u64 = 8 << 30;
+/// The memory that a master takes for an open task, beside the task's description.
+pub const OPEN_TASK_OVERHEAD_BYTES: u64 = 128;
+/// The greatest task number. It fits the `int` of Work Queue.
+pub const TASK_NUMBER_MAX: u64 = i32::MAX as u64;
+/// Starts with new tasks of which a master remembers the incarnation.
+pub const ISSUED_RANGES_MAX: usize = 4_096;
+/// Epochs by which a take-over outranks the replaced master: more than that one restarts.
+pub const TAKE_OVER_EPOCHS: u32 = 1_000;
 /// Events of tasks that a master remembers for `explain`.
 pub const HISTORY_MAX: usize = 65_536;
 /// Requests that a master or foreman has sent to all foremen below it and not answered.

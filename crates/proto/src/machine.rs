@@ -90,6 +90,11 @@ pub enum Input<L> {
         /// The contents.
         digest: Digest,
     },
+    /// A user has asked whether these contents are in the store, and sends them if they are not.
+    Announced {
+        /// The contents.
+        digest: Digest,
+    },
     /// Requested contents are not in the store, although the state machine may list them.
     Missed {
         /// The contents.

@@ -32,6 +32,8 @@ pub const SIXTH: u16 = 6;
 pub const SEVENTH: u16 = 7;
 /// The schema of a status with pools.
 pub const EIGHTH: u16 = 8;
+/// The schema of refusals that name a limit, and of records with incarnations.
+pub const NINTH: u16 = 9;
 
 /// Something that may hold variants of later schemas.
 pub trait Reduce {

@@ -72,6 +72,9 @@ pub struct TaskRecord {
     /// The names of a failed task's inputs, as many as there is room for.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inputs: Vec<String>,
+    /// Whether its command and category are unknown, because the event log has dropped them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
 }
 
 /// The state of a task.
@@ -144,6 +147,7 @@ impl TaskRecord {
             stderr: String::new(),
             category: String::new(),
             inputs: Vec::new(),
+            is_partial: false,
         }
     }
 

@@ -20,6 +20,8 @@ mod later_fields;
 mod live_output;
 mod pools;
 mod site_data;
+mod take_over;
+mod task_states;
 
 pub use catalog::{
     CatalogCancel, CatalogOperation, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
@@ -37,13 +39,17 @@ pub use frames::{
 pub use live_output::{OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply};
 pub use pools::{PoolSize, PoolSummary, PoolTime, Pools, pool_of_worker};
 pub use site_data::{DataUnavailable, FindData, FoundData};
+pub use take_over::{CopyStarted, RaiseEpoch};
+pub use task_states::{
+    DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange, TaskStates,
+};
 
 use crate::peer::Role;
 
 /// The versions of the protocol this release speaks, oldest and newest.
 ///
 /// Each version has the schema of its number, of the frames that carry tasks, results or a status.
-pub const VERSIONS: (u16, u16) = (1, 8);
+pub const VERSIONS: (u16, u16) = (1, 9);
 
 /// The reason why a link is closed; the numbers are a contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +102,11 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::MasterProcess
         | FrameKind::Recall => parent,
         FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => child,
+        FrameKind::RaiseEpoch => child,
+        FrameKind::DescribeQueue | FrameKind::QueryStates => role.is_person(),
+        FrameKind::CopyStarted | FrameKind::QueueInfo | FrameKind::TaskStates => {
+            role == Role::Master
+        }
         FrameKind::TimeLeft => role == Role::Worker,
         // Who runs a site starts its pools, and may only look otherwise.
         FrameKind::PoolCapacity | FrameKind::Pools => {

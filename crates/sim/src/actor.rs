@@ -2,10 +2,11 @@
 //! see.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use muster_proto::machine::{Input, Machine, Output};
 use muster_proto::outcome::{Loss, RunResult};
-use muster_proto::task::Argv;
+use muster_proto::task::{Argv, Template};
 use muster_proto::wire::{Frame, OutputChunk};
 use muster_proto::{AttemptId, Digest, Peer, Resources, Span, Time};
 use muster_worker::OutputRead;
@@ -72,6 +73,8 @@ pub struct RunSpec {
     pub attempt: AttemptId,
     /// Program and arguments; see `chaos_task` and `task_model`.
     pub argv: Argv,
+    /// The template by which it runs.
+    pub template: Arc<Template>,
     /// The resources that it occupies.
     pub resources: Resources,
     /// The inputs that it reads, which must be in the worker's store.

@@ -62,6 +62,7 @@ impl Machine for DemandReader {
             }
             Input::Fetched { .. }
             | Input::Arriving { .. }
+            | Input::Announced { .. }
             | Input::Missed { .. }
             | Input::Drain
             | Input::Local(_) => {}

@@ -9,6 +9,7 @@ use muster_proto::machine::{Deadline, Input, Machine, Output, Record, RecordedSt
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::served_people::ServedPeople;
 use muster_proto::task::FileRef;
+use muster_proto::wire::QueueSize;
 use muster_proto::{Digest, Lsn, MasterId, Resources, Time, WallStart};
 use muster_worker::{RunId, RunnerCommand, RunnerEvent, Worker};
 
@@ -168,7 +169,13 @@ impl RoleStateMachine for RoleMachine {
                     logged: None,
                     compacted: Lsn(0),
                     wall: WallStart::default(),
-                    takes_over: false,
+                    take_over: None,
+                    location: 0,
+                    // Scenarios have limits of their own.
+                    open_max: QueueSize {
+                        tasks: u64::MAX,
+                        bytes: u64::MAX,
+                    },
                 };
                 RoleMachine::Master(Box::new(Master::new(
                     now,
@@ -309,6 +316,7 @@ fn pass_input<M, L, E, C>(
         Input::Frame { link, frame } => Input::Frame { link, frame },
         Input::Fetched { link, digest, end } => Input::Fetched { link, digest, end },
         Input::Arriving { digest } => Input::Arriving { digest },
+        Input::Announced { digest } => Input::Announced { digest },
         Input::Missed { digest } => Input::Missed { digest },
         Input::Drain => Input::Drain,
     };
@@ -366,6 +374,7 @@ fn convert_local_effect(command: RunnerCommand) -> LocalEffect {
             after_run: start.after.map(|ahead| ahead.0),
             attempt: start.attempt,
             argv: start.argv,
+            template: start.template,
             resources: start.resources,
             inputs: start.inputs.iter().map(|input| input.file.digest).collect(),
             time_limit: start.wall_max,

@@ -403,7 +403,11 @@ impl Machine for User {
                 _ => {}
             },
             Input::Fetched { link, digest, end } => self.handle_fetched(link, digest, end, out),
-            Input::Arriving { .. } | Input::Missed { .. } | Input::Drain | Input::Local(_) => {}
+            Input::Arriving { .. }
+            | Input::Announced { .. }
+            | Input::Missed { .. }
+            | Input::Drain
+            | Input::Local(_) => {}
         }
     }
 

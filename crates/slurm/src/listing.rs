@@ -47,16 +47,18 @@ pub async fn list_from(client: &Client, first: u64) -> Result<Vec<ListedJob>> {
 
 /// Returns the jobs that have not ended, and some that have. It reads back only as far as the oldest open task.
 pub async fn list_open(client: &Client) -> Result<Vec<ListedJob>> {
+    // In this order, a task that is submitted in between only makes it read further.
+    let numbering = client.numbering().await?;
     let tasks = client.status().await?.tasks;
-    let (mut found, mut last, mut missing) =
-        (Vec::new(), tasks.submitted, tasks.waiting + tasks.leased);
-    while missing > 0 && last > 0 {
+    let (mut found, mut missing) = (Vec::new(), tasks.waiting + tasks.leased);
+    let mut unread = numbering.last_task();
+    while let Some(TaskId(last)) = unread.filter(|_| missing > 0) {
         let before = last.saturating_sub(PAGE_TASKS);
         let page = records(client, before + 1, last).await?;
         missing =
             missing.saturating_sub(page.iter().filter(|record| is_open(record)).count() as u64);
         found.push(page);
-        last = before;
+        unread = numbering.last_up_to(TaskId(before));
     }
     Ok(jobs_of(found.into_iter().rev().flatten()))
 }

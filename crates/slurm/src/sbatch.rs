@@ -14,6 +14,7 @@ use muster_client::{Client, TaskRange};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::os_text;
 use muster_proto::task::TaskBody;
+use muster_proto::wire::KnownState;
 
 use crate::dependencies::Dependencies;
 use crate::host::{now_s, os_string, text_of};
@@ -209,7 +210,10 @@ async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
         .into_iter()
         .filter(|job| job.record.task <= tasks.1);
     let codes = jobs.map(|job| (job.exit().0 as u8).max((job.state() != State::COMPLETED).into()));
-    Ok(codes.max().unwrap_or(1))
+    // The list lacks jobs that the event log has dropped.
+    let states = client.task_states(&[tasks].into_iter().collect()).await?;
+    let is_done = states.iter().all(|found| found.state == KnownState::Done);
+    Ok(codes.fold(u8::from(!is_done), u8::max))
 }
 
 /// Removes the files of jobs that are not known any more.

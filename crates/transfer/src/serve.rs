@@ -100,6 +100,9 @@ impl RequestHandler {
                 sent
             }
             Request::Have(digests) => {
+                if role.may_submit() {
+                    store.report_announced(&digests);
+                }
                 let held = store
                     .contains(digests)
                     .await

@@ -53,6 +53,8 @@ struct StoreEvents {
     missing: Mutex<BTreeMap<Digest, Vec<WaitingPeer>>>,
     /// Contents that have started to arrive.
     started: Mutex<BTreeSet<Digest>>,
+    /// Contents that users have asked about before a submit.
+    announced: Mutex<BTreeSet<Digest>>,
     changed: Notify,
 }
 
@@ -357,7 +359,18 @@ impl StoreHandle {
         self.events.changed.notify_one();
     }
 
-    /// Waits until [`StoreHandle::take_missing`] or [`StoreHandle::take_started`] has something; cancel safe.
+    /// Reports that a user is about to submit tasks with these contents.
+    pub(super) fn report_announced(&self, digests: &[Digest]) {
+        lock(&self.events.announced).extend(digests);
+        self.events.changed.notify_one();
+    }
+
+    /// Returns the contents that users have asked about since the last call.
+    pub fn take_announced(&self) -> BTreeSet<Digest> {
+        std::mem::take(&mut lock(&self.events.announced))
+    }
+
+    /// Waits until contents are missing, have started to arrive, or are announced; cancel safe.
     pub async fn wait_for_event(&self) {
         self.events.changed.notified().await;
     }

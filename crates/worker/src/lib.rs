@@ -72,7 +72,8 @@ pub struct Worker {
     config: WorkerConfig,
     parent: Option<ParentLink>,
     templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
-    epochs: SmallMap<MasterId, Epoch>,
+    /// The greatest epoch of each master, and the time since which it is known.
+    epochs: SmallMap<MasterId, (Epoch, Time)>,
     attempts: BTreeMap<TaskKey, Box<ActiveAttempt>>,
     /// Staged attempts that wait for resources, in the order in which they start.
     waiting: BTreeSet<StartPosition>,
@@ -178,7 +179,8 @@ impl Worker {
             });
         }
         match frame {
-            Frame::Assign(assign) => self.accept_assignment(link, assign, out),
+            Frame::Assign(assign) => self.accept_assignment(now, link, assign, out),
+            Frame::CopyStarted(copy) => self.note_copy(now, link, copy, out),
             Frame::Ack(ack) => self.release_acknowledged(&ack),
             Frame::Cancel(cancel) => self.cancel_attempts(&cancel, out),
             Frame::Stop(stop) => self.stop_attempts(&stop, out),
@@ -209,6 +211,11 @@ impl Worker {
             | Frame::Pools(_)
             | Frame::PoolCapacity(_)
             | Frame::Demand(_)
+            | Frame::RaiseEpoch(_)
+            | Frame::DescribeQueue(_)
+            | Frame::QueueInfo(_)
+            | Frame::QueryStates(_)
+            | Frame::TaskStates(_)
             | Frame::Submit(_)
             | Frame::Submitted(_)
             | Frame::Watch(_)
@@ -374,7 +381,7 @@ impl Machine for Worker {
             Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
             Input::Fetched { link, digest, end } => self.finish_fetch(link, digest, end, out),
             // A run starts when its inputs are stored as a whole.
-            Input::Arriving { .. } => {}
+            Input::Arriving { .. } | Input::Announced { .. } => {}
             Input::Missed { digest } => self.replace_missing_inputs(&[digest], out),
             Input::Drain => self.drain(out),
             Input::Local(RunnerEvent::Ended {

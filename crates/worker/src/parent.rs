@@ -3,8 +3,10 @@
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
-use muster_proto::wire::{Ack, Assign, Cancel, CloseCode, HeldAttempt, Recall, Stop, TimeLeft};
-use muster_proto::{AttemptId, Epoch, LinkId, Peer, TaskKey, Time};
+use muster_proto::wire::{
+    Ack, Assign, Cancel, CloseCode, CopyStarted, HeldAttempt, Recall, Stop, TimeLeft,
+};
+use muster_proto::{AttemptId, Epoch, LinkId, MasterId, Peer, TaskKey, Time};
 use muster_sched::{send_inventory, send_now, send_results};
 
 use crate::attempts::AttemptStage;
@@ -47,6 +49,7 @@ impl Worker {
     /// Takes the attempts that the parent assigns.
     pub(crate) fn accept_assignment(
         &mut self,
+        now: Time,
         link: LinkId,
         assign: Assign,
         out: &mut Vec<Effect>,
@@ -57,11 +60,9 @@ impl Worker {
             templates,
             tasks,
         } = assign;
-        let known = self.epochs.or_insert_with(master, Epoch::default);
-        if epoch < *known {
+        if !self.note_epoch(now, master, epoch) {
             return;
         }
-        *known = epoch;
         if self.templates.len() + templates.len() > TEMPLATES_PER_MASTER_MAX {
             let code = CloseCode::Protocol;
             return out.push(Output::Close { link, code });
@@ -78,6 +79,33 @@ impl Worker {
                 Some(_) => self.report(attempt, AttemptEnd::Lost(Loss::Evicted)),
                 None => self.report(attempt, AttemptEnd::Lost(Loss::Forgotten)),
             }
+        }
+    }
+
+    /// Notes the epoch of a master. Returns `false` if a greater one is known.
+    fn note_epoch(&mut self, now: Time, master: MasterId, epoch: Epoch) -> bool {
+        let known = self.epochs.or_insert_with(master, || (epoch, now));
+        if known.0 < epoch {
+            *known = (epoch, now);
+        }
+        known.0 == epoch
+    }
+
+    /// Tells a master that runs on a copy if it does not outrank the one before it.
+    pub(crate) fn note_copy(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        copy: CopyStarted,
+        out: &mut Vec<Effect>,
+    ) {
+        let known = self.epochs.get(copy.master);
+        if let Some(raise) = known.and_then(|(epoch, since)| copy.reply(*epoch, now.since(*since)))
+        {
+            out.push(send_now(link, raise));
+        } else if !self.note_epoch(now, copy.master, copy.epoch) {
+            let code = CloseCode::OtherCopy;
+            out.push(Output::Close { link, code });
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::wire::SubmitRefusal;
-use muster_proto::{Digest, Peer};
+use muster_proto::{Digest, Peer, TaskId};
 use muster_transport::endpoint::{CloseReason, DialError};
 
 /// The reason why a request to a master failed.
@@ -59,8 +59,14 @@ pub enum ClientError {
         address: SocketAddr,
     },
     /// The master refused the tasks.
-    #[error("the master did not take the tasks: {0:?}")]
+    #[error("the master did not take the tasks: {0}")]
     SubmitRefused(SubmitRefusal),
+    /// The master does not have a task that it had before.
+    #[error("task {} is lost: the master was restored from an older copy, or its project was created again", task.0)]
+    TasksLost {
+        /// The last of the lost tasks.
+        task: TaskId,
+    },
     /// A task and its template exceed a frame. Long arguments belong into files.
     #[error("a task of {bytes} bytes; the limit is {BODY_BYTES_MAX} with its template")]
     TooLarge {
@@ -102,6 +108,7 @@ impl Diagnostic for ClientError {
             ClientError::NotAllowed(_) => "MU0317",
             ClientError::Version { .. } => "MU0303",
             ClientError::SubmitRefused(_) => "MU0304",
+            ClientError::TasksLost { .. } => "MU0319",
             ClientError::TooLarge { .. } => "MU0305",
             ClientError::File { .. } => "MU0102",
             ClientError::InputChanged { .. } => "MU0306",
@@ -118,6 +125,7 @@ impl Diagnostic for ClientError {
             | ClientError::OtherProject { .. } => ExitCode::Unreachable,
             ClientError::Version { .. } => ExitCode::VersionMismatch,
             ClientError::SubmitRefused(_)
+            | ClientError::TasksLost { .. }
             | ClientError::NotAllowed(_)
             | ClientError::TooLarge { .. }
             | ClientError::File { .. }

@@ -6,17 +6,18 @@ use std::time::Duration;
 
 use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::task::FileRef;
+use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
-    CloseCode, DataUnavailable, Delivered, Demand, DrainWindow, FoundData, Frame, Outcomes,
-    OutputChunk, OutputUnavailable, Pools, ReadOutputReply, StatusReply, SubmitRefusal, VERSIONS,
-    Watch,
+    CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow, FoundData, Frame,
+    Outcomes, OutputChunk, OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange,
+    StatusReply, SubmitRefusal, Submitted, VERSIONS, Watch,
 };
-use muster_proto::{TaskId, Time};
+use muster_proto::{Role, TaskId, Time};
 use quinn::SendStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::task_set::TaskSet;
+use super::identity_check::IdentityCheck;
 use super::{ClientError, ClientOptions, TaskRange};
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
@@ -49,6 +50,10 @@ pub(super) enum ReplySender {
     Drained(oneshot::Sender<Option<Vec<DrainWindow>>>),
     /// The tasks for which workers may be started; none if the release of the master does not say.
     Demand(oneshot::Sender<Option<Demand>>),
+    /// The task numbers and limits; none if the release of the master does not tell them.
+    Queue(oneshot::Sender<Option<QueueInfo>>),
+    /// The states of tasks; none if the release of the master does not tell them.
+    States(oneshot::Sender<Option<Vec<StateRange>>>),
     /// To a status request.
     Status(oneshot::Sender<StatusReply>),
     /// To a request for a task's history.
@@ -65,6 +70,7 @@ pub(super) struct Session {
     options: ClientOptions,
     requests: mpsc::Receiver<SessionRequest>,
     failure: Arc<OnceLock<ClientError>>,
+    identity: IdentityCheck,
     clock: Clock,
     /// The version of the protocol that the master understands.
     version: u16,
@@ -97,11 +103,13 @@ impl Session {
         options: ClientOptions,
         requests: mpsc::Receiver<SessionRequest>,
         failure: Arc<OnceLock<ClientError>>,
+        identity: IdentityCheck,
     ) -> Session {
         Session {
             options,
             requests,
             failure,
+            identity,
             clock: Clock::start(),
             version: VERSIONS.0,
             unanswered: VecDeque::new(),
@@ -125,7 +133,7 @@ impl Session {
             if let Some(connected) = connected.take() {
                 connected.send(()).ok();
             }
-            match self.serve_connection(&link, sending, frames).await {
+            match self.serve_connection(&link, sending, frames).await? {
                 ConnectionEnd::Closed => {
                     link.finish(CloseCode::Done).await;
                     return Ok(());
@@ -191,50 +199,78 @@ impl Session {
         }
     }
 
-    /// Repeats unanswered frames, then sends requests and handles replies until the connection ends.
+    /// Checks the master's task numbers, repeats unanswered frames, and then sends requests and
+    /// handles replies until the connection ends.
     async fn serve_connection(
         &mut self,
         link: &Link,
         mut sending: SendStream,
         mut frames: FrameReader,
-    ) -> ConnectionEnd {
+    ) -> Result<ConnectionEnd, ClientError> {
         let mut bytes = Vec::new();
-        if let Some(watch) = &self.watch {
-            let ranges = watch.ranges.clone();
-            Frame::from(Watch { ranges }).encode(&mut bytes);
+        let mut awaits_numbering = self.has_incarnations();
+        if awaits_numbering {
+            Frame::from(DescribeQueue {}).encode(&mut bytes);
+        } else {
+            self.identity.accept_earlier_release()?;
         }
-        for (frame, _) in &self.unanswered {
-            bytes.extend_from_slice(frame);
+        let mut is_held = awaits_numbering && self.identity.is_needed();
+        if !is_held {
+            self.repeat_requests(&mut bytes);
         }
         loop {
             if sending.write_all(&bytes).await.is_err() {
-                return ConnectionEnd::Lost(link.closed().await);
+                return Ok(ConnectionEnd::Lost(link.closed().await));
             }
             bytes.clear();
             tokio::select! {
-                request = self.requests.recv() => match request {
+                request = self.requests.recv(), if !is_held => match request {
                     Some(request) => self.start_request(request, &mut bytes),
                     None => {
                         if sending.finish().is_ok() {
                             timeout(FLUSH_TIMEOUT, sending.stopped()).await.ok();
                         }
-                        return ConnectionEnd::Closed;
+                        return Ok(ConnectionEnd::Closed);
                     }
                 },
                 frame = frames.next(self.options.role) => match frame {
+                    Ok(Frame::QueueInfo(info)) => {
+                        self.identity.accept(&info.numbering)?;
+                        if !std::mem::take(&mut awaits_numbering) {
+                            self.answer_queue(info);
+                        } else if std::mem::take(&mut is_held) {
+                            self.repeat_requests(&mut bytes);
+                        }
+                    }
                     Ok(frame) => if self.handle_frame(frame, &mut bytes).is_err() {
                         link.close(CloseCode::Protocol);
-                        return ConnectionEnd::Lost(CloseReason::Closed(CloseCode::Protocol));
+                        return Ok(ConnectionEnd::Lost(CloseReason::Closed(CloseCode::Protocol)));
                     },
                     Err(why) => {
                         tracing::debug!(%why, "the connection to the master was closed");
                         if timeout(FLUSH_TIMEOUT, link.closed()).await.is_err() {
                             link.close(CloseCode::Protocol);
                         }
-                        return ConnectionEnd::Lost(link.closed().await);
+                        return Ok(ConnectionEnd::Lost(link.closed().await));
                     }
                 },
             }
+        }
+    }
+
+    /// Whether the peer is a master that tells its task numbers and states.
+    fn has_incarnations(&self) -> bool {
+        self.options.role == Role::Master && self.version >= 9
+    }
+
+    /// Appends the watch and the requests without a reply.
+    fn repeat_requests(&self, bytes: &mut Vec<u8>) {
+        if let Some(watch) = &self.watch {
+            let ranges = watch.ranges.clone();
+            Frame::from(Watch { ranges }).encode(bytes);
+        }
+        for (frame, _) in &self.unanswered {
+            bytes.extend_from_slice(frame);
         }
     }
 
@@ -260,6 +296,12 @@ impl Session {
                 if self.version < 5 =>
             {
                 sender.send(Err(DataUnavailable::NoSite)).ok();
+            }
+            SessionRequest::Frame(_, ReplySender::Queue(sender)) if !self.has_incarnations() => {
+                sender.send(None).ok();
+            }
+            SessionRequest::Frame(_, ReplySender::States(sender)) if !self.has_incarnations() => {
+                sender.send(None).ok();
             }
             SessionRequest::Frame(frame, reply) => {
                 let start = bytes.len();
@@ -288,6 +330,31 @@ impl Session {
         }
     }
 
+    fn answer_submit(&mut self, submitted: &Submitted) {
+        if let Ok((first, count @ 1..)) = submitted.result {
+            self.identity
+                .note_issued(TaskId(first.0.saturating_add(u64::from(count) - 1)));
+        }
+        let is_submit = |reply: &ReplySender| matches!(reply, ReplySender::Submitted(number, _) if *number == submitted.sequence);
+        if let Some(ReplySender::Submitted(_, sender)) = self.take_reply(is_submit) {
+            sender.send(submitted.result).ok();
+        }
+    }
+
+    fn answer_queue(&mut self, info: QueueInfo) {
+        let is_queue = |reply: &ReplySender| matches!(reply, ReplySender::Queue(_));
+        if let Some(ReplySender::Queue(sender)) = self.take_reply(is_queue) {
+            sender.send(Some(info)).ok();
+        }
+    }
+
+    fn answer_states(&mut self, ranges: Vec<StateRange>) {
+        let is_states = |reply: &ReplySender| matches!(reply, ReplySender::States(_));
+        if let Some(ReplySender::States(sender)) = self.take_reply(is_states) {
+            sender.send(Some(ranges)).ok();
+        }
+    }
+
     fn answer_drain(&mut self, windows: Vec<DrainWindow>) {
         let is_drain = |reply: &ReplySender| matches!(reply, ReplySender::Drained(_));
         if let Some(ReplySender::Drained(sender)) = self.take_reply(is_drain) {
@@ -303,6 +370,9 @@ impl Session {
     }
 
     fn answer_retry(&mut self, tasks: Vec<(TaskId, TaskId)>) {
+        if let Some(last) = tasks.iter().map(|(_, new)| *new).max() {
+            self.identity.note_issued(last);
+        }
         let is_retry = |reply: &ReplySender| matches!(reply, ReplySender::Retried(_));
         if let Some(ReplySender::Retried(sender)) = self.take_reply(is_retry) {
             sender.send(Some(tasks)).ok();
@@ -327,13 +397,8 @@ impl Session {
     fn handle_frame(&mut self, frame: Frame, bytes: &mut Vec<u8>) -> Result<(), UnexpectedFrame> {
         // Sending a reply fails if the caller has stopped waiting.
         match frame {
-            Frame::Submitted(submitted) => {
-                let sequence = submitted.sequence;
-                let is_submit = |reply: &ReplySender| matches!(reply, ReplySender::Submitted(number, _) if *number == sequence);
-                if let Some(ReplySender::Submitted(_, sender)) = self.take_reply(is_submit) {
-                    sender.send(submitted.result).ok();
-                }
-            }
+            Frame::Submitted(submitted) => self.answer_submit(&submitted),
+            Frame::TaskStates(states) => self.answer_states(states.ranges),
             Frame::Cancelled(cancelled) => {
                 let is_cancel = |reply: &ReplySender| matches!(reply, ReplySender::Cancelled(_));
                 if let Some(ReplySender::Cancelled(sender)) = self.take_reply(is_cancel) {
@@ -381,6 +446,11 @@ impl Session {
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)
+            | Frame::CopyStarted(_)
+            | Frame::RaiseEpoch(_)
+            | Frame::DescribeQueue(_)
+            | Frame::QueueInfo(_)
+            | Frame::QueryStates(_)
             | Frame::Submit(_)
             | Frame::Watch(_)
             | Frame::Delivered(_)
@@ -413,6 +483,9 @@ impl Session {
         let Some(watch) = &mut self.watch else {
             return Err(UnexpectedFrame);
         };
+        if let Some(last) = outcomes.outcomes.iter().map(|outcome| outcome.task).max() {
+            self.identity.note_issued(last);
+        }
         let mut repeated = Vec::new();
         let was_empty = outcomes.outcomes.is_empty();
         outcomes.outcomes.retain(|outcome| {

@@ -9,6 +9,7 @@ use muster_proto::limits::{BATCH_MAX, RANGES_MAX};
 use muster_proto::outcome::Outcome;
 use muster_proto::task::Template;
 use muster_proto::task_record::TaskState;
+use muster_proto::task_set::tasks_of;
 use muster_proto::wire::ExplainSubject;
 use muster_proto::{Digest, TaskId};
 use tokio::time::sleep;
@@ -220,6 +221,12 @@ impl QueueSession<'_> {
                 if let Some((_, last)) = ranges.last() {
                     position.next_task = TaskId(last.0 + 1);
                 }
+                let tasks = numbers
+                    .iter()
+                    .zip(ranges.iter().copied().flat_map(tasks_of));
+                let ids =
+                    tasks.filter_map(|(number, task)| Some((*number, self.client.identify(task)?)));
+                self.state.add_new_ids(ids);
                 self.state.register(&numbers, &ranges);
             }
             Err(error @ (ClientError::SubmitRefused(_) | ClientError::TooLarge { .. })) => {

@@ -7,6 +7,7 @@ use std::sync::mpsc::{Sender, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_proto::numbering::TaskIdentity;
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::{DrainChange, DrainWindow, StatusReply};
 use muster_proto::{Digest, TaskId};
@@ -116,7 +117,7 @@ struct StateFields {
     logged: BTreeMap<TaskId, LoggedTask>,
     awaited: AwaitedTasks,
     /// Numbers that got their ids since these were last taken. None if nobody takes them.
-    new_ids: Option<Vec<(u64, TaskId)>>,
+    new_ids: Option<Vec<(u64, TaskIdentity)>>,
     /// Tasks of an earlier process that this one has taken over.
     adopted: BTreeSet<TaskId>,
 }
@@ -259,9 +260,6 @@ impl QueueState {
         for (number, task) in numbers.iter().zip(tasks.map(TaskId)) {
             state.numbers.insert(task, *number);
             state.awaited.register(*number, task);
-            if let Some(new) = &mut state.new_ids {
-                new.push((*number, task));
-            }
             if let Some(open_task) = state.tasks.get_mut(number) {
                 open_task.task = Some(task);
             }
@@ -270,8 +268,15 @@ impl QueueState {
         self.tasks_registered.notify_one();
     }
 
+    /// Notes the identities of submitted tasks, if they are collected.
+    pub(super) fn add_new_ids(&self, ids: impl Iterator<Item = (u64, TaskIdentity)>) {
+        if let Some(new) = &mut self.lock().new_ids {
+            new.extend(ids);
+        }
+    }
+
     /// Removes and returns the numbers that got their ids since the last call. The first call begins to collect them.
-    pub fn take_new_ids(&self) -> Vec<(u64, TaskId)> {
+    pub fn take_new_ids(&self) -> Vec<(u64, TaskIdentity)> {
         let mut state = self.lock();
         state.new_ids.replace(Vec::new()).unwrap_or_default()
     }

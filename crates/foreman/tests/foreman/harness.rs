@@ -228,10 +228,12 @@ impl Harness {
             inputs: files.iter().map(|n| input(*n)).collect(),
             ..TaskBody::default()
         };
+        // Templates with other priorities have other numbers.
+        let number = TemplateId(1_u32.wrapping_add_signed(self.template.policy.priority));
         let task = |(task, attempt_no): &TaskAttempt| Assigned {
             task: *task,
             attempt_no: *attempt_no,
-            template: TemplateId(1),
+            template: number,
             body: body.clone(),
         };
         let tasks = tried.iter().map(task).collect();
@@ -241,7 +243,7 @@ impl Harness {
             Assign {
                 master,
                 epoch: Epoch(epoch),
-                templates: vec![(TemplateId(1), template)],
+                templates: vec![(number, template)],
                 tasks,
             },
         );

@@ -8,6 +8,7 @@
 mod golden;
 mod harness;
 mod hurt_workers;
+mod identifiers;
 mod masters;
 mod site;
 mod status;

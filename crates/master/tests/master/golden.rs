@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use muster_master::{
-    Counters, MadeOutputs, MasterEvent, OpenTask, Opened, Session, SiteOutput, StatePart, Submitted,
+    Counters, MadeOutputs, MasterEvent, NewIncarnation, OpenTask, Opened, Session, SiteOutput,
+    StartHistory, StatePart, Submitted,
 };
+use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
 use muster_proto::task::{InputFile, InputKind, TaskBody};
-use muster_proto::wire::DrainWindow;
-use muster_proto::{Epoch, RelPath, Role, Span, TaskId, TemplateId};
+use muster_proto::wire::{DrainWindow, KnownState};
+use muster_proto::{Epoch, Incarnation, RelPath, Role, Span, TaskId, TemplateId};
 use muster_testkit::golden::assert_records;
 use muster_testkit::samples::MORE_MEASURED;
 
@@ -54,7 +56,16 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
             TaskId(302),
             "carol".to_owned(),
         )),
-        MasterEvent::SubmittedBy(..) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::SubmittedBy(..) => Some(MasterEvent::NewIncarnation(NewIncarnation {
+            incarnation: Incarnation(u64::MAX),
+            location: 77,
+            skipped_tasks: 1_000_000,
+            template_count: 300,
+        })),
+        MasterEvent::NewIncarnation(_) => Some(MasterEvent::TemplatesNumbered(300)),
+        MasterEvent::TemplatesNumbered(_) => Some(MasterEvent::SessionsEnded(vec![5, 300])),
+        MasterEvent::SessionsEnded(_) => Some(MasterEvent::EpochRaised(Epoch(300))),
+        MasterEvent::EpochRaised(_) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {
@@ -68,7 +79,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 26] = [
+const NAMES: [&str; 33] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -83,6 +94,10 @@ const NAMES: [&str; 26] = [
     "13-continued.1",
     "14-ready.1",
     "15-submitted-by.1",
+    "16-new-incarnation.1",
+    "17-templates-numbered.1",
+    "18-sessions-ended.1",
+    "19-epoch-raised.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",
@@ -95,6 +110,9 @@ const NAMES: [&str; 26] = [
     "11-restored-makers.1",
     "11-restored-recomputing.1",
     "11-restored-unsuccessful.1",
+    "11-restored-identity.9",
+    "11-restored-dependent-in-copy.9",
+    "11-restored-ends.9",
 ];
 
 fn counters() -> StatePart {
@@ -148,7 +166,19 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
         StatePart::SurplusCopies(_) => StatePart::Makers(template, vec![(TaskId(1), made)]),
         StatePart::Makers(..) => StatePart::Recomputing(vec![(TaskId(299), vec![digest(8)])]),
         StatePart::Recomputing(_) => StatePart::Unsuccessful(vec![TaskId(2), TaskId(300)]),
-        StatePart::Unsuccessful(_) => return None,
+        StatePart::Unsuccessful(_) => StatePart::Identity(
+            Numbering::consecutive(MASTER, 300),
+            StartHistory {
+                location: Some(77),
+                copy_epoch: Epoch(5_000),
+                foreign_epochs: vec![(Epoch(1_002), Epoch(4_999))],
+            },
+        ),
+        StatePart::Identity(..) => StatePart::DependentInCopy(vec![(TaskId(2), TaskId(300))]),
+        StatePart::DependentInCopy(_) => {
+            StatePart::Ends(vec![((TaskId(2), TaskId(300)), KnownState::Cancelled)])
+        }
+        StatePart::Ends(_) => return None,
     })
 }
 

@@ -9,8 +9,8 @@ use muster_proto::machine::{
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure, Loss, Outcome};
 use muster_proto::task::{FileRef, Policy, TaskBody, Template};
 use muster_proto::wire::{
-    Assigned, CancelTasks, CloseCode, Delivered, Explain, ExplainSubject, Frame, Reports, Started,
-    Status, StatusReply, Submit, TaskCounts, Watch,
+    Assigned, CancelTasks, CloseCode, Delivered, Explain, ExplainSubject, Frame, QueueSize,
+    Reports, Started, Status, StatusReply, Submit, TaskCounts, Watch,
 };
 use muster_proto::{Digest, LinkId, Lsn, Peer, Role, Span, TaskId, Time, WallStart};
 
@@ -38,18 +38,31 @@ pub struct Harness {
 
 impl Harness {
     pub fn new() -> Harness {
-        Harness::on(Time(0), Vec::new(), Vec::new())
+        Harness::on(Time(0), Vec::new(), Vec::new(), |_| {})
     }
 
-    fn on(now: Time, journal: Vec<MasterEvent>, stored: Vec<FileRef>) -> Harness {
-        let config = MasterConfig {
+    /// Starts a master on a journal, with other settings.
+    pub fn with(journal: &[MasterEvent], change: impl FnOnce(&mut MasterConfig)) -> Harness {
+        Harness::on(Time(0), journal.to_vec(), Vec::new(), change)
+    }
+
+    fn on(
+        now: Time,
+        journal: Vec<MasterEvent>,
+        stored: Vec<FileRef>,
+        change: impl FnOnce(&mut MasterConfig),
+    ) -> Harness {
+        let mut config = MasterConfig {
             seed: 1,
             new_id: MASTER,
             logged: Some(Lsn(journal.len() as u64)),
             compacted: Lsn(0),
             wall: WallStart::default(),
-            takes_over: false,
+            take_over: None,
+            location: 1,
+            open_max: QueueSize::DEFAULT_MAX,
         };
+        change(&mut config);
         let mut harness = Harness {
             master: Master::new(now, config, stored.clone(), journal.clone()),
             now,
@@ -79,7 +92,7 @@ impl Harness {
             MasterEvent::decode(&bytes).expect("its own record")
         };
         let journal = self.journal.iter().map(&written).collect();
-        let harness = Harness::on(self.now, journal, self.stored);
+        let harness = Harness::on(self.now, journal, self.stored, |_| {});
         let mut state = muster_master::DurableState::default();
         harness.journal.iter().for_each(|event| state.apply(event));
         state.take_unreferenced();

@@ -6,11 +6,13 @@
 )]
 
 mod children;
+mod copies;
 mod dependents;
 mod drains;
 mod golden;
 mod harness;
 mod pacing;
+mod queue_limits;
 mod recompute;
 mod restart;
 mod results;
@@ -19,5 +21,6 @@ mod second_runs;
 mod site_outputs;
 mod stopping;
 mod suspects;
+mod task_states;
 mod users;
 mod variants;

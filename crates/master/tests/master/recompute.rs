@@ -103,7 +103,7 @@ fn recomputations_of_equal_tasks_share_a_template() {
     });
     let templates: Vec<_> = templates.collect();
     assert_eq!(templates.len(), 3, "two were submitted together");
-    assert!(templates.iter().all(|template| *template == templates[0]));
+    assert_eq!(templates[1], templates[2]);
 }
 
 #[test]

@@ -127,3 +127,50 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
         assert_eq!(harness.outcomes().len(), 2 - attempts);
     }
 }
+
+#[test]
+fn no_template_number_is_used_again_after_a_restart() {
+    let (mut harness, mut numbers) = (Harness::new(), Vec::new());
+    for _ in 0..3 {
+        let worker = harness.add_worker("w1", 1);
+        offer(&mut harness, worker, with_memory(1, 1_000), 0);
+        harness.submit_tasks(
+            Template {
+                resources: with_memory(1, 40),
+                ..template(0)
+            },
+            1,
+        );
+        let too_much = Failure::Exhausted {
+            resource: Resource::Memory,
+            measured: 60 * MIB,
+            limit: 40 * MIB,
+        };
+        for result in [Err(too_much), Ok(())] {
+            let Some((Frame::Assign(assign), gate)) = harness
+                .take_gated_frames(worker)
+                .into_iter()
+                .rfind(|(frame, _)| matches!(frame, Frame::Assign(_)))
+            else {
+                panic!("nothing is assigned");
+            };
+            let task = &assign.tasks[0];
+            let mut durable = muster_master::DurableState::default();
+            harness.journal[..gate.0 as usize]
+                .iter()
+                .for_each(|event| durable.apply(event));
+            assert_eq!(
+                durable.template_count, task.template.0,
+                "the number is durable first"
+            );
+            numbers.push(task.template);
+            harness.end(
+                worker,
+                (task.task, task.attempt_no),
+                AttemptEnd::Ran(used(result, 60)),
+            );
+        }
+        harness = harness.restart();
+    }
+    assert!(numbers.is_sorted_by(|one, next| one < next), "{numbers:?}");
+}

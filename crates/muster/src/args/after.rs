@@ -7,7 +7,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::{RelPath, TaskId};
 
-use super::{BadSelector, MasterAddressArgs, TaskSelector};
+use super::{BadSelector, MasterAddressArgs, TaskSelector, existing_tasks};
 
 /// Options that make tasks wait for others.
 #[derive(Args, Debug)]
@@ -67,20 +67,27 @@ impl AfterArgs {
             (&self.after_end, DependencyKind::Ended),
             (&self.after_failure, DependencyKind::Failed),
         ];
-        let (mut found, mut last_named) = (Vec::new(), TaskId(0));
-        let mut ranges_of = |text: &str| -> Result<Vec<TaskRange>, CommandError> {
-            let ranges = TaskSelector::parse(text)?.ranges(name)?;
-            last_named = last_named.max(
-                ranges
-                    .iter()
-                    .map(|(_, last)| *last)
-                    .max()
-                    .unwrap_or_default(),
-            );
-            Ok(ranges)
+        let mut found = Vec::new();
+        if self.is_empty() {
+            return Ok(found);
+        }
+        let numbering = master.with_client(async |client| Ok(client.numbering().await?))?;
+        // In the order in which they are named, which counts for --after-each.
+        let ranges_of = |text: &str| -> Result<Vec<TaskRange>, CommandError> {
+            let existing = existing_tasks(text, name, &numbering)?;
+            let named = TaskSelector::parse(text)?.ranges(name)?;
+            let mut ends = named.iter().map(|(_, last)| *last);
+            // `all` are those that exist now.
+            if let Some(task) = ends.find(|last| last.0 != u64::MAX && !existing.contains(*last)) {
+                return Err(BadSelector::Unknown { task }.into());
+            }
+            Ok(named
+                .into_iter()
+                .flat_map(|range| existing.present_in(range))
+                .collect())
         };
         for (text, kind) in common {
-            for (first, last) in text.as_deref().map_or(Ok(Vec::new()), &mut ranges_of)? {
+            for (first, last) in text.as_deref().map_or(Ok(Vec::new()), ranges_of)? {
                 let name = RelPath::new(&format!(".after-{}", found.len()));
                 let dependency = Dependency { first, last, kind };
                 found.extend(name.map(|name| TaskDependency::Common(name, dependency)));
@@ -90,28 +97,14 @@ impl AfterArgs {
             found.push(TaskDependency::Each(ranges_of(text)?));
         }
         for (task, name) in &self.input_from {
+            ranges_of(&task.to_string())?;
             let task = TaskId(*task);
-            last_named = last_named.max(task);
             let dependency = Dependency {
                 first: task,
                 last: task,
                 kind: DependencyKind::Output,
             };
             found.push(TaskDependency::Common(name.clone(), dependency));
-        }
-        if found.is_empty() {
-            return Ok(found);
-        }
-        let status = master.with_client(async |client| Ok(client.status().await?))?;
-        let submitted = TaskId(status.tasks.submitted);
-        if last_named > submitted && last_named != TaskId(u64::MAX) {
-            return Err(BadSelector::Unknown { task: last_named }.into());
-        }
-        // `all` are those that exist now.
-        for dependency in &mut found {
-            if let TaskDependency::Common(_, dependency) = dependency {
-                dependency.last = dependency.last.min(submitted);
-            }
         }
         Ok(found)
     }

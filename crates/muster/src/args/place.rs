@@ -116,14 +116,14 @@ impl PlaceArgs {
                 keys: None,
                 includes_runs: false,
             };
-            let (address, id) = runtime()?.block_on(async {
+            let (address, numbering) = runtime()?.block_on(async {
                 let address = master.address().await?;
                 let client = master.connect(CONNECT_TIMEOUT).await?;
-                let id = client.status().await?.details.master;
+                let numbering = client.numbering().await?;
                 client.close().await;
-                Ok::<_, CommandError>((address, id))
+                Ok::<_, CommandError>((address, numbering))
             })?;
-            let place = ManagerPlace::At(address, id);
+            let place = ManagerPlace::At(address, numbering);
             return JobManager::open(&place, dirs::keys()?, policy, events.clone()).map(Some);
         }
         if self.batch_type == "local" {

@@ -1,6 +1,6 @@
 //! Options of commands that receive the outcomes of tasks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_proto::Span;
@@ -10,13 +10,20 @@ use crate::args::values::parse_span;
 /// The way in which outcomes are received.
 #[derive(Args, Debug)]
 pub struct ReceiveArgs {
-    /// Directory for the outputs
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    pub output_dir: PathBuf,
+    /// Directory for the outputs [default: the one given to submit, or else the current one]
+    #[arg(long, value_name = "DIR")]
+    pub output_dir: Option<PathBuf>,
     /// Give up after this time
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     pub timeout: Option<Span>,
     /// Print JSON lines: the submitted tasks, then each outcome
     #[arg(long)]
     pub json: bool,
+}
+
+impl ReceiveArgs {
+    /// Returns the given output directory, or else the current one.
+    pub fn output_dir(&self) -> &Path {
+        self.output_dir.as_deref().unwrap_or(Path::new("."))
+    }
 }

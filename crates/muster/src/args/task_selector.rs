@@ -1,16 +1,13 @@
 //! Parses selections of tasks, such as `1-10` or `last`.
 
-use std::fs;
-use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
-
-use muster_client::FileError;
 use muster_client::TaskRange;
-use muster_client::dirs;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
+use muster_proto::numbering::Numbering;
+use muster_proto::task_set::TaskSet;
+
+use crate::submitted::{LastSubmit, SubmittedTasks};
 
 /// A selection of tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,8 +76,57 @@ impl TaskSelector {
         match self {
             TaskSelector::All => Ok(vec![(TaskId(1), TaskId(u64::MAX))]),
             TaskSelector::Ranges(ranges) => Ok(ranges.clone()),
-            TaskSelector::Last => last_submit(name),
+            TaskSelector::Last => Ok(LastSubmit::read(name)?.ranges),
         }
+    }
+}
+
+/// Returns the tasks that `text` selects at the master `name`, for a command that relies on them.
+/// Ranges skip the numbers that were never issued.
+///
+/// # Errors
+/// The text selects no task, a single number names none, or a selected task is lost.
+pub fn existing_tasks(
+    text: &str,
+    name: &str,
+    numbering: &Numbering,
+) -> Result<TaskSet, CommandError> {
+    let selector = TaskSelector::parse(text)?;
+    let selected: TaskSet = selector.ranges(name)?.into_iter().collect();
+    let issued = selected
+        .ranges()
+        .flat_map(|range| numbering.issued_in(range));
+    let existing: TaskSet = issued.map(|issued| issued.range()).collect();
+    if selector == TaskSelector::All {
+        return Ok(existing);
+    }
+    let submitted = SubmittedTasks::read_by_name(name, numbering.master)?;
+    let lost = submitted.lost(numbering);
+    let lost: TaskSet = selected
+        .ranges()
+        .flat_map(|range| lost.present_in(range))
+        .collect();
+    if !lost.is_empty() {
+        submitted.note_lost(&lost);
+        return Err(BadSelector::Lost {
+            tasks: lost.ranges().collect(),
+        }
+        .into());
+    }
+    if selector == TaskSelector::Last {
+        LastSubmit::read(name)?.check(numbering)?;
+    }
+    let mut ends = selected.ranges().flat_map(|(first, last)| [first, last]);
+    if let Some(task) = ends.find(|task| numbering.is_skipped(*task)) {
+        let last = numbering.last_up_to(task).unwrap_or_default();
+        return Err(BadSelector::Skipped { task, last }.into());
+    }
+    let mut single = text.split(',').filter_map(parse_task);
+    let missing = single.find(|task| !numbering.is_issued(*task));
+    let first = selected.ranges().next().map(|(first, _)| first);
+    match missing.or(first.filter(|_| existing.is_empty())) {
+        Some(task) => Err(BadSelector::Unknown { task }.into()),
+        None => Ok(existing),
     }
 }
 
@@ -100,10 +146,33 @@ pub enum BadSelector {
         text: String,
     },
     /// It selects a task that was not submitted yet.
-    #[error("{task} does not exist yet")]
+    #[error("{task} does not exist yet: no such task was submitted")]
     Unknown {
         /// The task.
         task: TaskId,
+    },
+    /// It selects tasks that were submitted from here, and that the master does not have.
+    #[error(
+        "the master has lost {}: it was restored from an older copy, or its project was created again",
+        describe_tasks(tasks)
+    )]
+    Lost {
+        /// The tasks.
+        tasks: Vec<TaskRange>,
+    },
+    /// It selects a number that the master has skipped at a restore.
+    #[error("task {} is lost, if it was submitted: the master was restored from a copy that has no task after {}", task.0, last.0)]
+    Skipped {
+        /// The number.
+        task: TaskId,
+        /// The last task of the copy.
+        last: TaskId,
+    },
+    /// It selects a category without tasks.
+    #[error("no task of the category {name:?} is known")]
+    NoCategory {
+        /// The category.
+        name: String,
     },
     /// Tasks of a command's own federation cannot wait for those of a master.
     #[error("only tasks of a running master can be waited for: name its project by --on")]
@@ -122,13 +191,19 @@ impl Diagnostic for BadSelector {
             BadSelector::Syntax { .. }
             | BadSelector::NotOne { .. }
             | BadSelector::Unknown { .. }
+            | BadSelector::NoCategory { .. }
             | BadSelector::NoMaster => "MU0311",
+            BadSelector::Lost { .. } | BadSelector::Skipped { .. } => "MU0319",
             BadSelector::NoLast { .. } => "MU0312",
         }
     }
 
     fn exit_code(&self) -> ExitCode {
-        ExitCode::Usage
+        if matches!(self, BadSelector::Lost { .. } | BadSelector::Skipped { .. }) {
+            ExitCode::Failed
+        } else {
+            ExitCode::Usage
+        }
     }
 }
 
@@ -152,65 +227,22 @@ pub fn format_ranges(ranges: &[TaskRange]) -> String {
     texts.join(",")
 }
 
-/// Remembers the last submit to the master `name`, for `last`.
-///
-/// # Errors
-/// The state directory cannot be written.
-pub fn remember_submit(name: &str, ranges: &[TaskRange]) -> Result<(), CommandError> {
-    let path = last_submit_file(name)?;
-    let dir = path.parent().map_or_else(PathBuf::new, PathBuf::from);
-    fs::create_dir_all(&dir).map_err(|source| FileError::new(&dir, source))?;
-    fs::write(&path, format_ranges(ranges)).map_err(|source| FileError::new(&path, source))?;
-    Ok(())
-}
-
-/// Returns when something was last submitted to the master `name` from here, in seconds since 1970.
-pub fn last_submit_time(name: &str) -> Option<i64> {
-    let found = fs::metadata(last_submit_file(name).ok()?).ok()?;
-    Some(found.mtime())
-}
-
-/// Remembers how the last wait for all tasks of the master `name` ended.
-pub fn remember_wait(name: &str, exit: ExitCode) {
-    // Without it, the next one ends with 0.
-    if let Ok(path) = last_submit_file(&format!("{name}.wait")) {
-        let dir = path.parent().map_or_else(PathBuf::new, PathBuf::from);
-        drop(fs::create_dir_all(dir).and_then(|()| fs::write(path, (exit as u8).to_string())));
+/// Describes tasks in a message, such as `task 5` or `tasks 1-3,7`. Many ranges are cut.
+pub fn describe_tasks(ranges: &[TaskRange]) -> String {
+    let (named, others) = ranges.split_at(ranges.len().min(RANGES_NAMED_MAX));
+    let others: u64 = others
+        .iter()
+        .map(|(first, last)| last.0 - first.0 + 1)
+        .sum();
+    match (named, others) {
+        ([(first, last)], _) if first == last => format!("task {}", first.0),
+        (_, 0) => format!("tasks {}", format_ranges(named)),
+        (_, _) => format!("tasks {} and {others} more", format_ranges(named)),
     }
 }
 
-/// Returns how the last wait for all tasks of the master `name` ended.
-pub fn last_wait(name: &str) -> ExitCode {
-    let path = last_submit_file(&format!("{name}.wait"));
-    let text = path.ok().and_then(|path| fs::read_to_string(path).ok());
-    match text.as_deref() {
-        Some("1") => ExitCode::Failed,
-        Some("5") => ExitCode::Cancelled,
-        Some(_) | None => ExitCode::Success,
-    }
-}
-
-fn last_submit(name: &str) -> Result<Vec<TaskRange>, CommandError> {
-    let path = last_submit_file(name)?;
-    match fs::read_to_string(&path)
-        .as_deref()
-        .map(TaskSelector::parse)
-    {
-        Ok(Ok(TaskSelector::Ranges(ranges))) => Ok(ranges),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(FileError::new(&path, io::Error::new(error.kind(), error.to_string())).into())
-        }
-        Ok(_) | Err(_) => Err(BadSelector::NoLast {
-            name: name.to_owned(),
-        }
-        .into()),
-    }
-}
-
-/// Returns the file that remembers the last submit to the master `name`.
-fn last_submit_file(name: &str) -> Result<PathBuf, CommandError> {
-    Ok(dirs::state()?.join("last").join(name.replace('/', "_")))
-}
+/// Ranges that one message names.
+const RANGES_NAMED_MAX: usize = 20;
 
 #[cfg(test)]
 mod tests {

@@ -168,7 +168,7 @@ impl EventSource {
         let mut history = History::default();
         master.with_client(async |client| {
             history.submitted = client.status().await?.tasks.submitted;
-            let all = TaskFilter::of(vec![(TaskId(1), TaskId(history.submitted))]);
+            let all = TaskFilter::of(vec![(TaskId(1), TaskId(u64::MAX))]);
             let add = |record: &_| {
                 history.add_ended(record);
                 Ok(())

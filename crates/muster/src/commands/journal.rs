@@ -131,6 +131,10 @@ impl Owner {
 fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
     match event {
         master::MasterEvent::Opened(opened) => event_json("opened", opened),
+        master::MasterEvent::NewIncarnation(new) => event_json("new_incarnation", new),
+        master::MasterEvent::TemplatesNumbered(count) => event_json("templates_numbered", count),
+        master::MasterEvent::SessionsEnded(sessions) => event_json("sessions_ended", sessions),
+        master::MasterEvent::EpochRaised(epoch) => event_json("epoch_raised", epoch),
         master::MasterEvent::Submitted(submitted) => event_json("submitted", submitted),
         master::MasterEvent::Accounted(outcomes) => event_json("accounted", outcomes),
         master::MasterEvent::Delivered(tasks) => event_json("delivered", tasks),

@@ -17,7 +17,9 @@ use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
 use muster_proto::{AttemptNo, RelPath, TaskId};
 use tokio::time::sleep;
 
-use crate::args::{BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, TaskSelector};
+use crate::args::{
+    BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, TaskSelector, existing_tasks,
+};
 use crate::output::stdout_error;
 use crate::runtime::runtime;
 
@@ -47,7 +49,8 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         None if args.stderr => OutputSource::Stderr,
         None => OutputSource::Stdout,
     };
-    let ranges = TaskSelector::parse(&args.task)?.ranges(&master.name()?)?;
+    let name = master.name()?;
+    let ranges = TaskSelector::parse(&args.task)?.ranges(&name)?;
     let [(task, last)] = ranges[..] else {
         return Err(not_one(&args.task).into());
     };
@@ -56,6 +59,11 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
     }
     runtime()?.block_on(async {
         let client = master.connect(RECONNECT_TIMEOUT).await?;
+        let numbering = client.numbering().await?;
+        // The reader reports a number that was never used.
+        if task <= numbering.last_used {
+            existing_tasks(&args.task, &name, &numbering)?;
+        }
         let mut reader = Reader {
             client: &client,
             task,

@@ -13,8 +13,10 @@ use muster_client::FileError;
 use muster_client::dirs;
 use muster_node::daemon::{self, DaemonError, MasterOptions};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::limits::OPEN_TASKS_MAX;
+use muster_proto::wire::QueueSize;
 
-use crate::args::values::parse_name;
+use crate::args::values::{parse_memory, parse_name};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs};
 
 /// Run a master, which owns a project's queue
@@ -23,9 +25,15 @@ pub struct MasterArgs {
     /// Name of the project
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     project: String,
-    /// Take the place of another master that runs with a copy of this one's state
+    /// Start from a backup or copy of a master's state, and replace that master
     #[arg(long)]
     take_over: bool,
+    /// Refuse submits beyond this number of tasks that have not ended
+    #[arg(long, value_name = "N", default_value_t = OPEN_TASKS_MAX, value_parser = clap::value_parser!(u64).range(1..))]
+    max_open_tasks: u64,
+    /// Refuse submits when such tasks would take more memory [default: a quarter of what this process may use]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    max_open_memory: Option<u64>,
     /// Serve pages about the project at this address, as `muster web` does
     #[arg(long, value_name = "ADDR:PORT")]
     web: Option<SocketAddr>,
@@ -63,6 +71,13 @@ pub fn master(args: &MasterArgs) -> Result<(), CommandError> {
         common: args.links.apply(options),
         project: args.project.clone(),
         takes_over: args.take_over,
+        open_max: QueueSize {
+            tasks: args.max_open_tasks,
+            // A compaction of the journal holds two more copies of the tasks.
+            bytes: args
+                .max_open_memory
+                .unwrap_or_else(|| crate::host::memory_bytes() / 4),
+        },
         register,
         discovery: args.discovery.discovery(),
     })?;

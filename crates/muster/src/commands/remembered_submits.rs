@@ -7,6 +7,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use muster_client::dirs;
+use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::{TaskId, os_text};
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,9 @@ pub struct RememberedSubmit {
     pub arguments: Vec<String>,
     /// Consecutive tasks that are consecutive rows of the ensemble: first task, first row, count.
     runs: Vec<(u64, u64, u64)>,
+    /// Its last task; none if a release without incarnations has submitted it.
+    #[serde(default)]
+    last: Option<TaskIdentity>,
 }
 
 impl RememberedSubmit {
@@ -62,6 +66,7 @@ impl RememberedSubmits {
         &self,
         arguments: Vec<String>,
         rows: &TaskRows,
+        last: Option<TaskIdentity>,
         row_of: impl Fn(u64) -> u64,
     ) -> io::Result<()> {
         let directory = env::current_dir()?;
@@ -83,6 +88,7 @@ impl RememberedSubmits {
             directory: os_text::encode(directory.as_os_str().as_encoded_bytes()).into_owned(),
             arguments,
             runs,
+            last,
         };
         // A master that counts from 1 is a new one.
         let is_first = rows
@@ -113,17 +119,26 @@ impl RememberedSubmits {
         writeln!(file, "{line}")
     }
 
-    /// Returns the submits, and the tasks that were submitted again.
-    pub fn read(&self) -> (Vec<RememberedSubmit>, BTreeSet<TaskId>) {
+    /// Returns the submits that the master has, and the tasks that they submitted again.
+    pub fn read(&self, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTreeSet<TaskId>) {
         let (mut submits, mut retried) = (Vec::new(), BTreeSet::new());
         let file = self.0.as_ref().and_then(|path| File::open(path).ok());
         let lines = file
             .into_iter()
             .flat_map(|file| BufReader::new(file).lines());
+        // A line of retried tasks follows the submit that runs them again.
+        let mut is_kept = true;
         for line in lines.map_while(Result::ok) {
             match serde_json::from_str(&line) {
-                Ok(Line::Submit(submit)) => submits.push(submit),
-                Ok(Line::Retried(tasks)) => retried.extend(tasks.into_iter().map(TaskId)),
+                Ok(Line::Submit(submit)) => {
+                    let mut firsts = submit.runs.iter().map(|(first, ..)| TaskId(*first));
+                    is_kept = firsts.all(|first| numbering.is_issued(first))
+                        && submit.last.is_none_or(|last| numbering.contains(last));
+                    submits.extend(is_kept.then_some(submit));
+                }
+                Ok(Line::Retried(tasks)) => {
+                    retried.extend(tasks.into_iter().filter(|_| is_kept).map(TaskId));
+                }
                 // Cut by a crash, or of a later release.
                 Err(_) => {}
             }

@@ -10,18 +10,21 @@ use std::process::{Command, Stdio};
 
 use clap::Args;
 use muster_client::sandbox_path::local_path;
-use muster_client::{TaskRange, to_ranges};
-use muster_proto::TaskId;
+use muster_client::{Client, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
+use muster_proto::numbering::Numbering;
 use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::task_set::TaskSet;
+use muster_proto::{MasterId, TaskId};
 use muster_report::escape::escape_control;
 use serde_json::Value;
 
-use crate::args::{MasterAddressArgs, TaskSelector, format_ranges, remember_submit};
+use crate::args::{MasterAddressArgs, TaskSelector, describe_tasks, existing_tasks, format_ranges};
 use crate::commands::remembered_submits::{RememberedSubmit, RememberedSubmits};
 use crate::commands::task_list::TaskFilter;
-use crate::output::{print, shell_quote};
+use crate::output::{OutputPatterns, print, shell_quote};
+use crate::submitted::{LastSubmit, SubmitRecorder, SubmittedTasks};
 
 /// Submit tasks again, such as those that have failed
 ///
@@ -39,18 +42,18 @@ pub struct RetryArgs {
 /// Submits the selected tasks again.
 pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
     let name = args.master.name()?;
-    let (submits, submitted_again) = RememberedSubmits::of_master(&name).read();
-    let filter = TaskFilter::parse_words(&args.tasks, &name)?;
-    let mut tasks = BTreeMap::new();
-    args.master.with_client(async |client| {
-        let add = |record: &TaskRecord| {
-            let runs_again = record.retried_as.is_some() || submitted_again.contains(&record.task);
-            if !filter.is_by_state() || !runs_again {
-                tasks.insert(record.task, record.clone());
-            }
-            Ok(())
-        };
-        filter.for_each(client, add).await
+    let text = args.tasks.join(",");
+    let filter = TaskFilter::parse(&text, &name)?;
+    let (master, submits, mut tasks) = args.master.with_client(async |client| {
+        let numbering = client.numbering().await?;
+        let (submits, submitted_again) = RememberedSubmits::of_master(&name).read(&numbering);
+        let mut tasks = select(client, (&text, &filter), &name, &numbering).await?;
+        if filter.is_by_state() {
+            tasks.retain(|task, record| {
+                record.retried_as.is_none() && !submitted_again.contains(task)
+            });
+        }
+        Ok((numbering.master, submits, tasks))
     })?;
     tasks.retain(|task, record| {
         let is_open = matches!(record.state, TaskState::Waiting | TaskState::Running);
@@ -77,39 +80,71 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
             printed += &submit_again(&submits[at], tasks, &args.master, &name);
         }
     }
-    let selected: Vec<_> = tasks.keys().map(|task| (*task, None)).collect();
-    let retried = args
-        .master
-        .with_client(async |client| Ok(client.retry(&selected).await?))?;
-    match retried {
-        Some(retried) => {
-            let submitted = parse_submitted(&printed);
-            let is_submitted = |task| {
-                submitted
-                    .iter()
-                    .any(|(first, last)| (first..=last).contains(&task))
-            };
-            let is_known = |task| {
-                tasks
-                    .get(task)
-                    .is_some_and(|task| task.retried_as.is_some())
-            };
-            let kept = retried.iter().filter(|(task, _)| !is_known(task));
-            let kept = kept.filter(|(_, new)| !is_submitted(new));
-            let kept = to_ranges(kept.map(|(_, new)| *new).collect::<BTreeSet<_>>());
-            if !kept.is_empty() {
-                let kept = format_ranges(&kept);
-                eprintln!(" {kept}: with the files that the master has kept");
-            }
-            report(&name, tasks, &retried)
+    args.master.with_client(async |client| {
+        match retry_at_master(client, master, &tasks, &parse_submitted(&printed)).await? {
+            Some(retried) => report((client, master), &name, tasks, &retried),
+            // A master of an earlier release has only those that were submitted from here.
+            None => print(&printed),
         }
-        // A master of an earlier release has only those that were submitted from here.
-        None => print(&printed),
+    })
+}
+
+/// Returns the records of the selected tasks.
+async fn select(
+    client: &Client,
+    (text, filter): (&str, &TaskFilter),
+    name: &str,
+    numbering: &Numbering,
+) -> Result<BTreeMap<TaskId, TaskRecord>, CommandError> {
+    if TaskSelector::parse(text).is_ok() {
+        existing_tasks(text, name, numbering)?;
     }
+    let mut tasks = BTreeMap::new();
+    let add = |record: &TaskRecord| {
+        tasks.insert(record.task, record.clone());
+        Ok(())
+    };
+    filter.for_each(client, add).await?;
+    Ok(tasks)
+}
+
+/// Lets the master run those of `tasks` again that are not among the `submitted`. They keep their
+/// output directories. Returns the new numbers of all.
+async fn retry_at_master(
+    client: &Client,
+    master: MasterId,
+    tasks: &BTreeMap<TaskId, TaskRecord>,
+    submitted: &TaskSet,
+) -> Result<Option<Vec<(TaskId, TaskId)>>, CommandError> {
+    // The client needs the numbers to identify the new tasks.
+    client.numbering().await?;
+    let mut earlier = SubmittedTasks::read(master)?;
+    let mut recorder = SubmitRecorder::begin(master, OutputPatterns::default())?;
+    recorder.hold_results();
+    let selected: Vec<_> = tasks.keys().map(|task| (*task, None)).collect();
+    let Some(retried) = client.retry(&selected).await? else {
+        return Ok(None);
+    };
+    let mut kept = TaskSet::default();
+    for &(task, new) in &retried {
+        let is_known = tasks
+            .get(&task)
+            .is_some_and(|task| task.retried_as.is_some());
+        if !is_known && !submitted.contains(new) && kept.insert(new) {
+            let dir = earlier.output_dir(client, task)?;
+            recorder.add(client, (new, new), |_| dir.clone())?;
+        }
+    }
+    if !kept.is_empty() {
+        let kept = format_ranges(&Vec::from_iter(kept.ranges()));
+        eprintln!(" {kept}: with the files that the master has kept");
+    }
+    Ok(Some(retried))
 }
 
 /// Prints the new numbers, and what to send for tasks that the master has not kept.
 fn report(
+    (client, master): (&Client, MasterId),
     name: &str,
     mut tasks: BTreeMap<TaskId, TaskRecord>,
     retried: &[(TaskId, TaskId)],
@@ -124,7 +159,15 @@ fn report(
         before.insert(*task);
         new.insert(*again);
     }
-    for (task, record) in &tasks {
+    let partial = tasks.values().filter(|record| record.is_partial);
+    let partial = to_ranges(partial.map(|record| record.task));
+    if !partial.is_empty() {
+        eprintln!(
+            " {}: the master has kept neither command nor files",
+            describe_tasks(&partial)
+        );
+    }
+    for (task, record) in tasks.iter().filter(|(_, record)| !record.is_partial) {
         let command = escape_control(&shell_quote(&record.command));
         let inputs = match &record.inputs[..] {
             [] => String::new(),
@@ -132,9 +175,9 @@ fn report(
         };
         eprintln!(" {task} is not kept any more: submit it again, as {command}{inputs}");
     }
-    if !new.is_empty() {
+    if let Some(last) = new.last().copied() {
         let (before, new) = (to_ranges(before), to_ranges(new));
-        remember_submit(name, &new)?;
+        LastSubmit::write(name, &new, master, client.identify(last))?;
         let new = format_ranges(&new);
         eprintln!(" {new} run again what {} ran", format_ranges(&before));
         print(&format!("{new}\n"))?;
@@ -146,7 +189,7 @@ fn report(
 }
 
 /// Parses what `muster submit` prints.
-fn parse_submitted(printed: &str) -> Vec<TaskRange> {
+fn parse_submitted(printed: &str) -> TaskSet {
     let ranges = printed.lines().filter_map(|line| {
         let json: Option<Value> = serde_json::from_str(line).ok();
         let tasks = json.as_ref().and_then(|json| json["tasks"].as_str());

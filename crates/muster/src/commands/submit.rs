@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::env;
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
@@ -13,25 +14,28 @@ use muster_client::sandbox_path::local_path;
 use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart, submit_ensemble};
 use muster_client::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::numbering::TaskIdentity;
 use muster_proto::task::{
     Argv, Command, Dependency, DependencyKind, InputFile, Policy, TaskBody, Template,
 };
 use muster_proto::task_record::TaskRecord;
+use muster_proto::wire::QueueSize;
 use muster_proto::{RelPath, Resources, TaskId, os_text};
 use muster_report::escape::escape_control;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 
 use super::run::TaskRows;
-use super::wait::{self, KnownTasks};
+use super::wait::{self, Selection};
 use crate::args::{
     AfterArgs, MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, TaskArgs, TaskHosts,
-    TaskSelector, format_ranges, remember_submit,
+    TaskSelector, format_ranges,
 };
 use crate::commands::remembered_submits::RememberedSubmits;
 use crate::commands::task_list::{TaskFilter, is_same_command};
-use crate::output::stdout_error;
+use crate::output::{OutputPatterns, stdout_error};
 use crate::runtime::runtime;
+use crate::submitted::{LastSubmit, SubmitRecorder};
 
 /// Submit tasks to a running master and print their ids
 #[derive(Args, Debug)]
@@ -71,52 +75,43 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
         return Ok(ExitCode::Success);
     }
     let ensemble = Arc::new(ensemble);
-    let output_dir = os_text::encode(args.receive.output_dir.as_os_str().as_encoded_bytes());
+    let output_dir = os_text::encode(args.receive.output_dir().as_os_str().as_encoded_bytes());
     let output_dir = ensemble.parse_placeholders(&output_dir);
     ensemble.check_outputs(&output_dir)?;
-    let places = ResultPlaces::begin(&args.receive.output_dir);
+    let dir_of_row = |row| local_path(&ensemble.fill(&output_dir, row));
+    let dir_of_row = args.receive.output_dir.is_some().then_some(dir_of_row);
+    let places = ResultPlaces::begin(args.receive.output_dir());
     let runtime = runtime()?;
     let exit = runtime.block_on(async {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
-        let (sender, mut fed) = mpsc::channel::<SubmittedPart>(SUBMITTED_PARTS_MAX);
-        // Never set: an interrupt ends the command at once.
-        let stop = watch::Sender::new(false);
+        let master = client.check_room(estimate_size(&ensemble)).await?.master;
         let mut rows = TaskRows::default();
-        let mut unreadable = 0;
-        let listed = async {
-            while let Some(part) = fed.recv().await {
-                unreadable += part.unreadable.len();
-                report_unreadable(&part);
-                rows.add(part);
-            }
-        };
-        let (submitted, ()) = tokio::join!(
-            submit_ensemble(&client, &ensemble, stop.subscribe(), sender),
-            listed
-        );
+        let recorder = SubmitRecorder::begin(master, OutputPatterns::of_spec(&spec))?;
+        let submitted = submit_rows(&client, recorder, &ensemble, dir_of_row, &mut rows).await;
         let ranges = rows.ranges();
-        if !ranges.is_empty() {
-            report_submitted(args, &name, (&ensemble, &rows), &again)?;
+        if let Some((_, last)) = ranges.last() {
+            let last = client.identify(*last);
+            LastSubmit::write(&name, &ranges, master, last)?;
+            if let Err(error) = remember_arguments(&name, (&ensemble, &rows), last, &again) {
+                tracing::warn!(%error, "muster retry will not be able to submit these tasks again");
+            }
+            print_submitted(args, &ranges)?;
             client.retry(&pair_with_new(&again, &rows)).await?;
             if let Some(command) = &args.on_done {
                 submit_last(&client, command, &ranges).await?;
             }
         }
-        submitted?;
-        let exit = match args.wait && args.again.is_none() && !ranges.is_empty() {
-            true => {
-                let dir = |task| {
-                    let row = rows.row(task).unwrap_or_default();
-                    local_path(&ensemble.fill(&output_dir, row))
-                };
-                let tasks = KnownTasks {
-                    dir: &dir,
-                    master: &name,
-                };
-                wait::receive(&args.receive, &client, ranges, (places, tasks)).await?
-            }
-            false => ExitCode::Success,
-        };
+        let unreadable = submitted?;
+        let mut exit = ExitCode::Success;
+        if args.wait && args.again.is_none() && !ranges.is_empty() {
+            // The directories are recorded, with their placeholders filled.
+            let receive = ReceiveArgs {
+                output_dir: None,
+                ..args.receive
+            };
+            let selection = async { Ok(Selection::submitted(master, ranges)) };
+            exit = wait::receive(&receive, &client, selection, places).await?;
+        }
         client.close().await;
         Ok(match (exit, unreadable) {
             (ExitCode::Success, 1..) => ExitCode::Failed,
@@ -127,19 +122,61 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     exit
 }
 
-/// Prints the numbers of submitted tasks, and remembers them.
-fn report_submitted(
-    args: &SubmitArgs,
-    name: &str,
-    (ensemble, rows): (&Ensemble, &TaskRows),
-    again: &[TaskId],
-) -> Result<(), CommandError> {
-    let ranges = rows.ranges();
-    remember_submit(name, &ranges)?;
-    if let Err(error) = remember_arguments(name, (ensemble, rows), again) {
-        tracing::warn!(%error, "muster retry will not be able to submit these tasks again");
+/// Estimates the room that an ensemble takes at its master, by the command of its middle task.
+fn estimate_size(ensemble: &Ensemble) -> QueueSize {
+    let count = ensemble.task_count();
+    let argv = Argv::new(&ensemble.command_of(count / 2)).unwrap_or_default();
+    let task = TaskBody {
+        argv,
+        ..TaskBody::default()
+    };
+    QueueSize::of(count, count.saturating_mul(task.weight() as u64))
+}
+
+/// Submits an ensemble, and adds its tasks to `rows` and to the records of this computer as the
+/// master accepts them. Returns the number of rows whose inputs cannot be read.
+async fn submit_rows(
+    client: &Client,
+    mut recorder: SubmitRecorder,
+    ensemble: &Arc<Ensemble>,
+    dir_of_row: Option<impl Fn(u64) -> PathBuf>,
+    rows: &mut TaskRows,
+) -> Result<usize, CommandError> {
+    if dir_of_row.is_some() {
+        recorder.hold_results();
     }
-    let tasks = format_ranges(&ranges);
+    let (sender, mut fed) = mpsc::channel::<SubmittedPart>(SUBMITTED_PARTS_MAX);
+    // An interrupt does not set it, but ends the command at once.
+    let stop = watch::Sender::new(false);
+    let (mut unreadable, mut recorded) = (0, Ok(()));
+    let record = async {
+        while let Some(part) = fed.recv().await {
+            unreadable += part.unreadable.len();
+            report_unreadable(&part);
+            let ranges = part.ranges.clone();
+            rows.add(part);
+            let dir = |task| Some(dir_of_row.as_ref()?(rows.row(task)?));
+            if let Err(error) = ranges
+                .into_iter()
+                .try_for_each(|range| recorder.add(client, range, dir))
+            {
+                recorded = Err(error);
+                stop.send_replace(true);
+            }
+        }
+    };
+    let (submitted, ()) = tokio::join!(
+        submit_ensemble(client, ensemble, stop.subscribe(), sender),
+        record
+    );
+    submitted?;
+    recorded?;
+    Ok(unreadable)
+}
+
+/// Prints the numbers of submitted tasks.
+fn print_submitted(args: &SubmitArgs, ranges: &[TaskRange]) -> Result<(), CommandError> {
+    let tasks = format_ranges(ranges);
     let line = match args.receive.json {
         true => json!({"schema": "muster.submit/1", "tasks": tasks}).to_string(),
         false => tasks,
@@ -220,14 +257,15 @@ fn select_again(
     let mut records = BTreeMap::new();
     let ranges = TaskSelector::parse(tasks)?.ranges(name)?;
     let listed = TaskFilter::of(ranges.clone());
-    master.with_client(async |client| {
+    let numbering = master.with_client(async |client| {
         let add = |record: &TaskRecord| {
             records.insert(record.task, record.clone());
             Ok(())
         };
-        listed.for_each(client, add).await
+        listed.for_each(client, add).await?;
+        Ok(client.numbering().await?)
     })?;
-    let (submits, _) = RememberedSubmits::of_master(name).read();
+    let (submits, _) = RememberedSubmits::of_master(name).read(&numbering);
     let (mut left, mut rows) = (Vec::new(), Vec::new());
     for (task, record) in records {
         let row = submits.iter().rev().find_map(|submit| submit.row(task));
@@ -246,6 +284,7 @@ fn select_again(
 fn remember_arguments(
     name: &str,
     (ensemble, rows): (&Ensemble, &TaskRows),
+    last: Option<TaskIdentity>,
     again: &[TaskId],
 ) -> io::Result<()> {
     // `--again` and its value come first.
@@ -254,7 +293,7 @@ fn remember_arguments(
     let arguments = arguments.map(|word| os_text::encode(word.as_encoded_bytes()).into_owned());
     let submits = RememberedSubmits::of_master(name);
     let row_of = |at| ensemble.number_of(at) - 1;
-    submits.add(arguments.collect(), rows, row_of)?;
+    submits.add(arguments.collect(), rows, last, row_of)?;
     if !again.is_empty() {
         submits.add_retried(again.iter().copied())?;
     }

@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use muster_client::{Client, TaskRange, to_ranges};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::numbering::Numbering;
 use muster_proto::task::Argv;
 use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_report::csv;
@@ -12,8 +13,9 @@ use muster_report::escape::escape_control;
 use muster_report::outcome::describe_failure;
 use serde_json::json;
 
-use crate::args::{MasterAddressArgs, TaskSelector};
+use crate::args::{BadSelector, MasterAddressArgs, TaskSelector};
 use crate::output::{shell_quote, stdout_error};
+use crate::submitted::LastSubmit;
 
 /// The way in which a list is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +29,8 @@ pub enum ListFormat {
 pub struct TaskFilter {
     ranges: Vec<TaskRange>,
     property: Option<Property>,
+    /// The last submit, if that is what is selected.
+    last: Option<LastSubmit>,
 }
 
 /// A common property of the selected tasks.
@@ -67,7 +71,12 @@ impl TaskFilter {
             None => TaskSelector::parse(text)?,
         };
         let ranges = selector.ranges(name)?;
-        Ok(TaskFilter { ranges, property })
+        let last = (selector == TaskSelector::Last).then(|| LastSubmit::read(name));
+        Ok(TaskFilter {
+            ranges,
+            property,
+            last: last.transpose()?,
+        })
     }
 
     /// Whether `text` selects tasks.
@@ -88,10 +97,21 @@ impl TaskFilter {
         matches!(self.property, Some(Property::State(_)))
     }
 
+    /// Returns the category by which tasks are selected.
+    pub fn category(&self) -> Option<&str> {
+        match &self.property {
+            Some(Property::Category(name)) => Some(name),
+            Some(Property::State(_)) | None => None,
+        }
+    }
+
     /// Selects the tasks of `ranges`.
     pub fn of(ranges: Vec<TaskRange>) -> TaskFilter {
-        let property = None;
-        TaskFilter { ranges, property }
+        TaskFilter {
+            ranges,
+            property: None,
+            last: None,
+        }
     }
 
     /// Returns the ranges of the selected tasks. The master is only asked if their numbers are not enough.
@@ -100,6 +120,7 @@ impl TaskFilter {
     /// See [`TaskFilter::for_each`].
     pub async fn ranges(&self, client: &Client) -> Result<Vec<TaskRange>, CommandError> {
         if self.property.is_none() {
+            self.check_last(client).await?;
             return Ok(self.ranges.clone());
         }
         let mut tasks = Vec::new();
@@ -120,6 +141,7 @@ impl TaskFilter {
         client: &Client,
         mut visit: impl FnMut(&TaskRecord) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
+        self.check_last(client).await?;
         for (first, last) in &self.ranges {
             let mut next = Some(*first);
             while let Some(first) = next.filter(|first| first <= last) {
@@ -134,6 +156,24 @@ impl TaskFilter {
             }
         }
         Ok(())
+    }
+
+    /// Checks that the numbers of `last` name the tasks that were submitted.
+    async fn check_last(&self, client: &Client) -> Result<(), CommandError> {
+        if self.last.is_some() {
+            self.check_last_in(&client.numbering().await?)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the same by the master's numbers.
+    ///
+    /// # Errors
+    /// The last submit is selected, and lost.
+    pub fn check_last_in(&self, numbering: &Numbering) -> Result<(), BadSelector> {
+        self.last
+            .as_ref()
+            .map_or(Ok(()), |last| last.check(numbering))
     }
 }
 
@@ -225,7 +265,7 @@ fn table_line(record: &TaskRecord) -> String {
         &seconds,
     ];
     let mut command = escape_control(&shell_quote(&record.command));
-    if exit.is_none() && record.state == TaskState::Failed {
+    if exit.is_none() && record.state == TaskState::Failed && record.failure.is_some() {
         command += &format!("  # {}", escape_control(&cause(record)));
     }
     if let Some(new) = record.retried_as {

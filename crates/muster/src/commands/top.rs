@@ -85,7 +85,7 @@ async fn show(
             Err(_) => view.project.trouble = Some("no answer within some seconds".to_owned()),
         }
         if view.page == Page::Failed {
-            view.failed = failed_tasks(client, view.project.status.tasks.submitted).await;
+            view.failed = failed_tasks(client).await;
         }
         tokio::pin!(next_status);
         loop {
@@ -112,9 +112,10 @@ async fn show(
 }
 
 /// Returns the latest tasks that have failed, as many as a screen shows.
-async fn failed_tasks(client: &Client, submitted: u64) -> Vec<TaskRecord> {
+async fn failed_tasks(client: &Client) -> Vec<TaskRecord> {
     let mut failed = Vec::new();
-    let mut last = submitted;
+    let numbering = client.numbering().await.unwrap_or_default();
+    let mut last = numbering.last_task().map_or(1, |task| task.0);
     for _ in 0..LISTS_MAX {
         let first = last.saturating_sub(TASKS_PER_LIST).max(1);
         let Ok(Some(records)) = client.list_tasks(TaskId(first), TaskId(last)).await else {
@@ -125,7 +126,9 @@ async fn failed_tasks(client: &Client, submitted: u64) -> Vec<TaskRecord> {
             .rev()
             .filter(|record| record.state == TaskState::Failed);
         failed.extend(found);
-        last = first.saturating_sub(1);
+        last = numbering
+            .last_up_to(TaskId(first - 1))
+            .map_or(0, |task| task.0);
         if last == 0 || failed.len() >= FAILED_MAX {
             break;
         }

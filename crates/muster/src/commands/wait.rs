@@ -1,32 +1,30 @@
 //! `muster wait`: waits for the outcomes of tasks and brings their outputs back.
+//!
+//! `selection` finds the tasks, `receiver` takes their results, and `other_tasks` finds out how
+//! those have ended whose results it did not get. Exit code 0 needs a known success of each (M12).
 
-use std::collections::BTreeMap;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+mod other_tasks;
+mod receiver;
+mod selection;
+
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::download::{TaskStreams, download, keep_unplaced};
 use muster_client::result_places::ResultPlaces;
-use muster_client::scratch::{Cleanup, command_scratch};
-use muster_client::{Client, TaskRange};
-use muster_proto::TaskId;
+use muster_client::{Client, ClientError};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::limits::RANGES_MAX;
-use muster_proto::outcome::Outcome;
-use muster_proto::task_record::{TaskRecord, TaskState};
-use muster_report::escape::escape_control;
-use muster_report::outcome::describe_outcome;
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::KnownState;
+use muster_proto::{Role, TaskId};
 use tokio::time::timeout;
 
-use crate::args::{
-    MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, last_submit_time, last_wait, remember_wait,
-};
-use crate::commands::outcome_json::outcome_json;
+use crate::args::{BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs};
 use crate::commands::task_list::TaskFilter;
-use crate::output::{describe_notes, describe_unplaced, run_on_done, shell_quote, stdout_error};
+use crate::output::run_on_done;
 use crate::runtime::{Interrupt, runtime};
+use crate::submitted::{LastSubmit, LastWait, SubmittedTasks};
+use receiver::Receiver;
+pub use selection::{People, Selection};
 
 /// Wait for tasks and bring their outputs back
 #[derive(Args, Debug)]
@@ -41,6 +39,9 @@ pub struct WaitArgs {
     /// Drop the results of those tasks that have ended, instead of waiting
     #[arg(long, requires = "selector", conflicts_with_all = ["json", "timeout"])]
     discard: bool,
+    /// Take the results of other people's tasks too, so that they do not get them (owners only)
+    #[arg(long)]
+    everyone: bool,
     /// Run this command here when the tasks have ended; $MUSTER_EXIT is 0 if all succeeded
     #[arg(long, value_name = "COMMAND", conflicts_with = "discard")]
     on_done: Option<String>,
@@ -48,29 +49,25 @@ pub struct WaitArgs {
 
 /// Waits until every selected task has an outcome.
 pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
-    let name = args.master.name()?;
-    let selected = TaskFilter::parse_words(&args.selector, &name)?;
+    let (name, text) = (args.master.name()?, args.selector.join(","));
+    let filter = TaskFilter::parse(&text, &name)?;
     if args.discard {
         return args
             .master
-            .with_client(async |client| discard(client, &selected).await);
+            .with_client(async |client| discard(client, &filter, args.people(client)?).await);
     }
-    let since = last_submit_time(&name);
     let runtime = runtime()?;
     let exit = runtime.block_on(async {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
-        let places = match since {
-            Some(seconds) => ResultPlaces::since(seconds),
-            None => ResultPlaces::begin(&args.receive.output_dir),
+        let people = args.people(&client)?;
+        let places = match LastSubmit::read(&name) {
+            Ok(last) => ResultPlaces::since(last.at_s),
+            Err(_) => ResultPlaces::begin(args.receive.output_dir()),
         };
-        let tasks = KnownTasks {
-            dir: &|_| args.receive.output_dir.clone(),
-            master: &name,
-        };
-        let ranges = selected.ranges(&client).await?;
-        let exit = receive(&args.receive, &client, ranges, (places, tasks)).await?;
+        let selection = Selection::find(&client, (&text, &filter), &name, people);
+        let exit = receive(&args.receive, &client, selection, places).await;
         client.close().await;
-        Ok(exit)
+        exit
     });
     runtime.shutdown_background();
     if let Ok(exit) = exit {
@@ -79,224 +76,132 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
     exit
 }
 
-/// Drops the results of tasks that have ended.
-async fn discard(client: &Client, selected: &TaskFilter) -> Result<ExitCode, CommandError> {
-    let mut ended = Vec::new();
-    let add = |record: &TaskRecord| {
-        if !matches!(record.state, TaskState::Waiting | TaskState::Running) {
-            ended.push(record.task);
+impl WaitArgs {
+    /// Returns whose results are taken.
+    fn people(&self, client: &Client) -> Result<People, ClientError> {
+        if !self.everyone {
+            Ok(People::Caller)
+        } else if client.user().role == Role::User {
+            Ok(People::Everyone)
+        } else {
+            Err(ClientError::NotAllowed(client.user().clone()))
         }
-        Ok(())
+    }
+}
+
+/// Drops the results of tasks that have ended.
+async fn discard(
+    client: &Client,
+    filter: &TaskFilter,
+    people: People,
+) -> Result<ExitCode, CommandError> {
+    if !client.user().role.may_submit() {
+        return Err(ClientError::NotAllowed(client.user().clone()).into());
+    }
+    let numbering = client.numbering().await?;
+    if let Err(lost) = filter.check_last_in(&numbering) {
+        eprintln!(" nothing is discarded: {lost}");
+        return Ok(ExitCode::Success);
+    }
+    let ranges = filter.ranges(client).await?.into_iter();
+    let issued = ranges.flat_map(|range| numbering.issued_in(range));
+    let tasks: TaskSet = issued.map(|issued| issued.range()).collect();
+    client.rely_on(&tasks);
+    let (states, is_exact) = match client.durable_states(&tasks).await? {
+        Some(states) => (states, true),
+        None => (client.task_states(&tasks).await?, false),
     };
-    selected.for_each(client, add).await?;
-    client.mark_delivered(&ended).await?;
+    selection::note_results_of_others(client, &states, people);
+    for found in states.iter().filter(|found| people.include(found)) {
+        if found.is_undelivered || !is_exact && found.state != KnownState::Open {
+            let ended: Vec<TaskId> = tasks_of(found.range).collect();
+            client.mark_delivered(&ended).await?;
+        }
+    }
+    // The reply follows the records of all requests before it.
+    client.numbering().await?;
     Ok(ExitCode::Success)
 }
 
-/// The known state of tasks.
-pub struct KnownTasks<'a> {
-    /// Returns the directory for a task's outputs.
-    pub dir: &'a dyn Fn(TaskId) -> PathBuf,
-    /// The name of their master.
-    pub master: &'a str,
-}
-
-/// Receives the outcomes of `ranges` with their outputs, until the timeout or an interrupt.
+/// Receives the outcomes of a selection with their outputs, until the timeout or an interrupt.
 ///
 /// # Errors
-/// An output cannot be written, or the master is gone for good.
+/// The selection is wrong, an output cannot be written, or the master is gone for good.
 pub async fn receive(
     args: &ReceiveArgs,
     client: &Client,
-    ranges: Vec<TaskRange>,
-    (places, tasks): (ResultPlaces, KnownTasks<'_>),
+    selection: impl Future<Output = Result<Selection, CommandError>>,
+    places: ResultPlaces,
 ) -> Result<ExitCode, CommandError> {
     let mut interrupt = Interrupt::listen()?;
-    let scratch = command_scratch(Cleanup::Remove)?;
-    let limit = args.timeout.map(|span| Duration::from_micros(span.0));
-    let limit = limit.unwrap_or(Duration::MAX);
-    let receiver = Receiver {
-        args,
-        client,
-        scratch: scratch.path(),
-        places: Arc::new(places),
-        tasks,
+    let limit = args
+        .timeout
+        .map_or(Duration::MAX, |span| Duration::from_micros(span.0));
+    let mut receiver = None;
+    let complete = async {
+        let selection = selection.await?;
+        let receiver = receiver.insert(Receiver::new(args, client, &selection, places)?);
+        complete(client, &selection, receiver).await
     };
     let exit = tokio::select! {
-        received = timeout(limit, receiver.receive_all(ranges)) => match received {
-            Ok(exit) => exit,
-            Err(_) => Ok(ExitCode::TimedOut),
-        },
+        received = timeout(limit, complete) => received.unwrap_or(Ok(ExitCode::TimedOut)),
         () = interrupt.received() => Ok(ExitCode::Interrupted),
     };
-    eprint!("{}", describe_notes(&receiver.places.notes()));
+    if let Some(receiver) = receiver {
+        receiver.finish();
+    }
     exit
 }
 
-/// Receives outcomes from one master.
-struct Receiver<'a> {
-    args: &'a ReceiveArgs,
-    client: &'a Client,
-    /// The place where long streams are kept until they are printed.
-    scratch: &'a Path,
-    /// The place where the outputs may go.
-    places: Arc<ResultPlaces>,
-    tasks: KnownTasks<'a>,
-}
-
-impl Receiver<'_> {
-    /// Receives outcomes until every task has one and the master holds no undelivered one.
-    async fn receive_all(&self, ranges: Vec<TaskRange>) -> Result<ExitCode, CommandError> {
-        let mut exit = ExitCode::Success;
-        for ranges in ranges.chunks(RANGES_MAX) {
-            exit = worse(exit, self.receive_ranges(ranges.to_vec()).await?);
-        }
-        Ok(exit)
+/// Waits until all tasks of a selection have ended, and returns the exit code for them.
+async fn complete(
+    client: &Client,
+    selection: &Selection,
+    receiver: &mut Receiver<'_>,
+) -> Result<ExitCode, CommandError> {
+    let last_wait = selection
+        .all_of
+        .as_deref()
+        .map(|name| (name, LastWait::read(name)));
+    let mut exit = receiver.receive_all(&selection.watched).await?;
+    let received = receiver.received();
+    let others = selection
+        .awaited
+        .ranges()
+        .flat_map(|range| received.absent_in(range));
+    exit = worse(
+        exit,
+        other_tasks::await_ends(client, &others.collect()).await?,
+    );
+    exit = worse(exit, selection.report_uncategorized());
+    let Some((name, before)) = last_wait else {
+        return Ok(exit);
+    };
+    // `all` does not select what an earlier wait has taken. The same command, repeated, must not
+    // turn its failures into a success.
+    let has_new_tasks = !received.is_empty() || !selection.awaited.is_empty();
+    if before.exit != ExitCode::Success && !(before.is_complete && has_new_tasks) {
+        eprintln!(" not all tasks of the last `muster wait all` have succeeded");
+        exit = worse(exit, before.exit);
     }
-
-    async fn receive_ranges(&self, ranges: Vec<TaskRange>) -> Result<ExitCode, CommandError> {
-        let mut exit = ExitCode::Success;
-        let mut total = 0;
-        'again: loop {
-            let mut watching = self.client.watch(ranges.clone()).await?;
-            let mut received = 0;
-            while let Some(outcomes) = watching.next().await? {
-                if outcomes.outcomes.is_empty() && outcomes.open == 0 && received == 0 {
-                    return self.complete_exit(&ranges, total, exit).await;
-                }
-                received += outcomes.outcomes.len();
-                total += outcomes.outcomes.len() as u64;
-                exit = worse(exit, self.receive(&outcomes.outcomes).await?);
-                // The master sends a limited number of outcomes, so only a new watch without any means the end.
-                if outcomes.open == 0 {
-                    continue 'again;
-                }
+    let numbering = client.numbering().await?;
+    let lost =
+        SubmittedTasks::read_by_name(name, numbering.master)?.take_unreported_losses(&numbering);
+    if !lost.is_empty() {
+        eprintln!(
+            " {}",
+            BadSelector::Lost {
+                tasks: lost.ranges().collect()
             }
-        }
+        );
+        exit = ExitCode::Failed;
     }
-
-    /// Returns the exit code for all of `ranges`, so that waiting again ends as it did before. `received` of them were not
-    /// delivered before, and end with `exit`.
-    async fn complete_exit(
-        &self,
-        ranges: &[TaskRange],
-        received: u64,
-        mut exit: ExitCode,
-    ) -> Result<ExitCode, CommandError> {
-        if ranges.iter().any(|(_, last)| last.0 == u64::MAX) {
-            // Of all tasks, those of earlier ensembles do not count.
-            return Ok(match received {
-                0 => last_wait(self.tasks.master),
-                _ => {
-                    remember_wait(self.tasks.master, exit);
-                    exit
-                }
-            });
-        }
-        let wanted = ranges.iter().map(|(first, last)| last.0 - first.0 + 1);
-        if received >= wanted.fold(0, u64::saturating_add) {
-            return Ok(exit);
-        }
-        let count = |record: &TaskRecord| {
-            exit = worse(exit, exit_of(record.state));
-            Ok(())
-        };
-        let listed = TaskFilter::of(ranges.to_vec());
-        match listed.for_each(self.client, count).await {
-            // A master of an earlier release does not know it.
-            Err(error) if error.exit_code() != ExitCode::VersionMismatch => Err(error),
-            Ok(()) | Err(_) => Ok(exit),
-        }
+    LastWait {
+        exit,
+        is_complete: true,
     }
-
-    /// Brings the outputs of `outcomes`, prints them, and tells the master that they are delivered.
-    async fn receive(&self, outcomes: &[Outcome]) -> Result<ExitCode, CommandError> {
-        let output_dir = self.tasks.dir;
-        let places = &self.places;
-        let written = download(self.client, self.scratch, places, outcomes, output_dir).await?;
-        let kept = keep_unplaced(self.client, places).await?;
-        places.note(|notes| notes.unplaced.clear());
-        eprint!("{}", describe_unplaced(&kept));
-        let mut exit = match kept.first {
-            Some(_) => ExitCode::Failed,
-            None => ExitCode::Success,
-        };
-        let commands = self.commands_of(outcomes).await?;
-        for (outcome, written) in outcomes.iter().zip(written) {
-            let own = match (outcome.is_done(), outcome.is_cancelled()) {
-                (true, _) => ExitCode::Success,
-                (false, true) => ExitCode::Cancelled,
-                (false, false) => ExitCode::Failed,
-            };
-            exit = worse(exit, own);
-            let command = commands.get(&outcome.task).map(String::as_str);
-            self.print(outcome, written, command)
-                .map_err(stdout_error)?;
-        }
-        let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
-        self.client.mark_delivered(&tasks).await?;
-        Ok(exit)
-    }
-
-    /// Returns the command lines of tasks, if they are printed. A master of an earlier release does not tell them.
-    async fn commands_of(
-        &self,
-        outcomes: &[Outcome],
-    ) -> Result<BTreeMap<TaskId, String>, CommandError> {
-        let mut commands = BTreeMap::new();
-        let named = outcomes.iter();
-        let named = named.filter(|outcome| self.args.json || !outcome.is_done());
-        let tasks = named.map(|outcome| outcome.task);
-        let Some((first, last)) = tasks.clone().min().zip(tasks.max()) else {
-            return Ok(commands);
-        };
-        let add = |record: &TaskRecord| {
-            commands.insert(record.task, shell_quote(&record.command));
-            Ok(())
-        };
-        let listed = TaskFilter::of(vec![(first, last)]);
-        match listed.for_each(self.client, add).await {
-            Err(error) if error.exit_code() != ExitCode::VersionMismatch => Err(error),
-            Ok(()) | Err(_) => Ok(commands),
-        }
-    }
-
-    fn print(
-        &self,
-        outcome: &Outcome,
-        written: TaskStreams,
-        command: Option<&str>,
-    ) -> io::Result<()> {
-        let mut out = io::stdout().lock();
-        if self.args.json {
-            return writeln!(out, "{}", outcome_json(outcome, &written, command)?);
-        }
-        written.stdout.write_to(&mut out)?;
-        out.flush()?;
-        let mut err = io::stderr().lock();
-        written.stderr.write_to(&mut err)?;
-        if !outcome.is_done() {
-            let site = escape_control(&outcome.site);
-            let at = if site.is_empty() { "" } else { " at " };
-            let command = command.map(|command| format!(": {}", escape_control(command)));
-            writeln!(
-                err,
-                " {} {}{at}{site}{}",
-                outcome.task,
-                describe_outcome(outcome),
-                command.unwrap_or_default()
-            )?;
-        }
-        Ok(())
-    }
-}
-
-fn exit_of(state: TaskState) -> ExitCode {
-    match state {
-        TaskState::Failed => ExitCode::Failed,
-        TaskState::Cancelled => ExitCode::Cancelled,
-        TaskState::Waiting | TaskState::Running | TaskState::Done => ExitCode::Success,
-    }
+    .write(name);
+    Ok(exit)
 }
 
 /// Returns the worse of two exit codes: failed, cancelled, success.

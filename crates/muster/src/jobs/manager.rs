@@ -23,11 +23,12 @@ use muster_client::{
     issue_user_credentials,
 };
 use muster_proto::diagnostic::CommandError;
+use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task::{
     Argv, Command, Dependency, DependencyKind, InputFile, OutputFile, OutputLocation, OutputNeed,
     Policy, ReturnWhen, TaskBody, Template,
 };
-use muster_proto::{MasterId, RelPath, Role, TaskId};
+use muster_proto::{RelPath, Role, TaskId};
 
 use super::{Job, JobEnd, JobEvent, JobFile, JobSource, Skipped};
 use crate::error::SystemError;
@@ -44,8 +45,8 @@ pub enum ManagerPlace {
         /// Replicas of the catalog in which it registers.
         catalog: Vec<String>,
     },
-    /// At this address, with this id.
-    At(SocketAddr, MasterId),
+    /// At this address, with these task numbers.
+    At(SocketAddr, Numbering),
 }
 
 /// A queue of jobs at a master. Dropped, it closes the connection; its own master ends.
@@ -61,8 +62,8 @@ pub struct JobManager {
     scratch: Scratch,
     keys: PathBuf,
     address: SocketAddr,
-    /// Names the master in a log.
-    identity: String,
+    /// The tasks that the master had when the queue was opened.
+    numbering: Numbering,
     policy: Policy,
     /// The last template, which most jobs share.
     last_template: Option<Arc<Template>>,
@@ -140,9 +141,9 @@ impl JobManager {
             scratch,
             keys,
             address,
-            identity: match place {
-                ManagerPlace::At(_, id) => format!("{id}"),
-                ManagerPlace::Here { .. } => String::new(),
+            numbering: match place {
+                ManagerPlace::At(_, numbering) => numbering.clone(),
+                ManagerPlace::Here { .. } => Numbering::default(),
             },
             policy,
             last_template: None,
@@ -154,9 +155,9 @@ impl JobManager {
         self.address
     }
 
-    /// The master's id, if it runs elsewhere.
-    pub fn identity(&self) -> &str {
-        &self.identity
+    /// Returns the identity of the task that had this number when the queue was opened.
+    pub fn identify(&self, task: TaskId) -> Option<TaskIdentity> {
+        self.numbering.identify(task)
     }
 
     /// Starts a worker on this host as well.
@@ -252,7 +253,7 @@ impl JobManager {
     /// The master cannot be reached any more, or `note` has failed.
     pub fn follow_ids(
         &self,
-        mut note: impl FnMut(Vec<(u64, TaskId)>) -> Result<(), CommandError>,
+        mut note: impl FnMut(Vec<(u64, TaskIdentity)>) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
         let (reply, received) = sync_channel(1);
         let lost = |why: String| SystemError(io::Error::other(why));

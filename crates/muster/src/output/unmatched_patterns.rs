@@ -1,15 +1,41 @@
 //! Warns of output patterns that have matched nothing in any task.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use muster_client::download::TaskStreams;
 use muster_client::ensemble::EnsembleSpec;
+use muster_client::sandbox_path::local_path;
 use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory, is_pattern};
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::OutputLocation;
 use muster_report::escape::escape_control;
+use serde::{Deserialize, Serialize};
+
+/// The outputs of a submit that have wildcards. They may have placeholders too.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct OutputPatterns {
+    on_success: Vec<String>,
+    on_failure: Vec<String>,
+    /// The directory of tasks that run in place.
+    in_place: Option<String>,
+}
+
+impl OutputPatterns {
+    /// Returns those of an ensemble.
+    pub fn of_spec(spec: &EnsembleSpec) -> OutputPatterns {
+        let patterns = |lists: &[&Vec<String>]| {
+            let names = lists.iter().copied().flatten();
+            names.filter(|name| is_pattern(name)).cloned().collect()
+        };
+        OutputPatterns {
+            on_success: patterns(&[&spec.outputs, &spec.output_on_success, &spec.output_at_site]),
+            on_failure: patterns(&[&spec.output_on_failure]),
+            in_place: spec.in_place.as_ref().map(|place| place.directory.clone()),
+        }
+    }
+}
 
 /// The patterns of one submit that no outcome has matched yet.
 ///
@@ -35,46 +61,26 @@ struct OpenPattern {
 }
 
 impl UnmatchedPatterns {
-    /// Watches the outputs `names`, which may have placeholders. Ignores names without a wildcard.
-    pub fn new(names: impl IntoIterator<Item = impl AsRef<str>>) -> UnmatchedPatterns {
-        let patterns = names
-            .into_iter()
-            .filter(|name| is_pattern(name.as_ref()))
-            .map(|name| OpenPattern {
-                text: name.as_ref().to_owned(),
-                is_for_failures: false,
+    /// Watches the patterns of a submit.
+    pub fn new(outputs: &OutputPatterns) -> UnmatchedPatterns {
+        let lists = [(&outputs.on_success, false), (&outputs.on_failure, true)];
+        let patterns = lists.into_iter().flat_map(|(texts, is_for_failures)| {
+            texts.iter().map(move |text| OpenPattern {
+                text: text.clone(),
+                is_for_failures,
                 filled: BTreeSet::new(),
-            });
+            })
+        });
         UnmatchedPatterns {
             patterns: patterns.collect(),
-            ..UnmatchedPatterns::default()
+            in_place: outputs.in_place.as_deref().map(local_path),
+            outdated_worker: None,
         }
     }
 
-    /// Watches all outputs of an ensemble that is submitted from the current directory.
+    /// Watches all outputs of an ensemble.
     pub fn of_spec(spec: &EnsembleSpec) -> UnmatchedPatterns {
-        let names = [&spec.outputs, &spec.output_on_success, &spec.output_at_site];
-        let mut all = UnmatchedPatterns::new(names.into_iter().flatten());
-        for pattern in UnmatchedPatterns::new(&spec.output_on_failure).patterns {
-            all.patterns.push(OpenPattern {
-                is_for_failures: true,
-                ..pattern
-            });
-        }
-        if spec.in_place.is_some() {
-            all.in_place(Path::new("."))
-        } else {
-            all
-        }
-    }
-
-    /// Says that the tasks run in place, in `dir`.
-    #[must_use]
-    pub fn in_place(self, dir: &Path) -> UnmatchedPatterns {
-        UnmatchedPatterns {
-            in_place: Some(dir.to_owned()),
-            ..self
-        }
+        UnmatchedPatterns::new(&OutputPatterns::of_spec(spec))
     }
 
     /// Adds an outcome and what `download` returned for it. Placeholders match any text.

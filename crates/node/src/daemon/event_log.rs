@@ -422,12 +422,16 @@ fn run(
                 first,
                 last,
                 open,
+                ended: from_state,
             } => {
                 let found = log.as_ref().map(|log| log.find(first, last)).transpose();
-                let (ended, result) = match found {
+                let (mut ended, result) = match found {
                     Ok(ended) => (ended.unwrap_or_default(), Ok(())),
                     Err(error) => (BTreeMap::new(), Err(error)),
                 };
+                for record in from_state {
+                    ended.entry(record.task).or_insert(record);
+                }
                 let open = open.into_iter().map(|record| match &log {
                     Some(log) => log.index.complete(record),
                     None => record,

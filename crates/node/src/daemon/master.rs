@@ -10,10 +10,10 @@ use std::time::Duration;
 use muster_master::{DurableState, Master, MasterConfig};
 use muster_proto::catalog::{Freshness, Key, KeyKind, Project, Value};
 use muster_proto::machine::Relation;
-use muster_proto::wire::CloseCode;
-use muster_proto::{MasterId, Role};
+use muster_proto::wire::{CloseCode, QueueSize};
+use muster_proto::{Epoch, Lsn, MasterId, Role};
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::compacting_journal::{JournalHistory, open_state};
 use super::discovery::{self, CatalogSession};
@@ -26,7 +26,7 @@ use crate::catalog::Client;
 use crate::catalog::addresses::resolve;
 use crate::driver::{self, DriverConfig, Observer, Parents, listen_for_shutdown};
 use muster_transfer::StoreHandle;
-use muster_transport::clock::Clock;
+use muster_transport::clock::{Clock, wall_ms};
 use muster_transport::endpoint::{LinkKind, dial};
 use muster_transport::identity::Credentials;
 
@@ -45,6 +45,8 @@ pub struct MasterOptions {
     pub discovery: Option<Discovery>,
     /// Whether it takes the place of another process with a copy of its state.
     pub takes_over: bool,
+    /// The limit of open tasks.
+    pub open_max: QueueSize,
 }
 
 /// Is ready when a master has to stop.
@@ -138,21 +140,19 @@ fn run(
     let credentials = state::load_or_issue_identity(common, &wanted, &[])?;
     let (store, files) = state::open_store(&common.state_dir)?;
     let event_log = open_event_log(options)?;
-    let config = MasterConfig {
-        seed: state::random_number(),
-        new_id: MasterId(state::random_number()),
-        logged: event_log.as_ref().map(EventLog::logged),
-        compacted: known.compacted,
-        wall: clock.wall_start(),
-        takes_over: options.takes_over,
-    };
-    let master = Master::new(clock.now(), config, files, known.events).with_pool_table();
+    let mut config = master_config(options, clock, event_log.as_ref(), known.compacted)?;
     runtime()?.block_on(async {
         let acceptor = open_acceptor(common, &credentials, &RELATIONS)?;
         let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
         let address = listener.map(|listener| listener.local_address());
         let credentials = Arc::new(credentials);
         let catalog = open_catalog(options, &credentials, address).await?;
+        if options.takes_over {
+            let client = catalog.as_ref().map(|(client, _)| client);
+            config.take_over = Some(prepare_take_over(client, &credentials).await);
+        }
+        let master = Master::new(clock.now(), config, files, known.events).with_pool_table();
+        report_skipped_tasks(&master);
         let address_file =
             AddressFile::write(options.register.clone(), address, &common.state_dir)?;
         let host_share = { common.share_dir.as_ref().zip(address) }
@@ -195,6 +195,25 @@ fn run(
     })
 }
 
+/// Returns the settings of the state machine, without those of a take-over.
+fn master_config(
+    options: &MasterOptions,
+    clock: Clock,
+    event_log: Option<&EventLog>,
+    compacted: Lsn,
+) -> Result<MasterConfig, DaemonError> {
+    Ok(MasterConfig {
+        seed: state::random_number(),
+        new_id: MasterId(state::random_number()),
+        logged: event_log.map(EventLog::logged),
+        compacted,
+        wall: clock.wall_start(),
+        take_over: None,
+        location: state::journal_location(&options.common.state_dir)?,
+        open_max: options.open_max,
+    })
+}
+
 /// Opens the event log, if there is one.
 fn open_event_log(options: &MasterOptions) -> Result<Option<EventLog>, DaemonError> {
     let dir = &options.common.state_dir;
@@ -223,6 +242,44 @@ async fn open_catalog(
     Ok(Some((client, addresses)))
 }
 
+/// Returns the greatest epoch that the replaced master is known to have had.
+async fn prepare_take_over(catalog: Option<&Client>, credentials: &Credentials) -> Epoch {
+    // The epoch follows the seconds of the clock, and the next take-over must get a greater one.
+    sleep(Duration::from_millis(1_000 - wall_ms() % 1_000)).await;
+    let Some(client) = catalog else {
+        return Epoch(0);
+    };
+    let replaced = find_registered(client, credentials).await;
+    replaced.map_or(Epoch(0), |project| project.epoch)
+}
+
+/// Logs the task numbers with which a master continues on a copy.
+fn report_skipped_tasks(master: &Master) {
+    let numbering = &master.state().numbering;
+    if master.skipped_tasks() > 0 {
+        let last_task = numbering.last_task().unwrap_or_default().0;
+        let next_task = numbering.next_task().0 + master.skipped_tasks();
+        tracing::warn!(
+            last_task,
+            next_task,
+            "the state may be a copy: tasks submitted after the copy are lost, and numbers are skipped"
+        );
+    }
+}
+
+/// Returns the catalog's entry of the project, if the catalog answers and has one.
+async fn find_registered(client: &Client, credentials: &Credentials) -> Option<Project> {
+    let key = Key {
+        kind: KeyKind::Project,
+        name: credentials.peer().name.clone(),
+    };
+    let found = client.get(key, Freshness::Linearizable, ANSWER_TIMEOUT);
+    let Value::Project(project) = found.await.ok()?.0?.value else {
+        return None;
+    };
+    Some(project)
+}
+
 /// Looks for another process that is registered for the project and runs. If it has a copy of the state, the one that is registered stays.
 /// Of masters with states of their own, the later one replaces the other in the catalog.
 async fn refuse_second_copy(
@@ -230,15 +287,7 @@ async fn refuse_second_copy(
     credentials: &Credentials,
     addresses: &[String],
 ) -> Result<(), DaemonError> {
-    let key = Key {
-        kind: KeyKind::Project,
-        name: credentials.peer().name.clone(),
-    };
-    let found = client.get(key, Freshness::Linearizable, ANSWER_TIMEOUT);
-    let Ok((Some(item), _)) = found.await else {
-        return Ok(());
-    };
-    let Value::Project(other) = item.value else {
+    let Some(other) = find_registered(client, credentials).await else {
         return Ok(());
     };
     if other
@@ -284,7 +333,7 @@ fn register(
         let (open, slots) = (counts.waiting + counts.leased, master.slots());
         Value::Project(Project {
             addresses: addresses.clone(),
-            epoch: master.state().epoch,
+            epoch: master.epoch(),
             waiting: counts.waiting,
             running: counts.leased,
             done: counts.accounted,

@@ -4,13 +4,16 @@ use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher, RandomState};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use rustix::fs::StatVfsMountFlags;
 
 use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::machine::{InvalidRecord, Record};
+use muster_proto::rng::mix;
 use muster_proto::task::FileRef;
 use muster_proto::{Lsn, Peer, Role};
 use muster_store::{ContentStore, Journal, Limits};
@@ -231,4 +234,17 @@ pub fn host_name() -> String {
 /// A random number. The standard library seeds its hasher from the system's random number generator.
 pub(super) fn random_number() -> u64 {
     RandomState::new().hash_one(std::process::id())
+}
+
+/// Identifies the journal's directory by its inode and its time of creation. A copy has another
+/// value, and a directory that was renamed has the same.
+pub(super) fn journal_location(dir: &Path) -> Result<u64, DaemonError> {
+    let path = dir.join("journal");
+    let found = fs::metadata(&path).map_err(|source| DaemonError::State { path, source })?;
+    // Not all file systems record it.
+    let created = found
+        .created()
+        .ok()
+        .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    Ok(mix(found.ino()) ^ created.unwrap_or_default().as_nanos() as u64)
 }

@@ -215,6 +215,10 @@ where
     }
 
     fn handle_wake(&mut self, reason: WakeReason<L>) {
+        // Before any frame, which may be the submit for which they were announced.
+        for digest in self.store.take_announced() {
+            self.handle(Input::Announced { digest });
+        }
         match reason {
             WakeReason::Link(event) => self.handle_link_event(event),
             WakeReason::Local(local) => self.handle(Input::Local(local)),

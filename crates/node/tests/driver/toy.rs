@@ -9,8 +9,9 @@ use muster_node::driver::{Acceptor, DriverConfig, JournalBackend, Parent, Parent
 use muster_proto::machine::{
     Deadline, Gate, Input, InvalidRecord, Machine, Never, Output, Record, Relation,
 };
+use muster_proto::numbering::Numbering;
 use muster_proto::wire::{
-    Ack, ExplainReply, Frame, HEADER_BYTES, Header, Hello, Started, VERSIONS,
+    Ack, ExplainReply, Frame, HEADER_BYTES, Header, Hello, QueueInfo, QueueSize, Started, VERSIONS,
 };
 use muster_proto::{AttemptNo, Digest, Epoch, LinkId, Lsn, MasterId, Peer, Role, TaskId, Time};
 use muster_store::ContentStore;
@@ -58,6 +59,23 @@ impl Machine for Toy {
         match input {
             Input::Local(deeds) => out.extend(deeds),
             Input::Drain => self.is_draining = true,
+            Input::Announced { .. } => {}
+            Input::Frame {
+                link,
+                frame: Frame::DescribeQueue(_),
+            } => {
+                // Every toy has the same tasks, as a master has after a restart.
+                let frame = Frame::from(QueueInfo {
+                    numbering: Numbering::consecutive(MasterId(1), 1 << 20),
+                    open: QueueSize::default(),
+                    open_max: QueueSize::DEFAULT_MAX,
+                });
+                out.push(Output::Send {
+                    link,
+                    frame,
+                    gate: Gate::Now,
+                });
+            }
             heard => drop(self.heard.send(heard)),
         }
     }

@@ -57,6 +57,8 @@ impl Bounded for Frame {
             Frame::Drains(frame) => frame.is_within(),
             Frame::FindData(frame) => is_name(&frame.site),
             Frame::Pools(frame) => pools::are_within(&frame.pools),
+            Frame::QueueInfo(frame) => frame.numbering.is_valid(),
+            Frame::TaskStates(frame) => all(&frame.ranges),
             Frame::Demand(frame) => frame.is_within(),
             Frame::CancelTasks(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::StopTasks(frame) => frame.ranges.len() <= RANGES_MAX,
@@ -65,10 +67,9 @@ impl Bounded for Frame {
                 let mut lines = frame.lines.iter();
                 all(&frame.lines) && lines.all(|line| is_line(line, TEXT_BYTES_MAX))
             }
-            Frame::Explain(explain) => match explain.subject {
-                ExplainSubject::Tasks(first, last) => first <= last,
-                ExplainSubject::Task(_) | ExplainSubject::File(_) => true,
-            },
+            Frame::Explain(explain) => {
+                !matches!(explain.subject, ExplainSubject::Tasks(first, last) if first > last)
+            }
             Frame::ReadOutputReply(reply) => match &reply.seen {
                 Ok(chunk) => chunk.bytes.len() <= OUTPUT_CHUNK_BYTES_MAX,
                 Err(_) => true,
@@ -85,6 +86,10 @@ impl Bounded for Frame {
             | Frame::TimeLeft(_)
             | Frame::FoundData(_)
             | Frame::MasterProcess(_)
+            | Frame::CopyStarted(_)
+            | Frame::RaiseEpoch(_)
+            | Frame::DescribeQueue(_)
+            | Frame::QueryStates(_)
             | Frame::PoolCapacity(_)
             | Frame::CatalogCancel(_)
             | Frame::ReplicaHello(_) => true,

@@ -10,7 +10,7 @@ use crate::wire::bounds::Bounded;
 use crate::wire::drains::Drains;
 use crate::wire::frames::{
     Cancel, CancelTasks, CancelWaiting, ExplainSubject, Frame, FrameKind, Started, StatusDetails,
-    Stop, StopTasks,
+    Stop, StopTasks, SubmitRefusal,
 };
 use crate::wire::live_output::{OutputSource, ReadOutput};
 
@@ -93,6 +93,7 @@ impl FrameKind {
             FrameKind::Reports | FrameKind::Outcomes | FrameKind::Offer
         );
         match (self == FrameKind::StatusReply, self == FrameKind::Explain) {
+            _ if self == FrameKind::Submitted => schema::NINTH,
             _ if has_seventh => schema::SEVENTH,
             _ if self == FrameKind::Demand => schema::SIXTH,
             _ if has_fourth => schema::FOURTH,
@@ -115,6 +116,15 @@ impl Reduce for Frame {
             submit.template.schema().max(submit.tasks.schema())
         } else if let Frame::Outcomes(frame) = self {
             frame.outcomes.schema()
+        } else if let Frame::Submitted(frame) = self {
+            match frame.result {
+                Err(
+                    SubmitRefusal::TooManyTasks(_)
+                    | SubmitRefusal::TooManyBytes(_)
+                    | SubmitRefusal::NoNumbers,
+                ) => schema::NINTH,
+                Ok(_) | Err(_) => schema::FIRST,
+            }
         } else if let Frame::Explain(explain) = self {
             match explain.subject {
                 ExplainSubject::Tasks(..) => schema::SECOND,
@@ -157,6 +167,8 @@ impl Reduce for Frame {
             submit.tasks.reduce(schema);
         } else if let Frame::Outcomes(frame) = self {
             frame.outcomes.reduce(schema);
+        } else if let Frame::Submitted(frame) = self {
+            frame.result = frame.result.map_err(|_| SubmitRefusal::NoSpace);
         } else if let Frame::StatusReply(status) = self {
             status.details.pools.clear();
             if schema < schema::THIRD {
@@ -220,6 +232,8 @@ impl Frame {
             (5, Some(frame.master))
         } else if let Frame::Recall(frame) = self {
             (6, Some(frame.master))
+        } else if let Frame::CopyStarted(frame) = self {
+            (9, Some(frame.master))
         } else {
             (1, None)
         };

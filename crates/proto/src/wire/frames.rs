@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::certificates::Trust;
 use crate::digest::Digest;
 use crate::ids::{AttemptId, AttemptNo, Epoch, MasterId, TaskId, TemplateId};
-use crate::limits::{BODY_BYTES_MAX, EXPLAINED_BYTES_MAX, EXPLAINED_MAX};
+use crate::limits::{BODY_BYTES_MAX, EXPLAINED_BYTES_MAX, EXPLAINED_MAX, TASK_NUMBER_MAX};
 use crate::outcome::{AttemptReport, Outcome};
 use crate::peer::Peer;
 use crate::resources::Resources;
@@ -22,6 +22,8 @@ use crate::wire::drains::Drains;
 use crate::wire::live_output::{ReadOutput, ReadOutputReply};
 use crate::wire::pools::{PoolSummary, Pools};
 use crate::wire::site_data::{FindData, FoundData};
+use crate::wire::take_over::{CopyStarted, RaiseEpoch};
+use crate::wire::task_states::{DescribeQueue, QueryStates, QueueInfo, TaskStates};
 
 /// Lists the frames once: their numbers, their enum, their codec.
 macro_rules! frames {
@@ -121,6 +123,10 @@ frames! {
     Recall = 17,
     /// The workers and the time of pools. Since version 8.
     Pools = 18,
+    /// A master has started on a copy of a state. Since version 9.
+    CopyStarted = 19,
+    /// The epoch that such a master needs. Since version 9.
+    RaiseEpoch = 20,
     /// New tasks from a user.
     Submit = 32,
     /// The reply to [`Frame::Submit`]: the tasks are durable, or refused.
@@ -161,6 +167,14 @@ frames! {
     FindData = 50,
     /// The reply to [`Frame::FindData`].
     FoundData = 51,
+    /// Asks for a master's task numbers and limits. Since version 9.
+    DescribeQueue = 52,
+    /// The reply to [`Frame::DescribeQueue`].
+    QueueInfo = 53,
+    /// Asks for the durable states of tasks. Since version 9.
+    QueryStates = 54,
+    /// The reply to [`Frame::QueryStates`].
+    TaskStates = 55,
     /// A client wants something of the catalog.
     CatalogRequest = 64,
     /// Cancels a request to the catalog.
@@ -369,20 +383,34 @@ pub struct Submitted {
 }
 
 /// The reason why a request of a user was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum SubmitRefusal {
     /// The journal cannot be written.
+    #[error("its disk is full or fails")]
     NoSpace,
     /// The master is leaving.
+    #[error("it is shutting down")]
     Leaving,
-    /// A file that a task needs is not in the master's store.
+    /// A file that a task needs is not in the master's store, or a task that it waits for does not
+    /// exist.
+    #[error("it lacks a file or a task that they need")]
     MissingFile,
+    /// The master would have more than this number of open tasks. Since schema 9.
+    #[error("they would exceed its limit of {0} open tasks (--max-open-tasks)")]
+    TooManyTasks(u64),
+    /// Its open tasks would take more than this memory. Since schema 9.
+    #[error("they would exceed its limit of {} MiB for open tasks (--max-open-memory)", .0 >> 20)]
+    TooManyBytes(u64),
+    /// The task numbers are used up. Since schema 9.
+    #[error("their numbers would exceed the limit of {TASK_NUMBER_MAX}: start a new project")]
+    NoNumbers,
 }
 
 /// Asks for the outcomes of these tasks, those that are there and those to come; replaces the watch before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
-    /// First and last task of each range.
+    /// First and last task of each range. One that ends at `u64::MAX` holds only the tasks of the
+    /// person who watches, future ones included.
     pub ranges: Vec<(TaskId, TaskId)>,
 }
 

@@ -653,7 +653,7 @@ impl Draw {
     }
 
     fn frame_of(&mut self, kind: FrameKind) -> Frame {
-        let master = MasterId(self.number());
+        let (master, number, workers) = (MasterId(self.number()), self.number(), self.small());
         match kind {
             FrameKind::Hello => self.hello().into(),
             FrameKind::Offer => self.offer().into(),
@@ -690,19 +690,10 @@ impl Draw {
             FrameKind::RetryTasks => self.retry_tasks().into(),
             FrameKind::Retried => self.retried().into(),
             FrameKind::Drains => self.drains(master).into(),
-            FrameKind::TimeLeft => {
-                let span = Span(self.number());
-                TimeLeft { span }.into()
-            }
-            FrameKind::PoolCapacity => {
-                let workers = self.number() as u32;
-                PoolCapacity { workers }.into()
-            }
+            FrameKind::TimeLeft => TimeLeft { span: Span(number) }.into(),
+            FrameKind::PoolCapacity => PoolCapacity { workers }.into(),
             FrameKind::Demand => self.demand().into(),
-            FrameKind::Cancelled => {
-                let count = self.number();
-                Cancelled { count }.into()
-            }
+            FrameKind::Cancelled => Cancelled { count: number }.into(),
             FrameKind::Status => Status {}.into(),
             FrameKind::StatusReply => self.status_reply().into(),
             FrameKind::Explain => self.explain().into(),
@@ -714,6 +705,12 @@ impl Draw {
             FrameKind::ReadOutputReply => self.peeked().into(),
             // Their words are drawn by the tests of the catalog.
             FrameKind::Trust
+            | FrameKind::CopyStarted
+            | FrameKind::RaiseEpoch
+            | FrameKind::DescribeQueue
+            | FrameKind::QueueInfo
+            | FrameKind::QueryStates
+            | FrameKind::TaskStates
             | FrameKind::MasterProcess
             | FrameKind::Pools
             | FrameKind::FindData

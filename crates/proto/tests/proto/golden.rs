@@ -11,7 +11,7 @@ use muster_proto::wire::bulk::{
 };
 use muster_proto::wire::{CloseCode, Frame, FrameKind, HEADER_BYTES, Header, VERSIONS};
 
-use crate::later_samples::{eighth_samples, seventh_samples, sixth_samples};
+use crate::later_samples::{eighth_samples, ninth_samples, seventh_samples, sixth_samples};
 use crate::samples::{digest, fourth_samples, samples, second_samples, third_samples};
 
 /// A sample's bytes, as they cross the wire.
@@ -74,6 +74,7 @@ fn later_schemas_have_the_bytes_they_had() {
         (6, sixth_samples()),
         (7, seventh_samples()),
         (8, eighth_samples()),
+        (9, ninth_samples()),
     ] {
         for frame in samples {
             let (kind, bytes) = (frame.kind(), encoded(&frame));
@@ -94,7 +95,11 @@ fn later_schemas_have_the_bytes_they_had() {
 fn a_peer_of_an_earlier_version_gets_its_schema() {
     let frames = second_samples().into_iter().chain(third_samples());
     let frames = frames.chain(fourth_samples()).chain(sixth_samples());
-    for frame in frames.chain(seventh_samples()).chain(eighth_samples()) {
+    for frame in frames
+        .chain(seventh_samples())
+        .chain(eighth_samples())
+        .chain(ninth_samples())
+    {
         let schema = encoded(&frame)[6].into();
         for version in 1..=VERSIONS.1 {
             let old = frame.for_version(version);
@@ -117,6 +122,7 @@ fn a_peer_of_an_earlier_version_gets_its_schema() {
                 | FrameKind::FindData
                 | FrameKind::Recall
                 | FrameKind::Pools
+                | FrameKind::CopyStarted
         );
         for frame in samples(kind) {
             assert_eq!(*frame.for_version(1) != frame, is_new, "{kind:?}");
@@ -145,6 +151,7 @@ fn no_golden_file_is_without_its_kind() {
         .map(|kind| format!("{:03}-{kind:?}.1.hex", *kind as u16));
     let others = [
         "040-StatusReply.8.hex",
+        "033-Submitted.9.hex",
         "bulk.2.hex",
         "origins.2.hex",
         "proofs.2.hex",
@@ -299,7 +306,7 @@ fn proofs_are_asked_for_in_the_bytes_they_were() {
 
 #[test]
 fn numbers_that_are_contracts_stay() {
-    assert_eq!(VERSIONS, (1, 8));
+    assert_eq!(VERSIONS, (1, 9));
     assert_eq!((ABSENT, REQUEST_BYTES_MAX), (u64::MAX, 32_784));
     let codes = [
         (CloseCode::Done, 0),

@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
+use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{
     AttemptEnd, AttemptReport, MoreMeasured, Outcome, OutcomeKind, Resource,
 };
 use muster_proto::wire::{
-    Frame, Offer, Outcomes, PoolSize, PoolSummary, PoolTime, Pools, Reports, StatusReply,
+    CopyStarted, DescribeQueue, Frame, FrameKind, KnownState, Offer, Outcomes, PoolSize,
+    PoolSummary, PoolTime, Pools, QueryStates, QueueInfo, QueueSize, RaiseEpoch, Reports,
+    StateRange, StatusReply, SubmitRefusal, Submitted, TaskStates,
 };
-use muster_proto::{AttemptNo, Epoch, MasterId, Resources, TaskId};
+use muster_proto::{AttemptNo, Epoch, Incarnation, MasterId, Resources, Span, TaskId};
 
 use crate::samples::{demand, exhausted, ran};
 
@@ -97,4 +100,55 @@ pub fn pools() -> Pools {
         },
     };
     Pools { pools: vec![pool] }
+}
+
+/// Frames with what schema 9 has added.
+pub fn ninth_samples() -> Vec<Frame> {
+    let (sequence, result) = (2, Err(SubmitRefusal::TooManyTasks(300)));
+    vec![Submitted { sequence, result }.into()]
+}
+
+/// Frames of this kind about copies of masters, task numbers and states.
+pub fn about_identity(kind: FrameKind) -> Vec<Frame> {
+    let (master, epoch, range) = (MasterId(9), Epoch(300), (TaskId(2), TaskId(300)));
+    let mut numbering = Numbering::consecutive(master, 3);
+    (numbering.incarnation, numbering.last_used) = (Incarnation(u64::MAX), TaskId(1_000));
+    numbering.issue_up_to(TaskId(1_005), epoch);
+    let size = |tasks, bytes| QueueSize { tasks, bytes };
+    let states = [
+        KnownState::Open,
+        KnownState::Done,
+        KnownState::Failed,
+        KnownState::Cancelled,
+        KnownState::Forgotten,
+    ];
+    let ranges = states.map(|state| StateRange {
+        range,
+        state,
+        is_undelivered: false,
+        is_own: true,
+    });
+    let mut frames: Vec<Frame> = vec![
+        CopyStarted {
+            master,
+            epoch,
+            take_over_age: Some(Span::secs(2)),
+        }
+        .into(),
+        RaiseEpoch { epoch }.into(),
+        DescribeQueue {}.into(),
+        QueueInfo {
+            numbering,
+            open: size(5, 700),
+            open_max: size(300, 1 << 33),
+        }
+        .into(),
+        QueryStates { range }.into(),
+        TaskStates {
+            ranges: ranges.into(),
+        }
+        .into(),
+    ];
+    frames.retain(|frame| frame.kind() == kind);
+    frames
 }

@@ -106,6 +106,12 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::RetryTasks => vec![Frame::from(RetryTasks {
             tasks: vec![(TaskId(1), None), (TaskId(300), Some(TaskId(u64::MAX)))],
         })],
+        FrameKind::CopyStarted
+        | FrameKind::RaiseEpoch
+        | FrameKind::DescribeQueue
+        | FrameKind::QueueInfo
+        | FrameKind::QueryStates
+        | FrameKind::TaskStates => crate::later_samples::about_identity(kind),
         FrameKind::Drains => drains(),
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
         FrameKind::TimeLeft => time_left(),
@@ -114,14 +120,7 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::Trust | FrameKind::MasterProcess => vec![about_processes(kind)],
         FrameKind::FindData | FrameKind::FoundData => about_data(kind),
         FrameKind::Retried => vec![retried()],
-        FrameKind::Inventory => vec![
-            inventory(),
-            Frame::from(Inventory {
-                held: Vec::new(),
-                last: false,
-                settled: false,
-            }),
-        ],
+        FrameKind::Inventory => vec![inventory(), empty_inventory()],
         FrameKind::RetireTemplates => vec![Frame::from(RetireTemplates {
             master: MASTER,
             templates: vec![TemplateId(1), TemplateId(300)],
@@ -632,6 +631,14 @@ fn reports() -> Frame {
     Frame::from(Reports {
         master: MASTER,
         reports: reports.collect(),
+    })
+}
+
+fn empty_inventory() -> Frame {
+    Frame::from(Inventory {
+        held: Vec::new(),
+        last: false,
+        settled: false,
     })
 }
 

@@ -71,6 +71,10 @@ impl DurabilityChecker {
             Ok(
                 MasterEvent::Opened(_)
                 | MasterEvent::Delivered(_)
+                | MasterEvent::NewIncarnation(_)
+                | MasterEvent::EpochRaised(_)
+                | MasterEvent::TemplatesNumbered(_)
+                | MasterEvent::SessionsEnded(_)
                 | MasterEvent::Leased(_)
                 | MasterEvent::Cleared(_)
                 | MasterEvent::Kept(..)

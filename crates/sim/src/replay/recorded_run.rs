@@ -82,6 +82,10 @@ impl RecordedRun {
             }
             MasterEvent::Restored(part) => self.restore(part),
             MasterEvent::Delivered(_)
+            | MasterEvent::NewIncarnation(_)
+            | MasterEvent::EpochRaised(_)
+            | MasterEvent::TemplatesNumbered(_)
+            | MasterEvent::SessionsEnded(_)
             | MasterEvent::Leased(_)
             | MasterEvent::Cleared(_)
             | MasterEvent::Kept(..)
@@ -121,7 +125,10 @@ impl RecordedRun {
             | StatePart::SurplusCopies(_)
             | StatePart::Makers(..)
             | StatePart::Recomputing(_)
-            | StatePart::Unsuccessful(_) => {}
+            | StatePart::Unsuccessful(_)
+            | StatePart::Identity(..)
+            | StatePart::DependentInCopy(_)
+            | StatePart::Ends(_) => {}
         }
     }
 

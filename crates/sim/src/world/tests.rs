@@ -311,6 +311,7 @@ impl Machine for TestMachine {
             Input::Frame { .. }
             | Input::Fetched { .. }
             | Input::Arriving { .. }
+            | Input::Announced { .. }
             | Input::Missed { .. }
             | Input::Drain
             | Input::Local(_) => {}

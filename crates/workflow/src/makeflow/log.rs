@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Other lines begin with `#`. `# DONE <rule> <fingerprint>` says what the rule was when it succeeded, so that a workflow which was edited
-//! since goes on as well. `# TASK <fingerprint> <task> <project>` says which task a rule is at a running master.
+//! since goes on as well. `# TASK <fingerprint> <task> <incarnation>` says which task a rule is at a running master.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,8 +3,8 @@
 //! A rule is submitted as soon as those whose files it needs are. The master has the whole graph then, and it goes on when this command is
 //! gone. The log says which task a rule is, so that a later run takes it over.
 
-use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::{Incarnation, TaskId};
 use muster_workflow::makeflow::log::fingerprint;
 use muster_workflow::makeflow::{Action, RuleFile};
 
@@ -26,7 +26,10 @@ impl Engine<'_> {
         let (mut adopted, mut jobs) = (Vec::new(), Vec::new());
         for (number, rule) in (0..).zip(&self.makeflow.rules) {
             let task = self.log.tasks().get(&fingerprint(self.makeflow, rule));
-            let task = task.filter(|(master, _)| master == manager.identity());
+            let task = task.filter(|(logged, task)| {
+                let found = manager.identify(TaskId(*task));
+                found.is_some_and(|found| logged_name(found.incarnation) == *logged)
+            });
             if let Some((_, task)) = task.filter(|_| self.schedule.is_waiting(number)) {
                 let outputs = self.job_files(&rule.outputs, false);
                 jobs.push((u64::from(number), TaskId(*task), outputs));
@@ -77,7 +80,8 @@ impl Engine<'_> {
                 let rule = usize::try_from(job).ok();
                 if let Some(rule) = rule.and_then(|rule| self.makeflow.rules.get(rule)) {
                     let rule = fingerprint(self.makeflow, rule);
-                    lines += &format!("# TASK {rule:x} {} {}\n", task.0, manager.identity());
+                    let incarnation = logged_name(task.incarnation);
+                    lines += &format!("# TASK {rule:x} {} {incarnation}\n", task.task.0);
                 }
             }
             Ok(self.log.write(&lines)?)
@@ -120,4 +124,9 @@ impl Engine<'_> {
             false => self.schedule.hold(number),
         }
     }
+}
+
+/// Returns an incarnation as the log has it. Older logs have the master's id in the same form.
+fn logged_name(incarnation: Incarnation) -> String {
+    format!("m{}", incarnation.0)
 }

@@ -97,6 +97,14 @@ impl Server {
         }
     }
 
+    /// Returns the number of the last task; the number of tasks if the master does not answer.
+    async fn last_task(&self) -> TaskId {
+        match timeout(STATUS_TIMEOUT, self.client.numbering()).await {
+            Ok(Ok(numbering)) => numbering.last_task().unwrap_or_default(),
+            Ok(Err(_)) | Err(_) => TaskId(self.project.borrow().status.tasks.submitted),
+        }
+    }
+
     /// Keeps the status up to date: often while somebody reads, and seldom otherwise.
     async fn follow(self: Rc<Self>) {
         loop {
@@ -104,13 +112,12 @@ impl Server {
             match timeout(STATUS_TIMEOUT, self.client.status()).await {
                 Ok(Ok(status)) => {
                     let at_s = self.clock.now().0 as f64 / 1e6;
-                    let last = TaskId(status.tasks.submitted);
                     let waits = status.tasks.waiting > 0;
                     self.project.borrow_mut().add(at_s, status);
                     let lines = match waits {
                         true => self
                             .client
-                            .explain(ExplainSubject::Task(last))
+                            .explain(ExplainSubject::Task(self.last_task().await))
                             .await
                             .unwrap_or_default(),
                         false => Vec::new(),
@@ -266,7 +273,7 @@ impl Server {
             .unwrap_or(1);
         let words = value_of(query, "words").unwrap_or_default();
         let choice = TaskChoice { state, from, words };
-        let last = self.project.borrow().status.tasks.submitted;
+        let last = self.last_task().await.0;
         let (mut found, mut next): (Vec<TaskRecord>, u64) = (Vec::new(), from);
         for _ in 0..LISTS_MAX {
             if next > last || found.len() >= TASKS_MAX {

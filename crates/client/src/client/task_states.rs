@@ -1,0 +1,159 @@
+//! Asks a master which tasks exist, and what their states are.
+
+use muster_proto::TaskId;
+use muster_proto::numbering::{IssuedRange, Numbering, TaskIdentity};
+use muster_proto::task_record::TaskState;
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::{
+    DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange,
+};
+
+use super::session::ReplySender;
+use super::{Client, ClientError, TaskRange};
+
+impl Client {
+    /// Returns the task numbers that the master has issued.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn numbering(&self) -> Result<Numbering, ClientError> {
+        Ok(self.queue_info().await?.numbering)
+    }
+
+    /// Checks that the master has room for `added`, before the first of these tasks is sent.
+    /// Returns the numbers that it has issued.
+    ///
+    /// # Errors
+    /// They exceed a limit, or the master cannot be reached.
+    pub async fn check_room(&self, added: QueueSize) -> Result<Numbering, ClientError> {
+        let info = self.queue_info().await?;
+        let room = info.open.check_room(added, info.open_max, &info.numbering);
+        room.map_err(ClientError::SubmitRefused)?;
+        Ok(info.numbering)
+    }
+
+    /// Returns the identity of a task that this client has submitted or learned of. At a master of
+    /// wire version 8 or earlier, [`Client::numbering`] must have been called.
+    pub fn identify(&self, task: TaskId) -> Option<TaskIdentity> {
+        self.identity
+            .with_numbering(|numbering| numbering.identify(task))?
+    }
+
+    /// Returns the incarnations of such tasks.
+    pub fn identify_range(&self, range: TaskRange) -> Vec<IssuedRange> {
+        let parts = |numbering: &Numbering| numbering.issued_in(range).collect();
+        self.identity.with_numbering(parts).unwrap_or_default()
+    }
+
+    /// Makes all later calls fail if the master loses one of `tasks`. Submitted and watched tasks
+    /// need no such call.
+    pub fn rely_on(&self, tasks: &TaskSet) {
+        self.identity
+            .note_named(tasks.ranges().next_back().as_slice());
+    }
+
+    /// Returns the states of issued `tasks` by the master's journal, in order. None if its release
+    /// does not tell them.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn durable_states(
+        &self,
+        tasks: &TaskSet,
+    ) -> Result<Option<Vec<StateRange>>, ClientError> {
+        let mut states = Vec::new();
+        let mut rest = remaining(tasks, TaskId(0));
+        while let Some(range) = rest {
+            let reply = self.request(QueryStates { range }.into(), ReplySender::States);
+            let Some(page) = reply.await? else {
+                return Ok(None);
+            };
+            rest = page
+                .last()
+                .and_then(|last| remaining(tasks, last.range.1.max(range.0)));
+            for found in page {
+                for range in tasks.present_in(found.range) {
+                    StateRange { range, ..found }.append_to(&mut states);
+                }
+            }
+        }
+        Ok(Some(states))
+    }
+
+    /// Returns the states of issued `tasks`, in order. At a master of wire version 8 or earlier they
+    /// come from its event log, and all tasks count as own and as delivered.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn task_states(&self, tasks: &TaskSet) -> Result<Vec<StateRange>, ClientError> {
+        if let Some(states) = self.durable_states(tasks).await? {
+            return Ok(states);
+        }
+        let mut states = Vec::new();
+        let mut add = |range, state| {
+            let (is_undelivered, is_own) = (false, true);
+            for range in tasks.present_in(range) {
+                StateRange {
+                    range,
+                    state,
+                    is_undelivered,
+                    is_own,
+                }
+                .append_to(&mut states);
+            }
+        };
+        let mut seen = TaskId(0);
+        while let Some((first, last)) = remaining(tasks, seen) {
+            let mut page = self.list_tasks(first, last).await?.unwrap_or_default();
+            page.retain(|record| (first..=last).contains(&record.task));
+            if page.is_empty() {
+                add((first, last), KnownState::Forgotten);
+                break;
+            }
+            for record in page {
+                add(
+                    (TaskId(seen.0 + 1), TaskId(record.task.0 - 1)),
+                    KnownState::Forgotten,
+                );
+                add((record.task, record.task), known_state(record.state));
+                seen = record.task;
+            }
+        }
+        Ok(states)
+    }
+
+    async fn queue_info(&self) -> Result<QueueInfo, ClientError> {
+        if let Some(info) = self
+            .request(DescribeQueue {}.into(), ReplySender::Queue)
+            .await?
+        {
+            return Ok(info);
+        }
+        let status = self.status().await?;
+        let numbering = Numbering::consecutive(status.details.master, status.tasks.submitted);
+        self.identity.accept(&numbering)?;
+        Ok(QueueInfo {
+            numbering,
+            open: QueueSize::of(status.tasks.waiting.saturating_add(status.tasks.leased), 0),
+            open_max: QueueSize::DEFAULT_MAX,
+        })
+    }
+}
+
+/// Returns the first and the last of the `tasks` after `seen`.
+fn remaining(tasks: &TaskSet, seen: TaskId) -> Option<TaskRange> {
+    let (_, last) = tasks.ranges().next_back()?;
+    let (first, _) = tasks
+        .present_in((TaskId(seen.0.checked_add(1)?), last))
+        .next()?;
+    Some((first, last))
+}
+
+fn known_state(state: TaskState) -> KnownState {
+    match state {
+        TaskState::Waiting | TaskState::Running => KnownState::Open,
+        TaskState::Done => KnownState::Done,
+        TaskState::Failed => KnownState::Failed,
+        TaskState::Cancelled => KnownState::Cancelled,
+    }
+}

@@ -1,0 +1,68 @@
+//! Decides which of several masters with copies of one state is served.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::machine::Output;
+use muster_proto::wire::{CloseCode, CopyStarted, MasterProcess};
+use muster_proto::{LinkId, MasterId, Time};
+use muster_sched::send_now;
+
+use crate::{Effect, Foreman, SpoolEvent};
+
+/// The live state of that decision. The last process of each master is in the spool.
+#[derive(Debug, Default)]
+pub(crate) struct MasterCopies {
+    /// The time since which the last process of each master is known, unless that is the start.
+    known_since: BTreeMap<MasterId, Time>,
+    /// Links whose master was told to raise its epoch. It closes them when it has.
+    raising: BTreeSet<LinkId>,
+}
+
+impl MasterCopies {
+    /// Forgets a link.
+    pub fn disconnect(&mut self, link: LinkId) {
+        self.raising.remove(&link);
+    }
+}
+
+impl Foreman {
+    /// Tells a master that has taken over which epoch outranks its predecessor, if its own does not.
+    pub(crate) fn note_copy(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        copy: CopyStarted,
+        out: &mut Vec<Effect>,
+    ) {
+        let since = self.copies.known_since.get(&copy.master);
+        let known_for = now.since(since.copied().unwrap_or(self.wall.at));
+        let known = self.spool.processes.get(&copy.master);
+        if let Some(raise) = known.and_then(|(epoch, _)| copy.reply(*epoch, known_for)) {
+            self.copies.raising.insert(link);
+            out.push(send_now(link, raise));
+        }
+    }
+
+    /// Notes which process of a master speaks. One that does not outrank the last one is refused.
+    pub(crate) fn note_process(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        said: MasterProcess,
+        out: &mut Vec<Effect>,
+    ) {
+        let known = self.spool.processes.get(&said.master).copied();
+        if self.copies.raising.contains(&link) || known == Some((said.epoch, said.process)) {
+            return;
+        }
+        if known.is_some_and(|(epoch, _)| epoch >= said.epoch) {
+            let code = CloseCode::OtherCopy;
+            return out.push(Output::Close { link, code });
+        }
+        self.copies.known_since.insert(said.master, now);
+        self.record(
+            SpoolEvent::Process(said.master, said.epoch, said.process),
+            out,
+        );
+    }
+}

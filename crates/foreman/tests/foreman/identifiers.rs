@@ -1,0 +1,90 @@
+//! Masters that use a template number again, or take over from each other (M11).
+
+use std::sync::Arc;
+
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::wire::{
+    Assign, Assigned, CloseCode, CopyStarted, Frame, MasterProcess, RaiseEpoch,
+};
+use muster_proto::{Epoch, Span, TaskId, TemplateId};
+use muster_testkit::samples::{MASTER, attempt_no, first, template};
+
+use crate::harness::Harness;
+
+#[test]
+fn workers_get_a_template_again_whose_number_an_older_master_has_reused() {
+    let mut harness = Harness::new();
+    let (parent, worker) = (harness.connect_parent("m"), harness.add_worker("w1", 1));
+    for (epoch, category, tasks) in [(1, "first", 1..=2), (2, "second", 3..=3)] {
+        let (number, category) = (TemplateId(u32::MAX), category.to_owned());
+        let tasks = tasks.map(|task| Assigned {
+            task: TaskId(task),
+            attempt_no: attempt_no(epoch, 1),
+            template: number,
+            body: TaskBody::default(),
+        });
+        let templates = vec![(
+            number,
+            Arc::new(Template {
+                category,
+                ..template()
+            }),
+        )];
+        harness.receive(
+            parent,
+            Assign {
+                master: MASTER,
+                epoch: Epoch(epoch),
+                templates,
+                tasks: tasks.collect(),
+            },
+        );
+        harness.tick();
+    }
+    harness.finish(worker, first(1), &[]);
+    let (mut known, mut runs) = (String::new(), Vec::new());
+    for frame in harness.take_frames(worker) {
+        if let Frame::Assign(assign) = frame {
+            if let Some((_, template)) = assign.templates.last() {
+                known.clone_from(&template.category);
+            }
+            runs.extend(assign.tasks.iter().map(|it| format!("{} {known}", it.task)));
+        }
+    }
+    assert_eq!(runs, ["t1 first", "t3 second"]);
+}
+
+#[test]
+fn only_a_take_over_that_began_after_the_known_one_is_told_to_raise_its_epoch() {
+    for (age_s, is_later) in [(Some(5), true), (Some(20), false), (None, false)] {
+        let mut harness = Harness::new();
+        let process = |epoch, process| MasterProcess {
+            master: MASTER,
+            epoch: Epoch(epoch),
+            process,
+        };
+        harness.advance(Span::secs(100));
+        let link = harness.connect_parent("m");
+        harness.receive(link, process(9_000, 1));
+        harness.disconnect(link);
+        harness.advance(Span::secs(10));
+        let link = harness.connect_parent("m");
+        harness.receive(
+            link,
+            CopyStarted {
+                master: MASTER,
+                epoch: Epoch(5_000),
+                take_over_age: age_s.map(Span::secs),
+            },
+        );
+        harness.receive(link, process(5_000, 2));
+        let raise = Frame::from(RaiseEpoch {
+            epoch: Epoch(10_000),
+        });
+        assert_eq!(harness.take_frames(link).contains(&raise), is_later);
+        assert_eq!(
+            harness.closed.contains(&(link, CloseCode::OtherCopy)),
+            !is_later
+        );
+    }
+}

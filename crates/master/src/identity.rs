@@ -1,0 +1,88 @@
+//! The durable facts that give each task number and attempt number one meaning (M11).
+//!
+//! A copy of a master's state does not know what the original did after the copy. Children may
+//! hold attempts of either. `starts` chooses the numbers that keep the two apart.
+
+use muster_proto::limits::{ISSUED_RANGES_MAX, TAKE_OVER_EPOCHS};
+use muster_proto::numbering::Numbering;
+use muster_proto::task_set::TaskSet;
+use muster_proto::{Epoch, Incarnation, TaskId};
+use serde::{Deserialize, Serialize};
+
+use crate::{DurableState, Opened};
+
+/// The record that follows [`Opened`] at each start: where the numbers of this process begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewIncarnation {
+    /// Drawn at random.
+    pub incarnation: Incarnation,
+    /// Identifies the directory of the journal.
+    pub location: u64,
+    /// Task numbers that are skipped. There are some exactly if the state may be a copy.
+    pub skipped_tasks: u64,
+    /// New templates get the numbers after this one.
+    pub template_count: u32,
+}
+
+/// The earlier starts of a master. A part of the journal's format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartHistory {
+    /// Identifies the directory of the journal at the last start that recorded it.
+    pub location: Option<u64>,
+    /// The epoch of the last start on a copy.
+    pub copy_epoch: Epoch,
+    /// The first and last of epochs that only take-overs from other copies can have had.
+    pub foreign_epochs: Vec<(Epoch, Epoch)>,
+}
+
+impl DurableState {
+    /// Whether an attempt of an earlier epoch ran the task that has this number here, with the
+    /// inputs that it has here.
+    pub(crate) fn accepts_earlier_attempt(&self, task: TaskId, epoch: Epoch) -> bool {
+        let issued = self.numbering.range_of(task);
+        let mut foreign = self.starts.foreign_epochs.iter();
+        // The original may have run it after other attempts at the tasks that it waits for.
+        let has_other_inputs =
+            epoch < self.starts.copy_epoch && self.dependent_in_copy.contains(task);
+        issued.is_some_and(|range| range.epoch <= epoch)
+            && !foreign.any(|(first, last)| (*first..=*last).contains(&epoch))
+            && !has_other_inputs
+    }
+
+    pub(crate) fn begin_epoch(&mut self, opened: Opened) {
+        if self.epoch == Epoch(0) {
+            self.numbering = Numbering::consecutive(opened.master, 0);
+        }
+        self.master = opened.master;
+        self.advance_epoch(opened.epoch, TAKE_OVER_EPOCHS);
+    }
+
+    /// Goes on to `epoch`. Of the skipped epochs, the first `restarts` may be the original's.
+    pub(crate) fn advance_epoch(&mut self, epoch: Epoch, restarts: u32) {
+        let first_foreign = Epoch(self.epoch.0.saturating_add(restarts + 1));
+        let foreign = &mut self.starts.foreign_epochs;
+        if first_foreign < epoch {
+            foreign.push((first_foreign, Epoch(epoch.0 - 1)));
+        }
+        if foreign.len() > ISSUED_RANGES_MAX {
+            foreign[0].1 = foreign.remove(1).1;
+        }
+        self.epoch = epoch;
+    }
+
+    pub(crate) fn begin_incarnation(&mut self, new: NewIncarnation) {
+        self.numbering.incarnation = new.incarnation;
+        self.numbering.last_used.0 += new.skipped_tasks;
+        self.template_count = new.template_count;
+        self.starts.location = Some(new.location);
+        let earlier = self.dependent_in_copy.ranges();
+        let open = earlier.filter(|(first, last)| self.open.count(*first..=*last) > 0);
+        let mut dependent: TaskSet = open.collect();
+        if new.skipped_tasks > 0 {
+            self.starts.copy_epoch = self.epoch;
+            let waiting = self.open.keys().filter(|task| self.is_dependent(*task));
+            dependent.extend(waiting.map(|task| (task, task)));
+        }
+        self.dependent_in_copy = dependent;
+    }
+}

@@ -1,0 +1,99 @@
+//! Tells users which tasks exist and what their states are, from the durable state alone (M12).
+
+use muster_proto::limits::BATCH_MAX;
+use muster_proto::outcome::Outcome;
+use muster_proto::task_set::TaskRange;
+use muster_proto::wire::{KnownState, QueueInfo, StateRange, TaskStates};
+use muster_proto::{LinkId, TaskId};
+use muster_sched::send_after;
+
+use crate::{DurableState, Effect, Master};
+
+impl Master {
+    /// Sends a user the task numbers and the limits.
+    pub(crate) fn describe_queue(&self, link: LinkId, out: &mut Vec<Effect>) {
+        let info = QueueInfo {
+            numbering: self.state.numbering.clone(),
+            open: self.state.open_size(),
+            open_max: self.open_max,
+        };
+        // The start and all submits are durable when assignments may leave.
+        out.push(send_after(self.assign_after, link, info));
+    }
+
+    /// Sends a user the states of the first tasks of a range.
+    pub(crate) fn send_states(&self, link: LinkId, range: TaskRange, out: &mut Vec<Effect>) {
+        let watcher = self.watchers.get(&link);
+        let person = watcher.and_then(|watcher| watcher.person.name.as_deref());
+        let issued = self.state.numbering.issued_in(range);
+        let parts = issued.flat_map(|issued| self.state.states(issued.range(), person));
+        let mut ranges = Vec::new();
+        for part in parts.take(PARTS_PER_REPLY_MAX) {
+            part.append_to(&mut ranges);
+            if ranges.len() == BATCH_MAX {
+                break;
+            }
+        }
+        out.push(send_after(self.lsn, link, TaskStates { ranges }));
+    }
+}
+
+impl DurableState {
+    /// Returns the states of issued tasks: open and undelivered ones singly, the others in ranges.
+    fn states(
+        &self,
+        (first, last): TaskRange,
+        person: Option<&str>,
+    ) -> impl Iterator<Item = StateRange> {
+        let mut open = self.open.range(first..=last).peekable();
+        let mut undelivered = self.undelivered.range(first..=last).peekable();
+        let mut next = first;
+        std::iter::from_fn(move || {
+            let task = Some(next).filter(|task| *task <= last)?;
+            let (submitter, same_submitter) = self.submitters.of_range((task, last));
+            let outcome = undelivered.next_if(|(found, _)| *found == task);
+            let (state, end) = if let Some((_, outcome)) = outcome {
+                (state_of(outcome), task)
+            } else if open.next_if(|(found, _)| *found == task).is_some() {
+                (KnownState::Open, task)
+            } else {
+                let live = [
+                    open.peek().map(|it| it.0),
+                    undelivered.peek().map(|it| it.0),
+                ];
+                let ends = live.into_iter().flatten().map(|live| TaskId(live.0 - 1));
+                self.unsuccessful
+                    .state_of_range((task, ends.fold(same_submitter, TaskId::min)))
+            };
+            next = TaskId(end.0 + 1);
+            Some(StateRange {
+                range: (task, end),
+                state,
+                is_undelivered: outcome.is_some(),
+                is_own: submitter == person,
+            })
+        })
+    }
+
+    /// Returns the state of a task that has ended.
+    pub(crate) fn end_state(&self, task: TaskId) -> KnownState {
+        match self.undelivered.get(&task) {
+            Some(outcome) => state_of(outcome),
+            None => self.unsuccessful.state_of_range((task, task)).0,
+        }
+    }
+}
+
+/// Returns the state of a task with this outcome.
+pub(crate) fn state_of(outcome: &Outcome) -> KnownState {
+    if outcome.is_done() {
+        KnownState::Done
+    } else if outcome.is_cancelled() {
+        KnownState::Cancelled
+    } else {
+        KnownState::Failed
+    }
+}
+
+/// Open or undelivered tasks that one reply covers: some milliseconds of work.
+const PARTS_PER_REPLY_MAX: usize = 1 << 18;

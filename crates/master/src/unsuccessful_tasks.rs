@@ -1,0 +1,88 @@
+//! The numbers of tasks that failed or were cancelled, kept after all else about them is gone.
+
+use muster_proto::TaskId;
+use muster_proto::limits::UNSUCCESSFUL_RANGES_MAX;
+use muster_proto::task_set::{TaskRange, TaskSet};
+use muster_proto::wire::KnownState;
+
+/// The ended tasks that are not known to have succeeded. A part of the durable state.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct UnsuccessfulTasks {
+    failed: TaskSet,
+    cancelled: TaskSet,
+    /// The ends of the tasks up to this one are forgotten.
+    forgotten: TaskId,
+}
+
+impl UnsuccessfulTasks {
+    /// Notes how tasks have ended. Beyond a limit, the oldest tasks are forgotten.
+    pub fn add(&mut self, range: TaskRange, state: KnownState) {
+        match state {
+            _ if range.1 <= self.forgotten => return,
+            KnownState::Open | KnownState::Done => return,
+            KnownState::Failed => self.failed.insert_range(range),
+            KnownState::Cancelled => self.cancelled.insert_range(range),
+            KnownState::Forgotten => self.forgotten = range.1,
+        }
+        if self.failed.range_count() + self.cancelled.range_count() > UNSUCCESSFUL_RANGES_MAX {
+            let sets = [&mut self.failed, &mut self.cancelled].into_iter();
+            let oldest = sets
+                .filter(|set| !set.is_empty())
+                .min_by_key(|set| set.ranges().next());
+            if let Some((_, last)) = oldest.and_then(TaskSet::pop_first) {
+                self.forgotten = last;
+            }
+        }
+    }
+
+    /// Returns the forgotten, then the failed, then the cancelled parts of a range.
+    pub fn parts_of(&self, range: TaskRange) -> impl Iterator<Item = (TaskRange, KnownState)> {
+        let forgotten = (range.0, range.1.min(self.forgotten));
+        let forgotten = (forgotten.0 <= forgotten.1).then_some((forgotten, KnownState::Forgotten));
+        let failed = self.failed_in(range).map(|part| (part, KnownState::Failed));
+        let cancelled = self.cancelled.present_in(range);
+        let cancelled = cancelled.map(|part| (part, KnownState::Cancelled));
+        forgotten.into_iter().chain(failed).chain(cancelled)
+    }
+
+    /// Returns the failed parts of a range.
+    pub fn failed_in(&self, range: TaskRange) -> impl Iterator<Item = TaskRange> {
+        self.failed.present_in(range)
+    }
+
+    /// Returns the state of the first of these ended tasks, and the task up to which it holds.
+    pub fn state_of_range(&self, (first, mut last): TaskRange) -> (KnownState, TaskId) {
+        if first <= self.forgotten {
+            return (KnownState::Forgotten, last.min(self.forgotten));
+        }
+        for (set, state) in [
+            (&self.failed, KnownState::Failed),
+            (&self.cancelled, KnownState::Cancelled),
+        ] {
+            match set.present_in((first, last)).next() {
+                Some((begin, end)) if begin == first => return (state, end),
+                Some((begin, _)) => last = TaskId(begin.0 - 1),
+                None => {}
+            }
+        }
+        (KnownState::Done, last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_beyond_the_limit_are_forgotten_and_do_not_become_successes() {
+        let mut tasks = UnsuccessfulTasks::default();
+        tasks.add((TaskId(2), TaskId(2)), KnownState::Cancelled);
+        for n in 2..=UNSUCCESSFUL_RANGES_MAX as u64 + 2 {
+            tasks.add((TaskId(2 * n), TaskId(2 * n)), KnownState::Failed);
+        }
+        let state = |first| tasks.state_of_range((TaskId(first), TaskId(100)));
+        assert_eq!(state(1), (KnownState::Forgotten, TaskId(4)));
+        assert_eq!(state(5), (KnownState::Done, TaskId(5)));
+        assert_eq!(state(6), (KnownState::Failed, TaskId(6)));
+    }
+}

@@ -1,0 +1,164 @@
+//! Masters that start on an older copy of a state (M11).
+
+use std::sync::Arc;
+
+use muster_master::MasterEvent;
+use muster_proto::limits::TASK_NUMBER_MAX;
+use muster_proto::task::{Dependency, DependencyKind, InputFile, TaskBody};
+use muster_proto::wire::{CloseCode, RaiseEpoch, Submit};
+use muster_proto::{Epoch, RelPath, Role, TaskId};
+
+use crate::harness::{Harness, attempt_no, cancelled, peer, template};
+
+#[test]
+fn copies_give_new_tasks_and_templates_numbers_that_no_other_has_given() {
+    let copy = copy_with_tasks(2);
+    let mut masters = [
+        Harness::with(&copy, |_| {}),
+        Harness::with(&copy, |config| config.location = 2),
+        take_over(&copy, 1),
+        take_over(&copy, 2),
+    ];
+    masters
+        .iter_mut()
+        .for_each(|harness| harness.submit_tasks(template(0), 1));
+    assert_eq!(last_task(&masters[0]), TaskId(3), "a restart skips nothing");
+    for (at, one) in masters.iter().enumerate() {
+        assert!(last_task(one).0 <= TASK_NUMBER_MAX);
+        for other in &masters[..at] {
+            let (ours, theirs) = (one.master.state(), other.master.state());
+            assert!(!theirs.numbering.is_issued(last_task(one)));
+            assert_ne!(ours.template_count, theirs.template_count);
+            assert_eq!(
+                ours.numbering.identify(TaskId(2)),
+                theirs.numbering.identify(TaskId(2))
+            );
+        }
+    }
+    for harness in masters {
+        assert_eq!(harness.restart().counts().submitted, 3);
+    }
+}
+
+#[test]
+fn a_copy_counts_the_results_of_its_own_tasks_and_no_others() {
+    // The copy was made while the original ran, and it looks like a restart.
+    let mut harness = Harness::with(&copy_with_tasks(1), |_| {});
+    harness.submit_tasks(template(0), 2);
+    let foreman = harness.connect(&peer(Role::Foreman, "f1"));
+    let of_original = |task| (TaskId(task), attempt_no(1, 1));
+    harness.succeed(foreman, of_original(1));
+    harness.succeed(foreman, of_original(2));
+    harness.list_held(foreman, &[of_original(3)]);
+    harness.tick();
+    assert_eq!(ended(&harness), [TaskId(1)]);
+    assert_eq!(cancelled(&harness.take_frames(foreman)), [of_original(3)]);
+}
+
+#[test]
+fn attempts_of_a_take_over_from_another_copy_do_not_count() {
+    let copy = copy_with_tasks(2);
+    let other = take_over(&copy, 1).master.epoch();
+    let mut harness = take_over(&copy, 2).restart();
+    let foreman = harness.connect(&peer(Role::Foreman, "f1"));
+    harness.succeed(foreman, (TaskId(1), attempt_no(other.0, 1)));
+    harness.succeed(foreman, (TaskId(2), attempt_no(3, 1)));
+    assert_eq!(ended(&harness), [TaskId(2)]);
+}
+
+#[test]
+fn a_task_that_waited_in_the_copy_runs_after_the_attempt_that_counts_there() {
+    let mut original = Harness::with(&copy_with_tasks(1), |_| {});
+    let (first, last, kind) = (TaskId(1), TaskId(1), DependencyKind::Succeeded);
+    let after = InputFile::after(
+        RelPath::new(".after").unwrap(),
+        Dependency { first, last, kind },
+    );
+    let tasks = vec![TaskBody {
+        inputs: [after].into(),
+        ..TaskBody::default()
+    }];
+    let user = original.add_user();
+    original.receive(
+        user,
+        Submit {
+            session: 9,
+            sequence: 1,
+            template: Arc::new(template(0)),
+            tasks,
+        },
+    );
+    let mut harness = take_over(&original.journal, 1).restart();
+    let worker = harness.add_worker("w1", 1);
+    let again = harness.take_assigned(worker)[0];
+    harness.succeed(worker, again);
+    let foreman = harness.connect(&peer(Role::Foreman, "f1"));
+    harness.succeed(foreman, (TaskId(2), attempt_no(2, 1)));
+    assert_eq!(ended(&harness), [TaskId(1)]);
+}
+
+#[test]
+fn a_later_take_over_has_a_greater_epoch_by_the_clock_or_by_the_word_of_a_child() {
+    let copy = copy_with_tasks(1);
+    let earlier = take_over(&copy, 100).master.epoch();
+    assert!(take_over(&copy, 101).master.epoch() > earlier);
+    let mut slow_clock = take_over(&copy, 1);
+    let worker = slow_clock.add_worker("w1", 1);
+    let epoch = Epoch(earlier.0 + 1_000);
+    slow_clock.receive(worker, RaiseEpoch { epoch });
+    assert_eq!(slow_clock.closed, [(worker, CloseCode::Done)]);
+    let mut restarted = slow_clock.restart();
+    let worker = restarted.add_worker("w1", 1);
+    restarted.receive(
+        worker,
+        RaiseEpoch {
+            epoch: Epoch(epoch.0 + 50),
+        },
+    );
+    assert_eq!(
+        restarted.master.epoch().0,
+        epoch.0 + 1,
+        "only a take-over is raised"
+    );
+}
+
+#[test]
+fn a_client_that_watches_a_skipped_number_loses_its_link() {
+    let mut harness = take_over(&copy_with_tasks(1), 1);
+    let user = harness.add_user();
+    harness.watch(user, &[(1, u64::MAX)]);
+    assert_eq!(harness.closed, []);
+    harness.watch(user, &[(1, 2)]);
+    assert_eq!(harness.closed, [(user, CloseCode::Protocol)]);
+}
+
+fn copy_with_tasks(count: usize) -> Vec<MasterEvent> {
+    let mut original = Harness::new();
+    original.submit_tasks(template(0), count);
+    original.journal
+}
+
+/// Takes over from a copy when the clock shows this second of some day.
+fn take_over(copy: &[MasterEvent], second: u64) -> Harness {
+    Harness::with(copy, |config| {
+        config.take_over = Some(Epoch(0));
+        config.wall.ms = (1_800_000_000 + second) * 1_000;
+    })
+}
+
+fn last_task(harness: &Harness) -> TaskId {
+    harness
+        .master
+        .state()
+        .numbering
+        .last_task()
+        .expect("a task")
+}
+
+fn ended(harness: &Harness) -> Vec<TaskId> {
+    harness
+        .outcomes()
+        .iter()
+        .map(|outcome| outcome.task)
+        .collect()
+}

@@ -1,0 +1,80 @@
+//! The limits of a master's memory and disk.
+
+use muster_proto::limits::{ANNOUNCED_GRACE, UNNEEDED_GRACE};
+use muster_proto::machine::Input;
+use muster_proto::task::Template;
+use muster_proto::wire::{Frame, QueueSize, SubmitRefusal, Submitted};
+use muster_testkit::samples::input;
+
+use crate::harness::{Harness, digest, template};
+
+#[test]
+fn tasks_beyond_a_limit_are_refused_until_others_have_ended() {
+    for (tasks, bytes, refusal) in [
+        (100, u64::MAX, SubmitRefusal::TooManyTasks(100)),
+        (u64::MAX, 16_000, SubmitRefusal::TooManyBytes(16_000)),
+    ] {
+        let mut harness = Harness::with(&[], |config| config.open_max = QueueSize { tasks, bytes });
+        let user = harness.add_user();
+        harness.submit(user, 1, template(0), 70);
+        harness.submit(user, 2, template(0), 70);
+        let refused = Frame::from(Submitted {
+            sequence: 2,
+            result: Err(refusal),
+        });
+        assert_eq!(harness.take_frames(user).pop(), Some(refused));
+        harness.cancel(user, &[(1, 40)]);
+        harness.submit(user, 3, template(0), 70);
+        assert_eq!(harness.counts().waiting, 100);
+    }
+}
+
+#[test]
+fn common_inputs_stay_while_their_session_is_connected_or_a_retry_needs_them() {
+    let mut harness = Harness::new();
+    let (user, worker) = (harness.add_user(), harness.add_worker("w1", 2));
+    harness.input(Input::Announced { digest: digest(2) });
+    harness.submit(user, 1, with_input(1), 1);
+    harness.submit(user, 2, with_input(2), 1);
+    let attempts = harness.take_assigned(worker);
+    harness.fail(worker, attempts[0]);
+    harness.succeed(worker, attempts[1]);
+    harness.advance(UNNEEDED_GRACE);
+    assert_eq!(harness.forgotten, []);
+    let mut restarted = Harness::with(&harness.journal, |_| {});
+    harness.disconnect(user);
+    harness.advance(UNNEEDED_GRACE);
+    assert_eq!(harness.forgotten, [digest(2)]);
+    restarted.advance(UNNEEDED_GRACE);
+    assert!(restarted.forgotten.contains(&digest(2)));
+}
+
+#[test]
+fn a_session_that_connects_again_goes_on_with_the_template_of_its_open_tasks() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(with_input(1), 1);
+    let mut harness = harness.restart();
+    harness.submit_tasks(with_input(1), 1);
+    assert_eq!(harness.master.state().templates.len(), 1);
+}
+
+#[test]
+fn a_file_that_a_user_has_asked_about_waits_a_day_for_the_submit() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(with_input(1), 1);
+    harness.input(Input::Announced { digest: digest(1) });
+    let user = harness.add_user();
+    harness.cancel(user, &[(1, 1)]);
+    harness.advance(UNNEEDED_GRACE);
+    assert_eq!(harness.forgotten, []);
+    harness.advance(ANNOUNCED_GRACE);
+    harness.advance(UNNEEDED_GRACE);
+    assert_eq!(harness.forgotten, [digest(1)]);
+}
+
+fn with_input(file: u8) -> Template {
+    Template {
+        inputs: vec![input(file)],
+        ..template(0)
+    }
+}

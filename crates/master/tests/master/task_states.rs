@@ -1,0 +1,94 @@
+//! What users learn about tasks without the event log, and whose outcomes they get (M12).
+
+use muster_master::LogRequest;
+use muster_proto::limits::FAILED_TASK_AGE_MAX;
+use muster_proto::task_record::TaskState;
+use muster_proto::wire::KnownState::{Cancelled, Done, Failed, Open};
+use muster_proto::wire::{Explain, ExplainSubject, Frame, QueryStates};
+use muster_proto::{Role, TaskId};
+
+use crate::harness::{Harness, peer, template};
+
+#[test]
+fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 6);
+    let carol = harness.connect(&peer(Role::Submitter, "carol"));
+    harness.submit_as(carol, (8, 1), template(0), 2);
+    let (user, worker) = (harness.add_user(), harness.add_worker("w1", 8));
+    let attempts = harness.take_assigned(worker);
+    [0, 1, 4]
+        .into_iter()
+        .for_each(|at| harness.succeed(worker, attempts[at]));
+    harness.fail(worker, attempts[2]);
+    harness.cancel(user, &[(4, 4)]);
+    harness.deliver(user, &[1, 2, 3, 4]);
+    harness.advance(FAILED_TASK_AGE_MAX);
+    let mut harness = harness.restart();
+    let user = harness.add_user();
+    harness.receive(
+        user,
+        QueryStates {
+            range: (TaskId(1), TaskId(u64::MAX)),
+        },
+    );
+    let Some(Frame::TaskStates(reply)) = harness.take_frames(user).pop() else {
+        panic!("no reply");
+    };
+    let found = reply.ranges.iter().map(|it| {
+        (
+            it.range.0.0..=it.range.1.0,
+            it.state,
+            it.is_undelivered,
+            it.is_own,
+        )
+    });
+    let wanted = [
+        (1..=2, Done, false, true),
+        (3..=3, Failed, false, true),
+        (4..=4, Cancelled, false, true),
+        (5..=5, Done, true, true),
+        (6..=6, Open, false, true),
+        (7..=8, Open, false, false),
+    ];
+    assert_eq!(found.collect::<Vec<_>>(), wanted);
+    harness.receive(
+        user,
+        Explain {
+            subject: ExplainSubject::Tasks(TaskId(1), TaskId(9)),
+        },
+    );
+    let Some(LogRequest::List { ended, .. }) = harness.log_requests.pop() else {
+        panic!("no list");
+    };
+    let ended: Vec<_> = ended.iter().map(|it| (it.task.0, it.state)).collect();
+    assert_eq!(ended, [(3, TaskState::Failed), (5, TaskState::Done)]);
+}
+
+#[test]
+fn a_watch_of_all_tasks_gets_those_of_its_person_and_later_ones_too() {
+    let mut harness = Harness::new();
+    let (owner, carol) = (
+        harness.add_user(),
+        harness.connect(&peer(Role::Submitter, "carol")),
+    );
+    for sequence in 1..=2 {
+        harness.submit_as(owner, (7, sequence), template(0), 1);
+        harness.submit_as(carol, (8, sequence), template(0), 1);
+        if sequence == 1 {
+            harness.watch(owner, &[(1, u64::MAX)]);
+            harness.watch(carol, &[(1, u64::MAX)]);
+        }
+    }
+    harness.cancel(owner, &[(1, 4)]);
+    for (link, wanted) in [(owner, [1, 3]), (carol, [2, 4])] {
+        let outcomes = harness
+            .take_frames(link)
+            .into_iter()
+            .flat_map(|frame| match frame {
+                Frame::Outcomes(frame) => frame.outcomes,
+                _ => Vec::new(),
+            });
+        assert_eq!(outcomes.map(|it| it.task.0).collect::<Vec<_>>(), wanted);
+    }
+}

@@ -1,0 +1,171 @@
+//! The last submit to a master from this computer, and the end of the last `muster wait all`.
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use muster_client::{FileError, TaskRange, dirs};
+use muster_proto::MasterId;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::numbering::{Numbering, TaskIdentity};
+use serde::{Deserialize, Serialize};
+use tempfile::NamedTempFile;
+
+use crate::args::{BadSelector, TaskSelector, format_ranges};
+
+/// The tasks that `last` selects.
+#[derive(Clone, Debug)]
+pub struct LastSubmit {
+    /// Their numbers.
+    pub ranges: Vec<TaskRange>,
+    /// The time of the submit in seconds since 1970.
+    pub at_s: i64,
+    /// None if a release without incarnations has submitted them.
+    origin: Option<Origin>,
+}
+
+/// The identity of a submit. It is in a file of its own, which earlier releases do not read.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Origin {
+    tasks: String,
+    master: MasterId,
+    last: TaskIdentity,
+}
+
+impl LastSubmit {
+    /// Remembers a submit to the master `name`. `last` is its last task.
+    ///
+    /// # Errors
+    /// The state directory cannot be written.
+    pub fn write(
+        name: &str,
+        ranges: &[TaskRange],
+        master: MasterId,
+        last: Option<TaskIdentity>,
+    ) -> Result<(), CommandError> {
+        let tasks = format_ranges(ranges);
+        let origin = last.map(|last| Origin {
+            tasks: tasks.clone(),
+            master,
+            last,
+        });
+        replace(
+            &path_of(ORIGINS, name)?,
+            &serde_json::json!(origin).to_string(),
+        )?;
+        Ok(replace(&path_of(NUMBERS, name)?, &tasks)?)
+    }
+
+    /// Returns the last submit to the master `name`.
+    ///
+    /// # Errors
+    /// There was none, or its file cannot be read.
+    pub fn read(name: &str) -> Result<LastSubmit, CommandError> {
+        let path = path_of(NUMBERS, name)?;
+        let tasks = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read.map_err(|source| FileError::new(&path, source))?,
+        };
+        let Ok(TaskSelector::Ranges(ranges)) = TaskSelector::parse(&tasks) else {
+            let name = name.to_owned();
+            return Err(BadSelector::NoLast { name }.into());
+        };
+        let origin = fs::read(path_of(ORIGINS, name)?).unwrap_or_default();
+        let origin: Option<Origin> = serde_json::from_slice(&origin).ok();
+        let found = fs::metadata(&path).map_err(|source| FileError::new(&path, source))?;
+        Ok(LastSubmit {
+            ranges,
+            at_s: found.mtime(),
+            origin: origin.filter(|origin| origin.tasks == tasks),
+        })
+    }
+
+    /// Returns the master that has accepted it.
+    pub fn master(&self) -> Option<MasterId> {
+        self.origin.as_ref().map(|origin| origin.master)
+    }
+
+    /// Checks that a master has these very tasks.
+    ///
+    /// # Errors
+    /// It lacks some, or their numbers name other tasks there.
+    pub fn check(&self, numbering: &Numbering) -> Result<(), BadSelector> {
+        let is_same = self
+            .origin
+            .as_ref()
+            .is_none_or(|origin| numbering.contains(origin.last));
+        if is_same
+            && self
+                .ranges
+                .iter()
+                .all(|(_, last)| numbering.is_issued(*last))
+        {
+            return Ok(());
+        }
+        Err(BadSelector::Lost {
+            tasks: self.ranges.clone(),
+        })
+    }
+}
+
+/// The end of the last `muster wait all`. The next one does not see the results that it has taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LastWait {
+    /// The exit code for the tasks that had ended.
+    pub exit: ExitCode,
+    /// Whether all tasks had ended.
+    pub is_complete: bool,
+}
+
+impl LastWait {
+    /// Returns the last one at the master `name`.
+    pub fn read(name: &str) -> LastWait {
+        let path = path_of(NUMBERS, &format!("{name}.wait")).ok();
+        let text = path
+            .and_then(|path| fs::read_to_string(path).ok())
+            .unwrap_or_default();
+        let exit = match text.trim_end_matches(INCOMPLETE) {
+            "1" => ExitCode::Failed,
+            "5" => ExitCode::Cancelled,
+            _ => ExitCode::Success,
+        };
+        LastWait {
+            exit,
+            is_complete: !text.ends_with(INCOMPLETE),
+        }
+    }
+
+    /// Remembers it, or warns that it cannot.
+    pub fn write(self, name: &str) {
+        let rest = if self.is_complete { "" } else { INCOMPLETE };
+        let text = format!("{}{rest}", self.exit as u8);
+        let path = path_of(NUMBERS, &format!("{name}.wait"));
+        if let Err(error) = path.and_then(|path| Ok(replace(&path, &text)?)) {
+            tracing::warn!(%error, "the next `muster wait all` will not know how these tasks have ended");
+        }
+    }
+}
+
+fn path_of(dir: &str, name: &str) -> Result<PathBuf, CommandError> {
+    Ok(dirs::state()?.join(dir).join(name.replace('/', "_")))
+}
+
+/// Replaces a file as a whole.
+fn replace(path: &Path, text: &str) -> Result<(), FileError> {
+    let dir = path.parent().unwrap_or(path);
+    let write = || {
+        fs::create_dir_all(dir)?;
+        let mut draft = NamedTempFile::new_in(dir)?;
+        draft.write_all(text.as_bytes())?;
+        draft.persist(path).map(drop).map_err(io::Error::from)
+    };
+    write().map_err(|source| FileError::new(path, source))
+}
+
+/// The directory with the numbers of the last submit to each master.
+const NUMBERS: &str = "last";
+/// The directory with their origins.
+const ORIGINS: &str = "last-origin";
+/// Follows the exit code of a wait that has not seen the end of all tasks.
+const INCOMPLETE: &str = " incomplete";

@@ -1,0 +1,196 @@
+//! The task numbers that a master has issued, and the incarnation that issued each (M11).
+//!
+//! Copies of a master's state share their history up to the copy, and no incarnation after it. So
+//! two masters that agree about one [`TaskIdentity`] agree about all smaller numbers.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Epoch, Incarnation, MasterId, TaskId};
+use crate::limits::ISSUED_RANGES_MAX;
+use crate::task_set::TaskRange;
+
+/// The task numbers of a master. A part of the wire and journal formats.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Numbering {
+    /// The master.
+    pub master: MasterId,
+    /// The incarnation that issues the next numbers.
+    pub incarnation: Incarnation,
+    /// The greatest number that was issued or skipped.
+    pub last_used: TaskId,
+    /// The issued numbers, in order.
+    pub issued: Vec<IssuedRange>,
+}
+
+/// Consecutive task numbers that one incarnation has issued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuedRange {
+    /// The first task.
+    pub first: TaskId,
+    /// The last task.
+    pub last: TaskId,
+    /// The incarnation.
+    pub incarnation: Incarnation,
+    /// No attempt at these tasks has a smaller epoch.
+    pub epoch: Epoch,
+}
+
+/// Identifies a task across restores, and across projects of one name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskIdentity {
+    /// Its number.
+    pub task: TaskId,
+    /// The incarnation that issued the number.
+    pub incarnation: Incarnation,
+}
+
+impl From<MasterId> for Incarnation {
+    /// The master's id stands for all starts whose incarnation is not recorded.
+    fn from(master: MasterId) -> Incarnation {
+        Incarnation(master.0)
+    }
+}
+
+impl Numbering {
+    /// Returns the numbering of a master that has `count` tasks and has recorded no incarnation.
+    pub fn consecutive(master: MasterId, count: u64) -> Numbering {
+        let mut numbering = Numbering {
+            master,
+            incarnation: master.into(),
+            ..Numbering::default()
+        };
+        numbering.issue_up_to(TaskId(count), Epoch(0));
+        numbering
+    }
+
+    /// Returns the number that the next task gets.
+    pub fn next_task(&self) -> TaskId {
+        TaskId(self.last_used.0.saturating_add(1))
+    }
+
+    /// Returns the greatest issued number that does not exceed `task`.
+    pub fn last_up_to(&self, task: TaskId) -> Option<TaskId> {
+        self.range_from(task).map(|range| range.last.min(task))
+    }
+
+    /// Returns the greatest issued number.
+    pub fn last_task(&self) -> Option<TaskId> {
+        self.issued.last().map(|range| range.last)
+    }
+
+    /// Returns the range in which a number was issued. O(log n).
+    pub fn range_of(&self, task: TaskId) -> Option<&IssuedRange> {
+        self.range_from(task).filter(|range| task <= range.last)
+    }
+
+    /// Whether a number names a task.
+    pub fn is_issued(&self, task: TaskId) -> bool {
+        self.range_of(task).is_some()
+    }
+
+    /// Whether a restore has skipped a number. Another copy of the state may have issued it.
+    pub fn is_skipped(&self, task: TaskId) -> bool {
+        (TaskId(1)..=self.last_used).contains(&task) && !self.is_issued(task)
+    }
+
+    /// Returns the identity of the task with this number.
+    pub fn identify(&self, task: TaskId) -> Option<TaskIdentity> {
+        let incarnation = self.range_of(task)?.incarnation;
+        Some(TaskIdentity { task, incarnation })
+    }
+
+    /// Whether the master has issued this very task.
+    pub fn contains(&self, identity: TaskIdentity) -> bool {
+        self.identify(identity.task) == Some(identity)
+    }
+
+    /// Returns the issued parts of a range, in order.
+    pub fn issued_in(&self, (first, last): TaskRange) -> impl Iterator<Item = IssuedRange> {
+        let before = self.issued.partition_point(|range| range.last < first);
+        let parts = self.issued[before..].iter().map(move |range| IssuedRange {
+            first: range.first.max(first),
+            last: range.last.min(last),
+            ..*range
+        });
+        parts.take_while(|part| part.first <= part.last)
+    }
+
+    /// Issues the unused numbers up to `last`.
+    pub fn issue_up_to(&mut self, last: TaskId, epoch: Epoch) {
+        if last <= self.last_used {
+            return;
+        }
+        let (first, incarnation) = (self.next_task(), self.incarnation);
+        match self.issued.last_mut() {
+            Some(range) if (range.last, range.incarnation) == (self.last_used, incarnation) => {
+                range.last = last;
+            }
+            Some(_) | None => self.issued.push(IssuedRange {
+                first,
+                last,
+                incarnation,
+                epoch,
+            }),
+        }
+        self.last_used = last;
+        if self.issued.len() > ISSUED_RANGES_MAX {
+            self.merge_oldest();
+        }
+    }
+
+    /// Whether the ranges are in order, and within their limit.
+    pub(crate) fn is_valid(&self) -> bool {
+        let is_used =
+            |range: &IssuedRange| range.first <= range.last && range.last <= self.last_used;
+        self.issued.len() <= ISSUED_RANGES_MAX
+            && self.issued.iter().all(is_used)
+            && self.issued.is_sorted_by(|one, next| one.last < next.first)
+    }
+
+    /// Returns the last range that begins at `task` or before.
+    fn range_from(&self, task: TaskId) -> Option<&IssuedRange> {
+        let begun = self.issued.partition_point(|range| range.first <= task);
+        self.issued[..begun].last()
+    }
+
+    /// Merges the oldest two ranges that touch, and forgets their incarnations. Restores use up
+    /// all numbers before they have left so many gaps that no two ranges touch.
+    fn merge_oldest(&mut self) {
+        let touch = |pair: &[IssuedRange]| pair[0].last.0 + 1 == pair[1].first.0;
+        if let Some(at) = self.issued.windows(2).position(touch) {
+            self.issued[at].last = self.issued.remove(at + 1).last;
+            self.issued[at].incarnation = self.master.into();
+        }
+    }
+}
+
+impl IssuedRange {
+    /// Returns its first and last task.
+    pub fn range(self) -> TaskRange {
+        (self.first, self.last)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_incarnations_are_forgotten_and_their_numbers_stay_issued() {
+        let mut numbering = Numbering::consecutive(MasterId(7), 3);
+        numbering.last_used = TaskId(100);
+        let starts = 101..=200 + ISSUED_RANGES_MAX as u64;
+        for start in starts.clone() {
+            numbering.incarnation = Incarnation(start);
+            numbering.issue_up_to(TaskId(start), Epoch(1));
+        }
+        let has = |number| {
+            let (task, incarnation) = (TaskId(number), Incarnation(number));
+            numbering.contains(TaskIdentity { task, incarnation })
+        };
+        assert!(numbering.is_valid() && has(*starts.end()) && !has(101));
+        assert!(starts.map(TaskId).all(|task| numbering.is_issued(task)));
+        assert!(numbering.is_skipped(TaskId(4)) && numbering.is_skipped(TaskId(100)));
+        assert_eq!(numbering.last_up_to(TaskId(100)), Some(TaskId(3)));
+    }
+}

@@ -1,0 +1,160 @@
+//! A compact set of task ids: tasks end in nearly the order of their numbers.
+
+use std::collections::BTreeMap;
+
+use crate::ids::TaskId;
+
+/// First and last of consecutive tasks.
+pub type TaskRange = (TaskId, TaskId);
+
+/// A set of tasks as ranges; memory grows with the gaps, not with the tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TaskSet {
+    /// First and last of each range; no two touch.
+    ranges: BTreeMap<u64, u64>,
+}
+
+impl TaskSet {
+    /// Returns whether `task` is in the set. O(log n).
+    pub fn contains(&self, task: TaskId) -> bool {
+        let before = self.ranges.range(..=task.0).next_back();
+        before.is_some_and(|(_, last)| task.0 <= *last)
+    }
+
+    /// Whether the set has no task.
+    pub fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
+    /// Returns the number of ranges.
+    pub fn range_count(&self) -> usize {
+        self.ranges.len()
+    }
+
+    /// Adds `task`; `false` if it was there. O(log n).
+    pub fn insert(&mut self, task: TaskId) -> bool {
+        let is_new = !self.contains(task);
+        if is_new {
+            self.insert_range((task, task));
+        }
+        is_new
+    }
+
+    /// Adds the tasks of a range. One that ends before it begins has none.
+    pub fn insert_range(&mut self, (TaskId(first), TaskId(mut last)): TaskRange) {
+        if first > last {
+            return;
+        }
+        while let Some((&begin, end)) = self.ranges.range_mut(..=last.saturating_add(1)).next_back()
+            && end.saturating_add(1) >= first
+        {
+            if begin <= first {
+                *end = last.max(*end);
+                return;
+            }
+            last = last.max(*end);
+            self.ranges.remove(&begin);
+        }
+        self.ranges.insert(first, last);
+    }
+
+    /// Removes and returns the first range.
+    pub fn pop_first(&mut self) -> Option<TaskRange> {
+        let (first, last) = self.ranges.pop_first()?;
+        Some((TaskId(first), TaskId(last)))
+    }
+
+    /// Returns the ranges, in order.
+    pub fn ranges(&self) -> impl DoubleEndedIterator<Item = TaskRange> {
+        let ranges = self.ranges.iter();
+        ranges.map(|(first, last)| (TaskId(*first), TaskId(*last)))
+    }
+
+    /// Returns the parts of a range that are in the set, in order.
+    pub fn present_in(&self, (first, last): TaskRange) -> impl Iterator<Item = TaskRange> {
+        let before = self.ranges.range(..first.0).next_back();
+        let ranges = before.into_iter().chain(self.ranges.range(first.0..));
+        ranges
+            .take_while(move |(begin, _)| **begin <= last.0)
+            .map(move |(begin, end)| (first.max(TaskId(*begin)), last.min(TaskId(*end))))
+            .filter(|(first, last)| first <= last)
+    }
+
+    /// Returns the parts of a range that are not in the set, in order.
+    pub fn absent_in(&self, (first, last): TaskRange) -> Vec<TaskRange> {
+        let (mut absent, mut next) = (Vec::new(), Some(first));
+        for (begin, end) in self.present_in((first, last)) {
+            let gap = next.filter(|next| *next < begin);
+            absent.extend(gap.map(|next| (next, TaskId(begin.0 - 1))));
+            next = end.0.checked_add(1).map(TaskId);
+        }
+        absent.extend(next.filter(|next| *next <= last).map(|next| (next, last)));
+        absent
+    }
+}
+
+impl Extend<TaskRange> for TaskSet {
+    fn extend<I: IntoIterator<Item = TaskRange>>(&mut self, ranges: I) {
+        for range in ranges {
+            self.insert_range(range);
+        }
+    }
+}
+
+impl FromIterator<TaskRange> for TaskSet {
+    fn from_iter<I: IntoIterator<Item = TaskRange>>(ranges: I) -> TaskSet {
+        let mut set = TaskSet::default();
+        set.extend(ranges);
+        set
+    }
+}
+
+/// Returns the tasks of a range, in order.
+pub fn tasks_of((first, last): TaskRange) -> impl Iterator<Item = TaskId> {
+    (first.0..=last.0).map(TaskId)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::rng::Rng;
+
+    #[test]
+    fn ranges_behave_as_their_single_tasks() {
+        let mut rng = Rng::new(1);
+        let mut draw = |length| {
+            let first = rng.between(2, 100);
+            (TaskId(first), TaskId(first + rng.below(length) - 2))
+        };
+        for _ in 0..500 {
+            let added: Vec<TaskRange> = (0..10).map(|_| draw(15)).collect();
+            let singles: BTreeSet<TaskId> = added.iter().copied().flat_map(tasks_of).collect();
+            let (set, asked) = (TaskSet::from_iter(added), draw(60));
+            let (present, absent): (Vec<_>, Vec<_>) =
+                tasks_of(asked).partition(|task| singles.contains(task));
+            assert!(set.present_in(asked).flat_map(tasks_of).eq(present));
+            assert!(
+                set.absent_in(asked)
+                    .into_iter()
+                    .flat_map(tasks_of)
+                    .eq(absent)
+            );
+            assert!(set.ranges().is_sorted_by(|a, b| a.1.0 + 1 < b.0.0));
+        }
+    }
+
+    #[test]
+    fn tasks_in_any_order_become_one_range() {
+        let mut set = TaskSet::default();
+        // 7 is coprime to 100, so every number comes once.
+        for n in 0..100 {
+            assert!(set.insert(TaskId(n * 7 % 100)));
+            assert!(!set.insert(TaskId(n * 7 % 100)));
+        }
+        assert_eq!(set.ranges, BTreeMap::from([(0, 99)]));
+        assert!(set.insert(TaskId(u64::MAX)));
+        assert!(set.contains(TaskId(u64::MAX)) && !set.contains(TaskId(100)));
+    }
+}

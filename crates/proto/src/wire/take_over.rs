@@ -1,0 +1,35 @@
+//! Frames that order masters with copies of one state by their starts, whatever their clocks say.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Epoch, MasterId};
+use crate::limits::TAKE_OVER_EPOCHS;
+use crate::time::Span;
+
+/// The first frame to each child from a master that has started on a copy of a state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyStarted {
+    /// The master.
+    pub master: MasterId,
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// The time since its start, if it was told to take over.
+    pub take_over_age: Option<Span>,
+}
+
+impl CopyStarted {
+    /// Returns the reply of a child that has known the epoch `known` for `known_for`. There is one
+    /// if the sender has taken over since then, with too small an epoch.
+    pub fn reply(&self, known: Epoch, known_for: Span) -> Option<RaiseEpoch> {
+        let is_later = self.take_over_age.is_some_and(|age| age < known_for);
+        let epoch = Epoch(known.0.saturating_add(TAKE_OVER_EPOCHS));
+        (is_later && self.epoch < epoch).then_some(RaiseEpoch { epoch })
+    }
+}
+
+/// The epoch that a master needs to outrank the one from which it has taken over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaiseEpoch {
+    /// The least epoch.
+    pub epoch: Epoch,
+}

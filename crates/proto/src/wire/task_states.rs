@@ -1,0 +1,127 @@
+//! Frames by which a user asks a master which tasks exist, and what their states are.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::TaskId;
+use crate::limits::{OPEN_BYTES_MAX, OPEN_TASK_OVERHEAD_BYTES, OPEN_TASKS_MAX, TASK_NUMBER_MAX};
+use crate::numbering::Numbering;
+use crate::task_set::TaskRange;
+use crate::wire::frames::SubmitRefusal;
+
+/// Asks for [`QueueInfo`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DescribeQueue {}
+
+/// The task numbers of a master, and how many more tasks it accepts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueInfo {
+    /// The numbers that it has issued. All are durable.
+    pub numbering: Numbering,
+    /// Its tasks without an outcome.
+    pub open: QueueSize,
+    /// The limit of these.
+    pub open_max: QueueSize,
+}
+
+/// An amount of open tasks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueSize {
+    /// Their number.
+    pub tasks: u64,
+    /// An estimate of the master's memory that they take.
+    pub bytes: u64,
+}
+
+impl QueueSize {
+    /// The limit of a master that was given no other.
+    pub const DEFAULT_MAX: QueueSize = QueueSize {
+        tasks: OPEN_TASKS_MAX,
+        bytes: OPEN_BYTES_MAX,
+    };
+
+    /// Returns the size of `tasks` tasks whose descriptions have `weight` bytes together.
+    pub fn of(tasks: u64, weight: u64) -> QueueSize {
+        let overhead = tasks.saturating_mul(OPEN_TASK_OVERHEAD_BYTES);
+        let bytes = overhead.saturating_add(weight);
+        QueueSize { tasks, bytes }
+    }
+
+    /// Checks that a queue of this size has room and numbers for `added`.
+    ///
+    /// # Errors
+    /// The limit that would be exceeded.
+    pub fn check_room(
+        self,
+        added: QueueSize,
+        max: QueueSize,
+        numbering: &Numbering,
+    ) -> Result<(), SubmitRefusal> {
+        if self.tasks.saturating_add(added.tasks) > max.tasks {
+            Err(SubmitRefusal::TooManyTasks(max.tasks))
+        } else if self.bytes.saturating_add(added.bytes) > max.bytes {
+            Err(SubmitRefusal::TooManyBytes(max.bytes))
+        } else if numbering.last_used.0.saturating_add(added.tasks) > TASK_NUMBER_MAX {
+            Err(SubmitRefusal::NoNumbers)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Asks for the [`TaskStates`] of a range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueryStates {
+    /// The first and the last number.
+    pub range: TaskRange,
+}
+
+/// The durable states of the first tasks of a range. It is empty only if the range has no task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskStates {
+    /// The tasks, in order.
+    pub ranges: Vec<StateRange>,
+}
+
+/// Consecutive tasks in the same state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateRange {
+    /// The first and the last task.
+    pub range: TaskRange,
+    /// Their state.
+    pub state: KnownState,
+    /// Whether their outcomes wait for delivery.
+    pub is_undelivered: bool,
+    /// Whether the person who asks has submitted them.
+    pub is_own: bool,
+}
+
+impl StateRange {
+    /// Appends it to `ranges`, or extends the last of them.
+    pub fn append_to(self, ranges: &mut Vec<StateRange>) {
+        let range = self.range;
+        match ranges.last_mut() {
+            Some(last)
+                if TaskId(last.range.1.0.saturating_add(1)) == range.0
+                    && (StateRange { range, ..*last }) == self =>
+            {
+                last.range.1 = range.1;
+            }
+            Some(_) | None => ranges.push(self),
+        }
+    }
+}
+
+/// The state of a task by its master's journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum KnownState {
+    /// It has no outcome.
+    Open,
+    /// It succeeded.
+    Done,
+    /// It failed.
+    Failed,
+    /// It was cancelled.
+    Cancelled,
+    /// It has ended, and the master no longer knows how.
+    Forgotten,
+}
