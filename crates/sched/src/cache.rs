@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::limits::BUSIEST_MAX;
+use muster_proto::limits::{BUSIEST_MAX, DISK_BLOCK_BYTES};
 use muster_proto::machine::{FetchResult, Urgency};
 use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
 use muster_proto::wire::{CacheStatus, FileUse};
@@ -30,13 +30,33 @@ pub struct Cache {
     files: BTreeMap<Digest, CachedFile>,
     /// Stored files that are neither pinned nor retained, least recently used first.
     idle: BTreeSet<(u64, Digest)>,
-    bytes_stored: u64,
+    stored: StoredSize,
     /// Bytes of pinned files, stored or not.
     bytes_needed: u64,
     bytes_max: u64,
     clock: u64,
     /// Counters of past events; what is stored is counted on request.
     counts: CacheStatus,
+}
+
+/// The size of the stored files.
+#[derive(Debug, Default)]
+struct StoredSize {
+    bytes: u64,
+    /// Their bytes in whole disk blocks, to which the limit applies.
+    disk_bytes: u64,
+}
+
+impl StoredSize {
+    fn add(&mut self, bytes: u64) {
+        self.bytes += bytes;
+        self.disk_bytes += bytes.next_multiple_of(DISK_BLOCK_BYTES);
+    }
+
+    fn remove(&mut self, bytes: u64) {
+        self.bytes -= bytes;
+        self.disk_bytes -= bytes.next_multiple_of(DISK_BLOCK_BYTES);
+    }
 }
 
 #[derive(Debug)]
@@ -131,7 +151,7 @@ impl Cache {
         let mut cache = Self {
             files: BTreeMap::new(),
             idle: BTreeSet::new(),
-            bytes_stored: 0,
+            stored: StoredSize::default(),
             bytes_needed: 0,
             bytes_max,
             clock: 0,
@@ -253,7 +273,7 @@ impl Cache {
             FetchResult::Stored => {
                 let tasks = std::mem::take(&mut fetch.waiting).into_iter().collect();
                 entry.state = FileState::Stored;
-                self.bytes_stored += entry.bytes;
+                self.stored.add(entry.bytes);
                 self.counts.fetched_bytes += entry.bytes;
                 if entry.pins == 0 {
                     self.mark_idle(digest);
@@ -355,7 +375,7 @@ impl Cache {
     /// The entry of a file, made as stored if there is none.
     fn entry(&mut self, file: FileRef) -> &mut CachedFile {
         self.files.entry(file.digest).or_insert_with(|| {
-            self.bytes_stored += file.bytes;
+            self.stored.add(file.bytes);
             CachedFile::stored(file.bytes)
         })
     }
@@ -367,7 +387,7 @@ impl Cache {
         if !matches!(entry.state, FileState::Stored) {
             return None;
         }
-        self.bytes_stored -= entry.bytes;
+        self.stored.remove(entry.bytes);
         self.counts.spoiled += 1;
         self.idle.remove(&(entry.last_used, digest));
         if entry.pins == 0 {
@@ -410,12 +430,12 @@ impl Cache {
     /// Evicts idle files until the byte limit is kept, as far as pins allow; returns them, for the store to delete.
     pub fn evict(&mut self) -> Vec<Digest> {
         let mut evicted = Vec::new();
-        while self.bytes_stored > self.bytes_max {
+        while self.stored.disk_bytes > self.bytes_max {
             let Some((_, digest)) = self.idle.pop_first() else {
                 break;
             };
             if let Some(entry) = self.files.remove(&digest) {
-                self.bytes_stored -= entry.bytes;
+                self.stored.remove(entry.bytes);
                 self.counts.evicted += 1;
                 self.counts.evicted_bytes += entry.bytes;
             }
@@ -468,7 +488,7 @@ impl Cache {
         let is_stored = |entry: &&CachedFile| matches!(entry.state, FileState::Stored);
         CacheStatus {
             files: self.files.values().filter(is_stored).count() as u64,
-            bytes: self.bytes_stored,
+            bytes: self.stored.bytes,
             bytes_max: self.bytes_max,
             busiest: self.busiest(),
             ..self.counts.clone()
@@ -526,7 +546,7 @@ impl Cache {
             .filter(|entry| matches!(entry.state, FileState::Stored));
         assert_eq!(
             stored.map(|entry| entry.bytes).sum::<u64>(),
-            self.bytes_stored,
+            self.stored.bytes,
             "the bytes stored are those of the files"
         );
         let needed = self.files.values().filter(|entry| entry.pins > 0);
@@ -563,189 +583,4 @@ impl Cache {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use muster_proto::{MasterId, TaskId};
-
-    const LINK: LinkId = LinkId(1);
-
-    fn task(n: u64) -> TaskKey {
-        TaskKey {
-            master: MasterId(1),
-            task: TaskId(n),
-        }
-    }
-
-    fn file(n: u8) -> FileRef {
-        FileRef {
-            digest: Digest([n; 32]),
-            bytes: 10,
-        }
-    }
-
-    #[test]
-    fn a_file_that_many_tasks_need_is_fetched_once() {
-        let mut cache = Cache::new(100, []);
-        assert_eq!(
-            cache.request(task(1), file(1), Some(LINK)),
-            InputState::ToFetch
-        );
-        assert_eq!(
-            cache.request(task(2), file(1), Some(LINK)),
-            InputState::Fetching
-        );
-        assert_eq!(
-            cache.finish_fetch(LINK, file(1).digest, FetchResult::Stored),
-            FetchCompletion::Stored(vec![task(1), task(2)])
-        );
-        assert_eq!(
-            cache.request(task(3), file(1), Some(LINK)),
-            InputState::Available
-        );
-        for n in 1..=3 {
-            assert_eq!(cache.pinned_count(), 1);
-            cache.release(task(n), file(1).digest);
-            cache.check();
-        }
-        assert_eq!(cache.pinned_count(), 0);
-        assert!(
-            cache.is_stored(file(1).digest),
-            "it stays until room is needed"
-        );
-    }
-
-    #[test]
-    fn the_least_recently_used_idle_file_goes_first_and_pinned_ones_stay() {
-        let mut cache = Cache::new(20, [file(1), file(2)]);
-        cache.request(task(1), file(1), None);
-        cache.insert_pinned(file(3));
-        cache.check();
-        assert_eq!(cache.evict(), [file(2).digest]);
-        cache.insert_pinned(file(4));
-        assert_eq!(cache.evict(), [], "all that is left is needed");
-        cache.release(task(1), file(1).digest);
-        assert_eq!(cache.evict(), [file(1).digest]);
-        cache.check();
-    }
-
-    #[test]
-    fn a_retained_file_is_neither_evicted_nor_counted_as_needed() {
-        let mut cache = Cache::new(0, []);
-        cache.insert_pinned(file(1));
-        cache.begin_retention(file(1));
-        cache.begin_retention(file(1));
-        cache.unpin(file(1).digest);
-        cache.check();
-        assert_eq!((cache.pinned_count(), cache.bytes_needed()), (0, 0));
-        cache.end_retention(file(1).digest);
-        assert_eq!(cache.evict_all(), [], "one retention is left");
-        assert_eq!(
-            cache.request(task(1), file(1), Some(LINK)),
-            InputState::Available
-        );
-        cache.end_retention(file(1).digest);
-        cache.check();
-        assert_eq!(cache.evict(), [], "a task needs it");
-        cache.release(task(1), file(1).digest);
-        assert_eq!(cache.evict(), [file(1).digest]);
-        cache.check();
-    }
-
-    #[test]
-    fn a_damaged_file_is_fetched_again_only_while_it_is_needed() {
-        let mut cache = Cache::new(100, [file(1), file(2)]);
-        assert_eq!(
-            cache.request(task(1), file(1), Some(LINK)),
-            InputState::Available
-        );
-        assert_eq!(cache.mark_missing(file(1).digest, Some(LINK)), Some(10));
-        assert_eq!(cache.mark_missing(file(2).digest, Some(LINK)), None);
-        cache.check();
-        assert_eq!(
-            cache.request(task(2), file(1), Some(LINK)),
-            InputState::Fetching
-        );
-        assert_eq!(
-            cache.request(task(2), file(2), Some(LINK)),
-            InputState::ToFetch
-        );
-        let told = FetchCompletion::Stored(vec![task(2)]);
-        assert_eq!(
-            cache.finish_fetch(LINK, file(1).digest, FetchResult::Stored),
-            told
-        );
-        cache.check();
-        cache.release(task(1), file(1).digest);
-        cache.release(task(2), file(1).digest);
-        cache.release(task(2), file(2).digest);
-        assert_eq!(cache.pinned_count(), 0);
-        cache.check();
-    }
-
-    #[test]
-    fn a_lost_link_leaves_files_to_the_next_one() {
-        let mut cache = Cache::new(100, []);
-        cache.request(task(1), file(1), Some(LINK));
-        cache.request(task(2), file(2), Some(LINK));
-        cache.disconnect(LINK);
-        assert_eq!(
-            cache.finish_fetch(LINK, file(1).digest, FetchResult::Failed),
-            FetchCompletion::Ignored,
-            "a message of the lost link"
-        );
-        cache.release(task(2), file(2).digest);
-        assert_eq!(cache.reconnect(LinkId(2), |_| true), [file(1)]);
-        assert_eq!(
-            cache.finish_fetch(LinkId(2), file(1).digest, FetchResult::Failed),
-            FetchCompletion::Retry(vec![])
-        );
-        assert_eq!(
-            cache.finish_fetch(LinkId(2), file(1).digest, FetchResult::Failed),
-            FetchCompletion::Retry(vec![])
-        );
-        assert_eq!(
-            cache.finish_fetch(LinkId(2), file(1).digest, FetchResult::Failed),
-            FetchCompletion::Failed(vec![task(1)])
-        );
-        cache.release(task(1), file(1).digest);
-        cache.check();
-        assert_eq!(cache.pinned_count(), 0);
-    }
-
-    #[test]
-    fn tasks_that_went_on_wait_again_when_a_file_stops_streaming() {
-        let mut cache = Cache::new(100, []);
-        cache.request(task(1), file(1), Some(LINK));
-        assert_eq!(cache.start_streaming(file(1).digest), [task(1)]);
-        assert_eq!(
-            cache.request(task(2), file(1), Some(LINK)),
-            InputState::Available
-        );
-        assert_eq!(
-            cache.finish_fetch(LINK, file(1).digest, FetchResult::Failed),
-            FetchCompletion::Retry(vec![task(1), task(2)])
-        );
-        assert_eq!(
-            cache.request(task(3), file(1), Some(LINK)),
-            InputState::Fetching
-        );
-        cache.start_streaming(file(1).digest);
-        assert_eq!(cache.disconnect(LINK), [task(1), task(2), task(3)]);
-        assert_eq!(
-            cache.start_streaming(file(1).digest),
-            [],
-            "it has no source"
-        );
-        assert_eq!(cache.reconnect(LinkId(2), |_| true), [file(1)]);
-        cache.start_streaming(file(1).digest);
-        cache.release(task(2), file(1).digest);
-        assert_eq!(
-            cache.finish_fetch(LinkId(2), file(1).digest, FetchResult::Absent),
-            FetchCompletion::Failed(vec![task(1), task(3)])
-        );
-        cache.release(task(1), file(1).digest);
-        cache.release(task(3), file(1).digest);
-        cache.check();
-        assert_eq!(cache.bytes_of(file(1).digest), None);
-    }
-}
+mod tests;

@@ -1,0 +1,193 @@
+//! Tests of the index of a content store.
+
+use super::*;
+use muster_proto::{MasterId, TaskId};
+
+const LINK: LinkId = LinkId(1);
+
+fn task(n: u64) -> TaskKey {
+    TaskKey {
+        master: MasterId(1),
+        task: TaskId(n),
+    }
+}
+
+fn file(n: u8) -> FileRef {
+    FileRef {
+        digest: Digest([n; 32]),
+        bytes: 10,
+    }
+}
+
+#[test]
+fn a_file_that_many_tasks_need_is_fetched_once() {
+    let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, []);
+    assert_eq!(
+        cache.request(task(1), file(1), Some(LINK)),
+        InputState::ToFetch
+    );
+    assert_eq!(
+        cache.request(task(2), file(1), Some(LINK)),
+        InputState::Fetching
+    );
+    assert_eq!(
+        cache.finish_fetch(LINK, file(1).digest, FetchResult::Stored),
+        FetchCompletion::Stored(vec![task(1), task(2)])
+    );
+    assert_eq!(
+        cache.request(task(3), file(1), Some(LINK)),
+        InputState::Available
+    );
+    for n in 1..=3 {
+        assert_eq!(cache.pinned_count(), 1);
+        cache.release(task(n), file(1).digest);
+        cache.check();
+    }
+    assert_eq!(cache.pinned_count(), 0);
+    assert!(
+        cache.is_stored(file(1).digest),
+        "it stays until room is needed"
+    );
+}
+
+#[test]
+fn the_least_recently_used_idle_file_goes_first_and_pinned_ones_stay() {
+    let mut cache = Cache::new(2 * DISK_BLOCK_BYTES, [file(1), file(2)]);
+    cache.request(task(1), file(1), None);
+    cache.insert_pinned(file(3));
+    cache.check();
+    assert_eq!(cache.evict(), [file(2).digest]);
+    cache.insert_pinned(file(4));
+    assert_eq!(cache.evict(), [], "all that is left is needed");
+    cache.release(task(1), file(1).digest);
+    assert_eq!(cache.evict(), [file(1).digest]);
+    cache.check();
+}
+
+#[test]
+fn a_retained_file_is_neither_evicted_nor_counted_as_needed() {
+    let mut cache = Cache::new(0, []);
+    cache.insert_pinned(file(1));
+    cache.begin_retention(file(1));
+    cache.begin_retention(file(1));
+    cache.unpin(file(1).digest);
+    cache.check();
+    assert_eq!((cache.pinned_count(), cache.bytes_needed()), (0, 0));
+    cache.end_retention(file(1).digest);
+    assert_eq!(cache.evict_all(), [], "one retention is left");
+    assert_eq!(
+        cache.request(task(1), file(1), Some(LINK)),
+        InputState::Available
+    );
+    cache.end_retention(file(1).digest);
+    cache.check();
+    assert_eq!(cache.evict(), [], "a task needs it");
+    cache.release(task(1), file(1).digest);
+    assert_eq!(cache.evict(), [file(1).digest]);
+    cache.check();
+}
+
+#[test]
+fn a_damaged_file_is_fetched_again_only_while_it_is_needed() {
+    let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, [file(1), file(2)]);
+    assert_eq!(
+        cache.request(task(1), file(1), Some(LINK)),
+        InputState::Available
+    );
+    assert_eq!(cache.mark_missing(file(1).digest, Some(LINK)), Some(10));
+    assert_eq!(cache.mark_missing(file(2).digest, Some(LINK)), None);
+    cache.check();
+    assert_eq!(
+        cache.request(task(2), file(1), Some(LINK)),
+        InputState::Fetching
+    );
+    assert_eq!(
+        cache.request(task(2), file(2), Some(LINK)),
+        InputState::ToFetch
+    );
+    let told = FetchCompletion::Stored(vec![task(2)]);
+    assert_eq!(
+        cache.finish_fetch(LINK, file(1).digest, FetchResult::Stored),
+        told
+    );
+    cache.check();
+    cache.release(task(1), file(1).digest);
+    cache.release(task(2), file(1).digest);
+    cache.release(task(2), file(2).digest);
+    assert_eq!(cache.pinned_count(), 0);
+    cache.check();
+}
+
+#[test]
+fn a_lost_link_leaves_files_to_the_next_one() {
+    let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, []);
+    cache.request(task(1), file(1), Some(LINK));
+    cache.request(task(2), file(2), Some(LINK));
+    cache.disconnect(LINK);
+    assert_eq!(
+        cache.finish_fetch(LINK, file(1).digest, FetchResult::Failed),
+        FetchCompletion::Ignored,
+        "a message of the lost link"
+    );
+    cache.release(task(2), file(2).digest);
+    assert_eq!(cache.reconnect(LinkId(2), |_| true), [file(1)]);
+    assert_eq!(
+        cache.finish_fetch(LinkId(2), file(1).digest, FetchResult::Failed),
+        FetchCompletion::Retry(vec![])
+    );
+    assert_eq!(
+        cache.finish_fetch(LinkId(2), file(1).digest, FetchResult::Failed),
+        FetchCompletion::Retry(vec![])
+    );
+    assert_eq!(
+        cache.finish_fetch(LinkId(2), file(1).digest, FetchResult::Failed),
+        FetchCompletion::Failed(vec![task(1)])
+    );
+    cache.release(task(1), file(1).digest);
+    cache.check();
+    assert_eq!(cache.pinned_count(), 0);
+}
+
+#[test]
+fn tasks_that_went_on_wait_again_when_a_file_stops_streaming() {
+    let mut cache = Cache::new(10 * DISK_BLOCK_BYTES, []);
+    cache.request(task(1), file(1), Some(LINK));
+    assert_eq!(cache.start_streaming(file(1).digest), [task(1)]);
+    assert_eq!(
+        cache.request(task(2), file(1), Some(LINK)),
+        InputState::Available
+    );
+    assert_eq!(
+        cache.finish_fetch(LINK, file(1).digest, FetchResult::Failed),
+        FetchCompletion::Retry(vec![task(1), task(2)])
+    );
+    assert_eq!(
+        cache.request(task(3), file(1), Some(LINK)),
+        InputState::Fetching
+    );
+    cache.start_streaming(file(1).digest);
+    assert_eq!(cache.disconnect(LINK), [task(1), task(2), task(3)]);
+    assert_eq!(
+        cache.start_streaming(file(1).digest),
+        [],
+        "it has no source"
+    );
+    assert_eq!(cache.reconnect(LinkId(2), |_| true), [file(1)]);
+    cache.start_streaming(file(1).digest);
+    cache.release(task(2), file(1).digest);
+    assert_eq!(
+        cache.finish_fetch(LinkId(2), file(1).digest, FetchResult::Absent),
+        FetchCompletion::Failed(vec![task(1), task(3)])
+    );
+    cache.release(task(1), file(1).digest);
+    cache.release(task(3), file(1).digest);
+    cache.check();
+    assert_eq!(cache.bytes_of(file(1).digest), None);
+}
+
+#[test]
+fn each_small_file_counts_as_a_block_of_the_disk() {
+    let mut cache = Cache::new(3 * DISK_BLOCK_BYTES + 100, (1..=50).map(file));
+    assert_eq!(cache.evict().len(), 47);
+    assert_eq!((cache.status().files, cache.status().bytes), (3, 30));
+}
