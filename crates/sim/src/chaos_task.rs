@@ -1,6 +1,8 @@
 //! The tasks of chaos tests: their run time, failures and outputs are encoded in their arguments.
 
-use muster_proto::outcome::{CapturedStream, Failure, ResourceUsage, ReturnedFile, RunResult};
+use muster_proto::outcome::{
+    CapturedStream, Failure, Resource, ResourceUsage, ReturnedFile, RunResult,
+};
 use muster_proto::task::{Argv, FileRef, InvalidArgv, OutputLocation};
 use muster_proto::{AttemptId, Digest, RelPath, Span};
 
@@ -18,6 +20,8 @@ pub struct ChaosTask {
     pub failure_permille: u64,
     /// The number of files that it writes.
     pub outputs: u64,
+    /// The memory that it takes. A run with a lower limit fails.
+    pub memory_bytes: u64,
 }
 
 impl ChaosTask {
@@ -31,6 +35,7 @@ impl ChaosTask {
             self.run_time_us,
             self.failure_permille,
             self.outputs,
+            self.memory_bytes,
         ];
         let words: Vec<String> = std::iter::once("play".to_owned())
             .chain(numbers.map(|n| n.to_string()))
@@ -51,6 +56,7 @@ impl ChaosTask {
             run_time_us: number(),
             failure_permille: number(),
             outputs: number(),
+            memory_bytes: number(),
         }
     }
 
@@ -77,8 +83,15 @@ pub(crate) fn run_result(run_spec: &RunSpec, worker: &str) -> RunResult {
     let attempt = run_spec.attempt;
     let chance = attempt_seed(&play, attempt);
     let wall = run_time(run_spec);
+    let limit = run_spec.resources.memory_bytes;
     let result = if run_spec.time_limit == Some(wall) {
         Err(Failure::TimeLimit)
+    } else if (1..play.memory_bytes).contains(&limit) {
+        Err(Failure::Exhausted {
+            resource: Resource::Memory,
+            measured: play.memory_bytes,
+            limit,
+        })
     } else if Rng::new(chance).permille(play.failure_permille) {
         Err(Failure::Exit(1))
     } else {
@@ -91,7 +104,7 @@ pub(crate) fn run_result(run_spec: &RunSpec, worker: &str) -> RunResult {
         measured: ResourceUsage {
             wall,
             cpu: wall,
-            rss_bytes_max: 1 << 20,
+            rss_bytes_max: play.memory_bytes,
             ..ResourceUsage::default()
         },
         stdout: CapturedStream {

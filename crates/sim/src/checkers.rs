@@ -15,6 +15,7 @@ mod conservation;
 mod durable;
 mod fairness;
 mod given_up;
+mod identity;
 mod leases;
 mod ledger;
 
@@ -27,6 +28,7 @@ pub use conservation::TaskCountChecker;
 pub use durable::DurabilityChecker;
 pub use fairness::{FairnessChecker, Share};
 pub use given_up::GivenUpChecker;
+pub use identity::IdentityChecker;
 pub use leases::LeaseChecker;
 pub use ledger::OutcomeChecker;
 
@@ -84,6 +86,7 @@ pub struct Checkers {
     leases: LeaseChecker,
     durable: DurabilityChecker,
     given_up: GivenUpChecker,
+    identity: IdentityChecker,
     /// The shares of masters that contend for a foreman, in worlds where they do.
     pub fairness: Option<FairnessChecker>,
     /// The violations found, oldest first.
@@ -102,6 +105,7 @@ impl Checkers {
             given_up: GivenUpChecker::new(&actors),
             ledger: OutcomeChecker::new(actors),
             conservation: TaskCountChecker::default(),
+            identity: IdentityChecker::default(),
             fairness: None,
             violations: Vec::new(),
         }
@@ -122,6 +126,7 @@ impl Observer for Checkers {
             findings.add(checker, description.clone(), Vec::new());
         }
         self.ledger.observe(observation, &mut findings);
+        self.identity.observe(observation, &mut findings);
         self.cache.observe(observation, &mut findings);
         self.cancel.observe(observation, &mut findings);
         self.capacity.observe(observation, &mut findings);

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use muster_proto::allocation::{self, AllocationMode};
 use muster_proto::task::{
     Algorithm, Command, Dependency, DependencyKind, InputFile, InputKind, OutputFile,
     OutputLocation, OutputNeed, Policy, ReturnWhen, SECOND_RUNS, TaskBody, Template,
@@ -286,7 +287,7 @@ impl TopologyBuilder {
         let failure_permille = *rng.pick(&[0, 0, 100, 500]);
         let template = Template {
             command: Command::Exec(Argv::new(&["play"]).unwrap_or_default()),
-            environment: draw_environment(&mut Rng::new(self.tasks_made).fork(3)),
+            environment: draw_environment(self.tasks_made),
             inputs: draw_inputs(rng, "t"),
             outputs: (0..outputs).map(optional_output).collect(),
             resources: draw_request(rng, largest),
@@ -310,8 +311,14 @@ impl TopologyBuilder {
                 run_time_us: rng.between(slow / 10, slow + slow / 2),
                 failure_permille,
                 outputs,
+                memory_bytes: draw_memory(&mut Rng::new(self.tasks_made).fork(4)),
             };
-            let tries = 1 + u64::from(template.policy.retries);
+            let second_tries = if play.memory_bytes > USUAL_MEMORY_BYTES {
+                3
+            } else {
+                0
+            };
+            let tries = 1 + u64::from(template.policy.retries) + second_tries;
             self.total_work += Span(2 * play.run_time_us * tries);
             self.longest_run = self.longest_run.max(Span(play.run_time_us));
             let mut inputs = draw_inputs(rng, "b");
@@ -327,12 +334,32 @@ impl TopologyBuilder {
     }
 }
 
-/// Slow tasks of some submits run a second time instead of being aborted.
-fn draw_environment(rng: &mut Rng) -> Vec<(String, String)> {
-    let has_second_runs = rng.permille(500);
-    let variable = has_second_runs.then(|| (SECOND_RUNS.to_owned(), "1".to_owned()));
-    variable.into_iter().collect()
+/// Draws the environment of a submit, which no other has. Some submits have speculative execution,
+/// and some an allocation by their category.
+fn draw_environment(submit: u64) -> Vec<(String, String)> {
+    let mut rng = Rng::new(submit).fork(3);
+    let mut environment = vec![("SUBMIT".to_owned(), submit.to_string())];
+    if rng.permille(500) {
+        environment.push((SECOND_RUNS.to_owned(), "1".to_owned()));
+    }
+    if rng.permille(500) {
+        let (_, mode) = *rng.pick(&AllocationMode::ALL);
+        environment.push((allocation::VARIABLE.to_owned(), mode.to_owned()));
+    }
+    environment
 }
+
+/// Draws the memory of a task. Some exceed their request or allocation, and get a second try.
+fn draw_memory(rng: &mut Rng) -> u64 {
+    if rng.permille(100) {
+        3 << 29
+    } else {
+        USUAL_MEMORY_BYTES
+    }
+}
+
+/// The memory of most tasks.
+const USUAL_MEMORY_BYTES: u64 = 400 << 20;
 
 /// Makes some tasks wait for earlier ones. The user puts tasks that exist in the place of these numbers.
 fn draw_dependency(rng: &mut Rng) -> Option<InputFile> {

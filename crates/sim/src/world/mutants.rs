@@ -55,11 +55,13 @@ pub enum Mutant {
     BlameForDisk,
     /// Of two processes with one name, the newer connection always closes the older one.
     PushOffNamesake,
+    /// Workers get different templates under one number.
+    ReuseTemplateNumbers,
 }
 
 impl Mutant {
     /// Every mutant.
-    pub const ALL: [Mutant; 20] = [
+    pub const ALL: [Mutant; 21] = [
         Mutant::AckBeforeDurable,
         Mutant::AckBeforeSpooled,
         Mutant::DropRecord,
@@ -80,6 +82,7 @@ impl Mutant {
         Mutant::BlameForHost,
         Mutant::BlameForDisk,
         Mutant::PushOffNamesake,
+        Mutant::ReuseTemplateNumbers,
     ];
 }
 
@@ -140,6 +143,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             }
             (Some(Mutant::IgnoreCancel), Frame::Cancel(_)) => {
                 (self.role_of(to) != Role::Worker).then_some(frame)
+            }
+            (Some(Mutant::ReuseTemplateNumbers), Frame::Assign(assign))
+                if self.role_of(to) == Role::Worker =>
+            {
+                let defined = assign.templates.iter_mut().map(|(number, _)| number);
+                let used = assign.tasks.iter_mut().map(|task| &mut task.template);
+                defined.chain(used).for_each(|number| number.0 = u32::MAX);
+                Some(frame)
             }
             (Some(Mutant::IgnoreInventory), Frame::Inventory(inventory)) => {
                 inventory.held.clear();

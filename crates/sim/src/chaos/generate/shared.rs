@@ -79,6 +79,7 @@ impl TopologyBuilder {
                 run_time_us,
                 failure_permille: 0,
                 outputs: 0,
+                memory_bytes: 1 << 20,
             };
             self.total_work += Span(2 * run_time_us);
             TaskBody {

@@ -112,6 +112,11 @@ fn two_processes_of_one_name_that_push_each_other_off_are_caught() {
     caught(Mutant::PushOffNamesake, 40, &by);
 }
 
+#[test]
+fn running_a_task_by_the_template_of_another_submit_is_caught() {
+    caught(Mutant::ReuseTemplateNumbers, 5, &["submitted"]);
+}
+
 /// Runs seeds with `mutant` until the expected checker catches it; the same seed without the mutant passes.
 fn caught(mutant: Mutant, seeds_max: u64, by: &[&str]) {
     let mutated = Profile {
