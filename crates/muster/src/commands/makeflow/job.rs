@@ -97,7 +97,12 @@ impl Engine<'_> {
                 let program = match is_local {
                     true => {
                         let program = std::env::current_exe().map_err(SystemError)?;
-                        vec![program.display().to_string(), "makeflow".to_owned()]
+                        let mut words = vec![program.display().to_string()];
+                        // The copy at a worker is the subcommand by its name.
+                        if !program.ends_with("makeflow") {
+                            words.push("makeflow".to_owned());
+                        }
+                        words
                     }
                     false => vec!["./makeflow".to_owned()],
                 };
