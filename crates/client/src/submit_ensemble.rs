@@ -41,7 +41,8 @@ pub async fn submit_ensemble(
     submit_windowed(client, ensemble, stop, submitted, all.subscribe()).await
 }
 
-/// Like [`submit_ensemble`], but a part waits until its first row is below `window_end`.
+/// Like [`submit_ensemble`], but a part waits until its first row is below `window_end`. No part
+/// has more rows than the first window.
 ///
 /// # Errors
 /// See [`submit_ensemble`].
@@ -52,6 +53,7 @@ pub async fn submit_windowed(
     submitted: mpsc::Sender<SubmittedPart>,
     mut window_end: watch::Receiver<u64>,
 ) -> Result<(), CommandError> {
+    let part_rows_max = (*window_end.borrow()).clamp(1, BATCH_MAX as u64);
     let mut sender = FileSender::new(client);
     let mut input_files = InputFiles::with_hash_cache().with_site_data(client.data_finder());
     let template = loop {
@@ -73,7 +75,9 @@ pub async fn submit_windowed(
             },
         }
     };
-    let mut rows = 0..ensemble.unsubmitted_count().min(FIRST_PART_ROWS);
+    let mut rows = 0..ensemble
+        .unsubmitted_count()
+        .min(FIRST_PART_ROWS.min(part_rows_max));
     let mut preparing = prepare(ensemble, input_files, rows.clone());
     while !rows.is_empty() {
         let has_room = async { window_end.wait_for(|end| rows.start < *end).await.is_ok() };
@@ -85,7 +89,7 @@ pub async fn submit_windowed(
             return Ok(());
         };
         let prepared = prepared?;
-        let rows_max = ((rows.end - rows.start) * 2).min(BATCH_MAX as u64);
+        let rows_max = ((rows.end - rows.start) * 2).min(part_rows_max);
         let next = rows.end
             ..ensemble
                 .unsubmitted_count()

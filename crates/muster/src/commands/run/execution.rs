@@ -118,6 +118,7 @@ impl Execution<'_> {
     /// A file cannot be read or written, or the master is gone for good.
     pub async fn run(&mut self, interrupt: &mut Interrupt) -> Result<Completion, CommandError> {
         let (client, ensemble) = (self.client, Arc::clone(&self.ensemble));
+        self.fit_window().await?;
         let (sender, mut fed) = mpsc::channel(SUBMITTED_PARTS_MAX);
         let stop = watch::Sender::new(false);
         let feeding = submit_windowed(
@@ -172,20 +173,23 @@ impl Execution<'_> {
                 () = interrupt.received() => {}
             }
         }
-        let is_silent = self.progress.is_silent();
-        let hint = async {
-            sleep(EXIT_HINT_DELAY).await;
-            if !is_silent {
-                eprintln!(" waiting for the running tasks to exit; Ctrl-C again kills them");
-            }
-            std::future::pending::<()>().await;
-        };
+        let hint = exit_hint(&self.progress);
         tokio::select! {
             result = self.cancel_rest() => result?,
             () = interrupt.received() => {}
             () = hint => {}
         }
         end
+    }
+
+    /// Adapts the window to the limits of a running master.
+    async fn fit_window(&mut self) -> Result<(), CommandError> {
+        if self.master_use == MasterUse::Shared {
+            self.window
+                .fit_master(self.client, self.ensemble.unsubmitted_count())
+                .await?;
+        }
+        Ok(())
     }
 
     /// Notes which tasks were submitted, and which cannot be.
@@ -440,6 +444,18 @@ impl Execution<'_> {
             self.window.update_slots(&status);
             self.tally.update_status(status);
         }
+    }
+}
+
+/// Says after a moment that running tasks are waited for. Never completes.
+fn exit_hint(progress: &Progress) -> impl Future<Output = ()> + use<> {
+    let is_silent = progress.is_silent();
+    async move {
+        sleep(EXIT_HINT_DELAY).await;
+        if !is_silent {
+            eprintln!(" waiting for the running tasks to exit; Ctrl-C again kills them");
+        }
+        std::future::pending::<()>().await;
     }
 }
 

@@ -2,7 +2,8 @@
 //! size of the ensemble.
 
 use muster_client::ensemble::Ensemble;
-use muster_proto::wire::StatusReply;
+use muster_client::{Client, ClientError};
+use muster_proto::wire::{QueueSize, StatusReply, SubmitRefusal};
 use tokio::sync::watch;
 
 /// A sliding window over the rows of an ensemble. Each ended task admits one more row, so a slow
@@ -13,6 +14,10 @@ pub struct Window {
     reserve: u64,
     /// The slots of the master's workers, as last reported.
     slots: u64,
+    /// The length of a command line.
+    command_bytes: u64,
+    /// Whether the limits of the master have made it smaller. It then does not grow.
+    is_capped: bool,
     end: watch::Sender<u64>,
 }
 
@@ -25,8 +30,32 @@ impl Window {
         Window {
             reserve,
             slots: 0,
+            command_bytes: command_bytes as u64,
+            is_capped: false,
             end: watch::Sender::new(reserve),
         }
+    }
+
+    /// Shrinks the window of `total` tasks until the master has room for it.
+    ///
+    /// # Errors
+    /// The master cannot be reached.
+    pub async fn fit_master(&mut self, client: &Client, total: u64) -> Result<(), ClientError> {
+        while self.reserve > 1 {
+            // The last part may reach beyond the window by the window's size.
+            let tasks = total.min(2 * self.reserve);
+            let size = QueueSize::of(tasks, tasks * (self.command_bytes + FILE_LIST_BYTES));
+            match client.check_room(size).await {
+                Err(ClientError::SubmitRefused(
+                    SubmitRefusal::TooManyTasks(_) | SubmitRefusal::TooManyBytes(_),
+                )) => {}
+                checked => return checked.map(drop),
+            }
+            self.reserve /= 2;
+            self.is_capped = true;
+            self.advance(0);
+        }
+        Ok(())
     }
 
     /// Subscribes to the number of rows that may be submitted.
@@ -47,6 +76,9 @@ impl Window {
 
     /// Makes room for all slots of a large federation.
     pub fn update_slots(&mut self, status: &StatusReply) {
+        if self.is_capped {
+            return;
+        }
         let children = status.links.iter().filter(|link| link.is_below);
         self.slots = children.map(|link| u64::from(link.slots)).sum();
     }
@@ -60,3 +92,5 @@ const RESERVE_MIN: u64 = 2_000;
 const COMMAND_BYTES_MAX: u64 = 32 << 20;
 /// One task runs, and one is prefetched.
 const TASKS_PER_SLOT: u64 = 2;
+/// An allowance for the descriptions of a task's own inputs and outputs.
+const FILE_LIST_BYTES: u64 = 512;
