@@ -9,6 +9,8 @@ from pathlib import Path
 import muster
 import pytest
 from muster import Federation
+from muster._files import CallFiles
+from muster._sandboxed import run_with_files
 
 
 def numbers(last: int) -> str:
@@ -50,3 +52,9 @@ def test_each_pattern_has_its_own_destination(federation: Federation) -> None:
     command = "mkdir -p d/e; cp lr* d/e/x.a; cp lr* d/y.b"
     federation.map(command, n=[1], inputs=["lr={n}"], outputs={"d/**/*.a": "first", "d/*.b": "second"}).check()
     assert Path("first/e/x.a").read_text() == Path("second/y.b").read_text() == "x"
+
+
+def test_a_call_on_this_host_returns_matches_at_any_depth() -> None:
+    files = CallFiles(inputs=[], outputs={"out/**/stats": os.path.abspath("got")}, env={})
+    run_with_files(files, False, os.system, "mkdir -p out/a/b; echo 1 > out/stats; echo 2 > out/a/b/stats; ln -s a out/link")
+    assert {str(path): path.read_text() for path in Path("got").rglob("stats")} == {"got/stats": "1\n", "got/a/b/stats": "2\n"}

@@ -1,0 +1,83 @@
+//! Results come back to the right place, or the user is told.
+
+use std::fs;
+
+use crate::fixture::{Fixture, sh};
+use crate::wait::SOON;
+
+#[test]
+fn patterns_match_in_directories_and_follow_no_link() {
+    let fixture = Fixture::new();
+    let script = sh(
+        "ls out; mkdir -p out/a out/b/c hidden; echo 1 > out/a/stats; echo 2 > out/b/c/stats; \
+         echo 3 > out/b/c/x.log; echo 4 > y.log; echo 5 > hidden/stats; \
+         ln -s ../hidden out/link; ln -s . out/loop",
+    );
+    let line = format!("run -q --output out/*/stats --output-on-success **/*.log -- {script}");
+    let ran = fixture.run(line, SOON).ended_with(0);
+    assert_eq!(ran.stdout + &ran.stderr, "");
+    assert_eq!(
+        ["out/a/stats", "out/b/c/x.log", "y.log"].map(|name| fixture.read(name)),
+        ["1\n", "3\n", "4\n"]
+    );
+    for name in ["out/b/c/stats", "out/link", "out/loop"] {
+        assert!(!fixture.work().join(name).exists(), "{name}");
+    }
+}
+
+#[test]
+fn only_a_pattern_without_a_match_in_any_task_gives_a_warning() {
+    for (command, argument, arguments) in [
+        ("run -q", "{}", "::: 1 2 3"),
+        ("run -q --in-place", "{}", "::: 1 2 3"),
+        ("exec --sandbox", "2", ""),
+    ] {
+        let fixture = Fixture::new();
+        let script = sh(&format!("[ {argument} != 2 ] || mkdir -p out/a/empty2"));
+        let line = format!(
+            "{command} --output out/*/empty{argument} --output **/*.none -- {script} {arguments}"
+        );
+        let ran = fixture.run(line, SOON).ended_with(0);
+        assert_eq!(
+            ran.stderr, " warning: the output pattern '**/*.none' matched nothing in any task\n",
+            "{command}"
+        );
+    }
+}
+
+#[test]
+fn results_go_beside_inputs_from_other_directories() {
+    let fixture = Fixture::new();
+    for name in ["one", "two"] {
+        fs::create_dir(fixture.path(name)).unwrap();
+        fs::write(fixture.path(name).join("a.txt"), name).unwrap();
+    }
+    let absolute = fixture.path("one/a.txt");
+    let line = "run -q --output copy --output-dir {//} -- cp {} copy ::: ../two/a.txt";
+    fixture
+        .run(format!("{line} {}", absolute.display()), SOON)
+        .ended_with(0);
+    assert_eq!(fixture.read("../one/copy"), "one");
+    assert_eq!(fixture.read("../two/copy"), "two");
+}
+
+#[test]
+fn paths_and_names_of_inputs_may_contain_equals_signs() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.work().join("lr=1")).unwrap();
+    fixture.write("lr=1/conf", "abc");
+    fixture.write("lr", "another file");
+    fs::copy("/bin/cat", fixture.work().join("lr=1/cat")).unwrap();
+    for (line, wanted) in [
+        ("--input lr={}/conf -- sh -c 'cat */conf'", "abc"),
+        ("--input lr={}/conf=n={} -- cat n={}", "abc"),
+        ("--piece lr={}/conf:1-2 -- sh -c 'cat */conf'", "bc"),
+        ("--piece lr=1/conf:0-0=n=1 -- cat n={}", "a"),
+        ("--env A={} -- lr=1/cat lr={}/conf", "abc"),
+    ] {
+        let ran = fixture
+            .run(format!("run -q {line} ::: 1"), SOON)
+            .ended_with(0);
+        assert_eq!(ran.stdout, wanted, "{line}");
+    }
+}
