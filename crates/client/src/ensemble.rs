@@ -111,7 +111,7 @@ struct OutputOption {
 pub struct Prepared<T> {
     /// The tasks, or the template.
     pub value: T,
-    /// Files that were not returned before, and their paths.
+    /// Their files, and the paths of these.
     pub files: Vec<(Digest, PathBuf)>,
     /// URLs from which sites can fetch some of these files.
     pub source_urls: Vec<(FileRef, SourceUrl)>,

@@ -4,9 +4,10 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_proto::limits::BATCH_MAX;
+use muster_proto::limits::{BATCH_MAX, UNNEEDED_GRACE};
 use muster_proto::task::Template;
-use muster_proto::{Digest, TaskId};
+use muster_proto::{Digest, Span, TaskId};
+use muster_transport::clock::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
@@ -69,7 +70,7 @@ pub async fn submit_windowed(
             Some(sent) => match sent? {
                 None => {
                     input_files = files;
-                    break template.value;
+                    break template;
                 }
                 Some(changed) => input_files = copy_changed(files, changed).await?,
             },
@@ -78,6 +79,8 @@ pub async fn submit_windowed(
     let mut rows = 0..ensemble
         .unsubmitted_count()
         .min(FIRST_PART_ROWS.min(part_rows_max));
+    let clock = Clock::start();
+    let mut template_sent = clock.now();
     let mut preparing = prepare(ensemble, input_files, rows.clone());
     while !rows.is_empty() {
         let has_room = async { window_end.wait_for(|end| rows.start < *end).await.is_ok() };
@@ -108,7 +111,11 @@ pub async fn submit_windowed(
             preparing = prepare(ensemble, files, rows.clone());
             continue;
         }
-        for part in submit_part(client, &template, prepared.value).await? {
+        if clock.now().since(template_sent) > TEMPLATE_CHECK_INTERVAL {
+            template_sent = clock.now();
+            client.put_files(&template.files).await?;
+        }
+        for part in submit_part(client, &template.value, prepared.value).await? {
             // A receiver that is gone has set `stop` as well.
             let _sent = submitted.send(part).await;
         }
@@ -256,3 +263,7 @@ pub const SUBMITTED_PARTS_MAX: usize = 64;
 
 /// Files of one ensemble that may change while they are sent.
 const CHANGES_MAX: u32 = 1_000;
+
+/// The time after which the common files are offered again. A master deletes them if the connection
+/// is cut and all submitted tasks have ended.
+const TEMPLATE_CHECK_INTERVAL: Span = Span(UNNEEDED_GRACE.0 / 2);

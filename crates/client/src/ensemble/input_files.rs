@@ -17,7 +17,8 @@ use crate::client::DataFinder;
 use crate::dirs;
 use crate::url_inputs::UrlInputs;
 
-/// The input files of an ensemble. Each is hashed once unless it changes, and returned once to be sent.
+/// The input files of an ensemble. Each is hashed once unless it changes, and returned to be sent once for each
+/// part that needs it: the master deletes files when the tasks of earlier parts have ended.
 #[derive(Debug, Default)]
 pub struct InputFiles {
     digests: DiskHashCache,
@@ -119,16 +120,13 @@ impl InputFiles {
         if let Some(hashed) = self.hashed.get(path)
             && hashed.stamp == stamp
         {
-            return Ok(hashed.file);
+            return Ok(self.hand_out(hashed.file, path));
         }
         if !metadata.is_file() {
             return Err(io::Error::other("it is no regular file"));
         }
         let (digest, bytes) = self.digests.hash(path)?;
-        let file = FileRef { digest, bytes };
-        if self.handed_out.insert(file.digest) {
-            self.files.push((file.digest, path.to_owned()));
-        }
+        let file = self.hand_out(FileRef { digest, bytes }, path);
         if self.hashed.len() >= HASHED_FILES_MAX {
             self.hashed.clear();
         }
@@ -150,10 +148,15 @@ impl InputFiles {
             none => none.insert(UrlInputs::new(self.generated.create_dir("urls")?)),
         };
         let fetched = url_inputs.fetch(url)?;
-        if self.handed_out.insert(fetched.file.digest) {
-            self.files.push((fetched.file.digest, fetched.path));
+        Ok(self.hand_out(fetched.file, &fetched.path))
+    }
+
+    /// Adds a file to those of the present part, and returns it.
+    fn hand_out(&mut self, file: FileRef, path: &Path) -> FileRef {
+        if self.handed_out.insert(file.digest) {
+            self.files.push((file.digest, path.to_owned()));
         }
-        Ok(fetched.file)
+        file
     }
 
     /// Adds a piece of a file, from the first to the last byte of `range`.
@@ -168,6 +171,7 @@ impl InputFiles {
 
     /// Returns the files added since the last call.
     pub(super) fn take_files(&mut self) -> Vec<(Digest, PathBuf)> {
+        self.handed_out.clear();
         std::mem::take(&mut self.files)
     }
 
