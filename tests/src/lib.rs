@@ -69,6 +69,10 @@ mod proc;
 #[cfg(test)]
 mod reports;
 #[cfg(test)]
+mod restores;
+#[cfg(test)]
+mod result_files;
+#[cfg(test)]
 mod rng;
 #[cfg(test)]
 mod same_as_here;
@@ -79,11 +83,15 @@ mod sim_vs_real;
 #[cfg(test)]
 mod simulated;
 #[cfg(test)]
+mod size_limits;
+#[cfg(test)]
 mod task_records;
 #[cfg(test)]
 mod topologies;
 #[cfg(test)]
 mod wait;
+#[cfg(test)]
+mod waits;
 #[cfg(test)]
 mod web;
 #[cfg(test)]

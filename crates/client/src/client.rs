@@ -47,6 +47,7 @@ pub use error::ClientError;
 pub use muster_proto::task_set::TaskRange;
 pub use muster_transfer::host_share::ShareDir;
 pub use receive_files::DownloadTarget;
+pub use task_states::taken_check_interval;
 pub use write_files::ResultFile;
 
 use files::FileTransfers;

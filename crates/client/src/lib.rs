@@ -39,7 +39,7 @@ pub mod work_queue;
 
 pub use client::{
     Client, ClientError, ClientOptions, DownloadTarget, OutcomeStream, ResultFile, ShareDir,
-    TaskRange, to_ranges,
+    TaskRange, taken_check_interval, to_ranges,
 };
 pub use embedded_master::{EmbeddedMaster, EmbeddedMasterOptions};
 pub use file_error::FileError;

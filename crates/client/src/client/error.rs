@@ -67,6 +67,12 @@ pub enum ClientError {
         /// The last of the lost tasks.
         task: TaskId,
     },
+    /// Another command has taken the outcome of a task, so it will not come.
+    #[error("another command, such as `muster wait`, has taken the result of task {}", task.0)]
+    ResultTaken {
+        /// The task.
+        task: TaskId,
+    },
     /// A task and its template exceed a frame. Long arguments belong into files.
     #[error("a task of {bytes} bytes; the limit is {BODY_BYTES_MAX} with its template")]
     TooLarge {
@@ -109,6 +115,7 @@ impl Diagnostic for ClientError {
             ClientError::Version { .. } => "MU0303",
             ClientError::SubmitRefused(_) => "MU0304",
             ClientError::TasksLost { .. } => "MU0319",
+            ClientError::ResultTaken { .. } => "MU0320",
             ClientError::TooLarge { .. } => "MU0305",
             ClientError::File { .. } => "MU0102",
             ClientError::InputChanged { .. } => "MU0306",
@@ -126,6 +133,7 @@ impl Diagnostic for ClientError {
             ClientError::Version { .. } => ExitCode::VersionMismatch,
             ClientError::SubmitRefused(_)
             | ClientError::TasksLost { .. }
+            | ClientError::ResultTaken { .. }
             | ClientError::NotAllowed(_)
             | ClientError::TooLarge { .. }
             | ClientError::File { .. }

@@ -1,5 +1,7 @@
 //! Asks a master which tasks exist, and what their states are.
 
+use std::time::Duration;
+
 use muster_proto::TaskId;
 use muster_proto::numbering::{IssuedRange, Numbering, TaskIdentity};
 use muster_proto::task_record::TaskState;
@@ -7,9 +9,10 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange,
 };
+use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
 use super::session::ReplySender;
-use super::{Client, ClientError, TaskRange};
+use super::{Client, ClientError, OutcomeStream, TaskRange};
 
 impl Client {
     /// Returns the task numbers that the master has issued.
@@ -122,6 +125,28 @@ impl Client {
         Ok(states)
     }
 
+    /// Returns those of the `awaited` tasks whose outcomes another command has taken, so that they
+    /// never come. It finds none while outcomes wait in `stream`, or while the master is away.
+    ///
+    /// # Errors
+    /// The master refuses, or is gone for good.
+    pub async fn find_taken(
+        &self,
+        stream: &OutcomeStream,
+        awaited: &TaskSet,
+    ) -> Result<TaskSet, ClientError> {
+        let states = timeout(TAKEN_CHECK_TIMEOUT, self.durable_states(awaited)).await;
+        // Outcomes that were sent before the reply have arrived before it.
+        let states = states
+            .unwrap_or(Ok(None))?
+            .filter(|_| stream.receiver.is_empty());
+        let taken = states
+            .into_iter()
+            .flatten()
+            .filter(|found| found.state != KnownState::Open && !found.is_undelivered);
+        Ok(taken.map(|found| found.range).collect())
+    }
+
     async fn queue_info(&self) -> Result<QueueInfo, ClientError> {
         if let Some(info) = self
             .request(DescribeQueue {}.into(), ReplySender::Queue)
@@ -157,3 +182,14 @@ fn known_state(state: TaskState) -> KnownState {
         TaskState::Cancelled => KnownState::Cancelled,
     }
 }
+
+/// Returns the timer for [`Client::find_taken`].
+pub fn taken_check_interval() -> Interval {
+    let mut timer = interval(Duration::from_secs(5));
+    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    timer.reset();
+    timer
+}
+
+/// The longest that this check holds up the outcomes of its caller.
+const TAKEN_CHECK_TIMEOUT: Duration = Duration::from_secs(2);

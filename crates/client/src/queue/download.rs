@@ -72,6 +72,7 @@ impl Downloader {
                     | ClientError::Version { .. }
                     | ClientError::NotAllowed(_)
                     | ClientError::TasksLost { .. }
+                    | ClientError::ResultTaken { .. }
                     | ClientError::SubmitRefused(_)
                     | ClientError::TooLarge { .. }
                     | ClientError::InputChanged { .. } => return Err(error),

@@ -22,7 +22,7 @@ use super::{
     PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, ReplySender,
 };
 use crate::url_inputs::UrlInputs;
-use crate::{Client, ClientError, MasterUse, OutcomeStream, to_ranges};
+use crate::{Client, ClientError, MasterUse, OutcomeStream, taken_check_interval, to_ranges};
 
 /// A connected queue.
 pub(super) struct QueueSession<'a> {
@@ -286,6 +286,7 @@ impl QueueSession<'_> {
         // An outcome may arrive before its task is registered here.
         let mut unmatched: Vec<Outcome> = Vec::new();
         let mut watched = Vec::new();
+        let mut look_for_taken = taken_check_interval();
         loop {
             let mut are_all_sent = false;
             tokio::select! {
@@ -293,6 +294,12 @@ impl QueueSession<'_> {
                     let (outcomes, open) = outcomes?;
                     are_all_sent = open == 0;
                     unmatched.extend(outcomes);
+                }
+                _ = look_for_taken.tick(), if self.master_use == MasterUse::Shared => {
+                    if let Some(stream) = &stream {
+                        let awaited = self.state.open_tasks(None).into_iter().collect();
+                        self.state.end_taken(&self.client.find_taken(stream, &awaited).await?);
+                    }
                 }
                 () = self.state.tasks_registered.notified() => {
                     if self.master_use == MasterUse::Shared {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::task::{TaskBody, Template};
+use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{DrainChange, DrainWindow, StatusReply};
 use muster_proto::{Digest, TaskId};
 use muster_transport::clock::wall_ms;
@@ -245,6 +246,16 @@ impl QueueState {
         drop(state);
         for number in numbers {
             self.fail_task(number, "delivered", String::new());
+        }
+    }
+
+    /// Ends tasks whose outcomes another command has taken.
+    pub(super) fn end_taken(&self, taken: &TaskSet) {
+        for task in taken.ranges().flat_map(tasks_of) {
+            let number = self.lock().numbers.remove(&task);
+            if let Some(number) = number {
+                self.fail_task(number, "delivered", String::new());
+            }
         }
     }
 

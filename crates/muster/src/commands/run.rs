@@ -31,6 +31,7 @@ use muster_client::scratch::{Cleanup, Scratch, command_scratch};
 use muster_client::submit_ensemble::SubmittedPart;
 use muster_client::{Client, MasterUse, dirs};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::task_set::TaskSet;
 use muster_proto::{Span, TaskId};
 use muster_report::amounts::counted;
 use muster_transport::clock::Clock;
@@ -247,6 +248,7 @@ async fn execute(
         progress: args.progress(clock),
         tally: Tally::new(total),
         rows: TaskRows::default(),
+        received: TaskSet::default(),
         waiting_hint: args.waiting_hint(),
     };
     for part in taken_up {

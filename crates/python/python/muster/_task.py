@@ -428,6 +428,7 @@ def sentence(outcome: Outcome) -> str | None:
         "bad_archive": f"has an input that cannot be unpacked: {detail}",
         "cancelled": "was cancelled",
         "dependency": f"did not run, because {detail} ended otherwise than it needs",
+        "delivered": "has ended, and another command has taken its result",
         "refused": f"was not taken: {detail}",
         "not_brought": f"has an output that could not be written here: {detail}",
     }.get(outcome.kind, f"ended as {outcome.kind}")

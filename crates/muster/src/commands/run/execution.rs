@@ -12,9 +12,12 @@ use muster_client::left_results::RecoveredResults;
 use muster_client::result_places::ResultPlaces;
 use muster_client::sandbox_path::local_path;
 use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart, submit_windowed};
-use muster_client::{Client, MasterUse, OutcomeStream, StreamContents};
+use muster_client::{
+    Client, ClientError, MasterUse, OutcomeStream, StreamContents, taken_check_interval,
+};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
+use muster_proto::task_set::TaskSet;
 use muster_proto::wire::ExplainSubject;
 use muster_proto::{Span, TaskId};
 use muster_report::escape::escape_control;
@@ -72,6 +75,8 @@ pub struct Execution<'a> {
     pub tally: Tally,
     /// The rows of the ensemble by task.
     pub rows: TaskRows,
+    /// The tasks whose outcomes have come.
+    pub received: TaskSet,
     /// Limits the open tasks.
     pub window: Window,
     /// Whether to explain why no task ends.
@@ -269,6 +274,7 @@ impl Execution<'_> {
         };
         let mut feeding = true;
         let mut early = Vec::new();
+        let mut look_for_taken = taken_check_interval();
         let mut count_slots = interval(SLOTS_INTERVAL);
         count_slots.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while feeding || self.tally.done() < self.rows.submitted() {
@@ -278,7 +284,7 @@ impl Execution<'_> {
                 more = fed.recv(), if feeding => match more {
                     Some(more) => {
                         if let Some(tasks_at_master) = &self.tasks_at_master {
-                            tasks_at_master.add(&more, &self.ensemble)?;
+                            tasks_at_master.add(self.client, &more, &self.ensemble)?;
                         }
                         self.add_part(more)?;
                         if self.master_use == MasterUse::Shared && !self.rows.ranges().is_empty() {
@@ -293,6 +299,9 @@ impl Execution<'_> {
                     self.receive_known(&mut early).await?;
                 }
                 _ = tick.tick() => self.show().await,
+                _ = look_for_taken.tick(), if self.master_use == MasterUse::Shared => {
+                    self.check_none_taken(watching.as_ref()).await?;
+                }
                 _ = count_slots.tick(), if needs_slots => self.update_status().await,
             }
             self.window.advance(self.tally.done());
@@ -309,6 +318,20 @@ impl Execution<'_> {
         Ok(Completion::Complete)
     }
 
+    /// Checks that no other command has taken a result that the run waits for.
+    async fn check_none_taken(&self, watching: Option<&OutcomeStream>) -> Result<(), ClientError> {
+        let Some(watching) = watching else {
+            return Ok(());
+        };
+        let ranges = self.rows.ranges().into_iter();
+        let awaited = ranges.flat_map(|range| self.received.absent_in(range));
+        let taken = self.client.find_taken(watching, &awaited.collect()).await?;
+        match taken.ranges().next() {
+            Some((task, _)) => Err(ClientError::ResultTaken { task }),
+            None => Ok(()),
+        }
+    }
+
     /// Takes and delivers the outcomes whose rows are known. The others have overtaken the reply to
     /// their submit.
     async fn receive_known(&mut self, outcomes: &mut Vec<Outcome>) -> Result<(), CommandError> {
@@ -322,6 +345,8 @@ impl Execution<'_> {
         if outcomes.is_empty() {
             return Ok(());
         }
+        self.received
+            .extend(outcomes.iter().map(|outcome| (outcome.task, outcome.task)));
         let place = |task| {
             let row = self.rows.row(task).unwrap_or_default();
             local_path(&self.ensemble.fill(&self.output_dir, row))

@@ -9,9 +9,12 @@ use std::path::{Path, PathBuf};
 use muster_client::ensemble::Ensemble;
 use muster_client::submit_ensemble::SubmittedPart;
 use muster_client::{Client, FileError, dirs};
-use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task_record::TaskRecord;
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::KnownState;
+use muster_proto::{Incarnation, TaskId};
 use serde::{Deserialize, Serialize};
 
 use crate::commands::task_list::{TaskFilter, is_same_command};
@@ -25,6 +28,8 @@ pub struct TasksAtMaster {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
+    /// The incarnation of the tasks in the lines below. Before the first, it is the master's id.
+    Incarnation(Incarnation),
     /// Tasks with the numbers that they have in the ensemble.
     Submitted(Vec<(TaskId, u64)>),
     /// Tasks whose outcomes are in the job log.
@@ -57,13 +62,24 @@ impl TasksAtMaster {
     ///
     /// # Errors
     /// The disk.
-    pub fn add(&self, part: &SubmittedPart, ensemble: &Ensemble) -> Result<(), FileError> {
-        let tasks = part
+    pub fn add(
+        &self,
+        client: &Client,
+        part: &SubmittedPart,
+        ensemble: &Ensemble,
+    ) -> Result<(), FileError> {
+        let mut numbers = (part.at..).map(|at| ensemble.number_of(at));
+        for issued in part
             .ranges
             .iter()
-            .flat_map(|(first, last)| first.0..=last.0);
-        let numbers = (part.at..).map(|at| ensemble.number_of(at));
-        self.write(&Line::Submitted(tasks.map(TaskId).zip(numbers).collect()))
+            .flat_map(|range| client.identify_range(*range))
+        {
+            self.write(&Line::Incarnation(issued.incarnation))?;
+            self.write(&Line::Submitted(
+                tasks_of(issued.range()).zip(&mut numbers).collect(),
+            ))?;
+        }
+        Ok(())
     }
 
     /// Notes that the outcomes of these tasks are in the job log.
@@ -95,7 +111,7 @@ impl TasksAtMaster {
         client: &Client,
         ensemble: &mut Ensemble,
     ) -> Result<Vec<SubmittedPart>, CommandError> {
-        let left = self.read();
+        let left = self.read(&client.numbering().await?);
         let mut found: Vec<(TaskId, u64)> = Vec::new();
         let Some((first, last)) = left.keys().next().zip(left.keys().last()) else {
             return Ok(Vec::new());
@@ -103,7 +119,7 @@ impl TasksAtMaster {
         let add = |record: &TaskRecord| {
             let number = left.get(&record.task);
             let place = number.and_then(|number| ensemble.place_of(*number));
-            // A new master gives the same numbers to other tasks.
+            // The command line may have been edited.
             if let Some(at) = place.filter(|at| is_same_command(record, &ensemble.command_of(*at)))
             {
                 found.push((record.task, at));
@@ -116,6 +132,15 @@ impl TasksAtMaster {
             Err(error) if error.exit_code() != ExitCode::VersionMismatch => return Err(error),
             Ok(()) | Err(_) => {}
         }
+        // A task whose result another command has taken runs again.
+        let tasks = found.iter().map(|(task, _)| (*task, *task)).collect();
+        if let Some(states) = client.durable_states(&tasks).await? {
+            let coming = states
+                .iter()
+                .filter(|it| it.is_undelivered || it.state == KnownState::Open);
+            let coming: TaskSet = coming.map(|it| it.range).collect();
+            found.retain(|(task, _)| coming.contains(*task));
+        }
         let taken: Vec<u64> = found.iter().map(|(_, at)| *at).collect();
         let first_taken = ensemble.mark_submitted(&taken);
         let parts = found.into_iter().zip(first_taken..);
@@ -127,15 +152,20 @@ impl TasksAtMaster {
         Ok(parts.collect())
     }
 
-    /// Returns the tasks without a delivered outcome, and their numbers in the ensemble.
-    fn read(&self) -> BTreeMap<TaskId, u64> {
+    /// Returns the master's tasks without a delivered outcome, and their numbers in the ensemble.
+    fn read(&self, numbering: &Numbering) -> BTreeMap<TaskId, u64> {
+        let mut incarnation = numbering.master.into();
         let file = fs::File::open(&self.path).into_iter();
         let lines = file.flat_map(|file| BufReader::new(file).lines());
         let (mut numbers, mut tasks_by_number) = (BTreeMap::new(), BTreeMap::new());
         // The last line may be cut.
         for line in lines.map_while(|line| serde_json::from_str(&line.ok()?).ok()) {
             match line {
-                Line::Submitted(tasks) => {
+                Line::Incarnation(next) => incarnation = next,
+                Line::Submitted(mut tasks) => {
+                    tasks.retain(|&(task, _)| {
+                        numbering.contains(TaskIdentity { task, incarnation })
+                    });
                     for (task, number) in tasks {
                         // Of a row that was submitted again, the last task counts.
                         if let Some(earlier) = tasks_by_number.insert(number, task)

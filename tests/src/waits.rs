@@ -1,0 +1,229 @@
+//! The exit codes of `muster wait`, whose results it takes, and where it puts them (M12).
+
+use std::fs;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Ran, Running};
+use crate::wait::{LONG, SOON, until_true};
+
+#[test]
+fn numbers_that_name_no_task_are_an_error_and_ranges_skip_them() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    run(&fixture, "submit --after all --wait true", 0);
+    for line in ["wait 2", "wait 1 9", "wait 5-9", "wait @none", "retry 9"] {
+        assert!(run(&fixture, line, 2).stderr.contains("MU0311"), "{line}");
+    }
+    for line in [
+        "wait 1-9",
+        "wait 1-9:2",
+        "wait failed",
+        "retry failed",
+        "cancel 1",
+        "wait --discard 9",
+    ] {
+        run(&fixture, line, 0);
+    }
+}
+
+#[test]
+fn a_failure_is_reported_and_retried_without_the_event_log() {
+    let fixture = Fixture::new();
+    let (mut master, _worker) = start(&fixture);
+    fixture.write("job", "exit 3");
+    run(&fixture, "submit --wait sh job", 1);
+    assert!(master.leave().success());
+    let log = master.state_dir().join("events.jsonl");
+    fs::write(log, "{\"event\":\"later\",\"lsn\":1000}\n").expect("the lines are dropped");
+    master.start();
+    for line in ["wait 1", "wait last", "wait failed"] {
+        assert!(
+            run(&fixture, line, 1).stderr.contains("task 1: failed"),
+            "{line}"
+        );
+    }
+    fixture.write("job", "echo corrected");
+    assert_eq!(run(&fixture, "retry", 0).stdout, "2\n");
+    assert_eq!(run(&fixture, "wait last", 0).stdout, "corrected\n");
+}
+
+#[test]
+fn a_failure_that_a_killed_wait_for_all_has_taken_counts_for_the_next() {
+    let fixture = Fixture::new();
+    let (mut master, _worker) = start(&fixture);
+    run(&fixture, "submit false", 0);
+    run(&fixture, "submit --feature late true", 0);
+    let killed = Running::start(fixture.muster("wait all"));
+    until_true("the failure is taken", LONG, || {
+        fixture.status("")["tasks"]["delivered"] == 1
+    });
+    drop(killed);
+    let _late = Daemon::mute(
+        &fixture,
+        "late",
+        format!("worker {} --feature late", master.address()),
+    );
+    run(&fixture, "wait all", 1);
+    run(&fixture, "submit true", 0);
+    run(&fixture, "wait all", 0);
+}
+
+#[test]
+fn people_wait_for_the_tasks_of_others_and_take_only_their_own_results() {
+    let fixture = Fixture::new();
+    let (mut master, _worker) = start(&fixture);
+    let (address, keys) = (master.address(), fixture.path("carol"));
+    let invite = format!("key invite --address {address} --role submitter --name carol");
+    fixture.write("token", run(&fixture, &invite, 0).stdout);
+    run(
+        &fixture,
+        &format!("join --keys {} --token-file token", keys.display()),
+        0,
+    );
+    let carol = format!("--master {address} --keys {}", keys.display());
+    run(
+        &fixture,
+        &format!("submit {carol} echo ::: first second"),
+        0,
+    );
+    run(&fixture, "submit 'echo owner; false'", 0);
+    let hers = run(&fixture, "wait 1-2", 0);
+    assert!(
+        hers.stdout.is_empty() && hers.stderr.contains("tasks 1-2: done"),
+        "{hers:?}"
+    );
+    assert_eq!(run(&fixture, &format!("wait {carol} 3"), 1).stdout, "");
+    assert!(
+        run(&fixture, &format!("wait {carol} --everyone 3"), 1)
+            .stderr
+            .contains("MU0317")
+    );
+    assert_eq!(run(&fixture, "wait all", 1).stdout, "owner\n");
+    run(&fixture, "wait all --discard", 0);
+    assert_eq!(
+        run(&fixture, &format!("wait {carol} 1"), 0).stdout,
+        "first\n"
+    );
+    assert_eq!(run(&fixture, "wait all --everyone", 0).stdout, "second\n");
+    run(&fixture, "submit --feature none true", 0);
+    run(&fixture, &format!("wait {carol} 4 --timeout 1"), 4);
+}
+
+#[test]
+fn outputs_go_to_the_directory_of_their_submit_unless_the_wait_names_one() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    run(
+        &fixture,
+        "submit --output-dir one --output r 'echo 1 > r'",
+        0,
+    );
+    run(
+        &fixture,
+        "submit --output-dir 'each/{}' --output r 'echo {} > r' ::: 2 3 4",
+        0,
+    );
+    run(&fixture, "submit --output r 'echo 5 > r'", 0);
+    run(&fixture, "wait 4 --output-dir named", 0);
+    let mut elsewhere = fixture.muster("wait all");
+    elsewhere.current_dir(fixture.path("tmp"));
+    Running::start(elsewhere).finish(LONG).ended_with(0);
+    let files = ["one/r", "each/2/r", "each/3/r", "named/r", "../tmp/r"];
+    assert_eq!(
+        files.map(|name| fixture.read(name)).concat(),
+        "1\n2\n3\n4\n5\n"
+    );
+}
+
+#[test]
+fn a_task_that_the_master_runs_again_keeps_its_output_directory() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    fixture.write(
+        "job",
+        format!("cp {} r", fixture.work().join("late").display()),
+    );
+    run(
+        &fixture,
+        "submit --wait --output-dir out --output r --input job sh job",
+        1,
+    );
+    fs::remove_file(fixture.work().join("job")).expect("only the master has it now");
+    fixture.write("late", "result");
+    run(&fixture, "retry", 0);
+    run(&fixture, "wait last", 0);
+    assert_eq!(fixture.read("out/r"), "result");
+}
+
+#[test]
+fn a_submit_beyond_the_limit_of_open_tasks_queues_nothing() {
+    let fixture = Fixture::new();
+    let _master = Daemon::listening(
+        &fixture,
+        "master",
+        "master --project p --max-open-tasks 100",
+    );
+    for count in ["101", "1000000000"] {
+        let refused = fixture
+            .run(format!("submit --array 1-{count} echo"), SOON)
+            .ended_with(1);
+        assert!(
+            refused.stderr.contains("limit of 100 open tasks"),
+            "{refused:?}"
+        );
+    }
+    assert_eq!(
+        run(&fixture, "submit --array 1-100 echo", 0).stdout,
+        "1-100\n"
+    );
+}
+
+#[test]
+fn a_later_wait_warns_of_a_pattern_that_has_matched_nothing() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    run(
+        &fixture,
+        "submit --output '*.dat' --output '*.none' 'test {} = a || touch {}.dat' ::: a b",
+        0,
+    );
+    let said = run(&fixture, "wait last", 0).stderr;
+    assert!(
+        said.contains("'*.none' matched nothing") && !said.contains("*.dat"),
+        "{said}"
+    );
+}
+
+#[test]
+fn a_run_whose_result_a_wait_has_taken_says_so_and_resumes() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut running = Running::start(fixture.muster("run --on p --joblog log echo result"));
+    until_true("it has submitted", SOON, || {
+        fixture.status("")["tasks"]["submitted"] == 1
+    });
+    let process = Pid::from_child(running.child());
+    kill_process(process, Signal::STOP).expect("the run is paused");
+    master.kill_and_start();
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    assert_eq!(run(&fixture, "wait all", 0).stdout, "result\n");
+    kill_process(process, Signal::CONT).expect("the run goes on");
+    assert!(running.finish(LONG).ended_with(1).stderr.contains("MU0320"));
+    assert_eq!(
+        run(&fixture, "run --on p --joblog log --resume echo result", 0).stdout,
+        "result\n"
+    );
+}
+
+/// Starts a master and a worker.
+fn start(fixture: &Fixture) -> (Daemon<'_>, Daemon<'_>) {
+    let mut master = Daemon::master(fixture, "p");
+    let worker = Daemon::worker(fixture, "w", &master.address(), 2);
+    (master, worker)
+}
+
+fn run(fixture: &Fixture, line: &str, code: i32) -> Ran {
+    fixture.run(line, LONG).ended_with(code)
+}
