@@ -5,7 +5,7 @@ use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::{KnownState, QueueInfo, StateRange, TaskStates};
 use muster_proto::{LinkId, TaskId};
-use muster_sched::send_after;
+use muster_sched::{send_after, send_now};
 
 use crate::{DurableState, Effect, Master};
 
@@ -17,8 +17,8 @@ impl Master {
             open: self.state.open_size(),
             open_max: self.open_max,
         };
-        // The start and all submits are durable when assignments may leave.
-        out.push(send_after(self.assign_after, link, info));
+        // It acknowledges nothing, and a user needs it while the disk is full too.
+        out.push(send_now(link, info));
     }
 
     /// Sends a user the states of the first tasks of a range.

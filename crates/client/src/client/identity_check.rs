@@ -5,6 +5,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::{Epoch, Incarnation, TaskId};
 
@@ -30,7 +31,7 @@ impl IdentityCheck {
         let named = ranges.iter().map(|(_, last)| *last);
         let mut relied = self.lock();
         relied.used = named
-            .filter(|last| last.0 != u64::MAX)
+            .filter(|last| last.0 < TASK_NUMBER_MAX)
             .fold(relied.used, TaskId::max);
     }
 

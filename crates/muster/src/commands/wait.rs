@@ -118,7 +118,7 @@ async fn discard(
             client.mark_delivered(&ended).await?;
         }
     }
-    // The reply follows the records of all requests before it.
+    // The master replies when it has handled all requests before.
     client.numbering().await?;
     Ok(ExitCode::Success)
 }

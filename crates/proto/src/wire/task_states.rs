@@ -15,7 +15,7 @@ pub struct DescribeQueue {}
 /// The task numbers of a master, and how many more tasks it accepts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QueueInfo {
-    /// The numbers that it has issued. All are durable.
+    /// The numbers that it has issued. The last ones may not be durable yet.
     pub numbering: Numbering,
     /// Its tasks without an outcome.
     pub open: QueueSize,
