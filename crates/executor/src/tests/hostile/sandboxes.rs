@@ -258,7 +258,7 @@ fn mounted() -> Vec<Case> {
         .needs(Mounts),
         case(
             "sandbox/mounted-over-copies",
-            "mount --bind $PROTECTED ../copies || exit 77",
+            "mkdir -p ../copies; mount --bind $PROTECTED ../copies || exit 77",
             &[],
         )
         .needs(Mounts),
