@@ -109,7 +109,7 @@ fn an_argument_that_is_a_file_goes_along_under_the_name_the_command_is_given() {
     let again = ensemble
         .tasks(&mut input_files, 0..1)
         .expect("the first once more");
-    assert!(again.files.is_empty(), "contents are handed out once");
+    assert_eq!(again.files, prepared.files, "each part has its files");
 }
 
 #[test]

@@ -247,13 +247,11 @@ async fn execute(
         streams: args.streams(&scratch),
         progress: args.progress(clock),
         tally: Tally::new(total),
-        rows: TaskRows::default(),
+        rows: taken_up.into_iter().collect(),
         received: TaskSet::default(),
+        taken: Vec::new(),
         waiting_hint: args.waiting_hint(),
     };
-    for part in taken_up {
-        execution.rows.add(part);
-    }
     let end = match execution.deliver_left(left).await {
         Ok(()) => execution.run(&mut interrupt).await,
         Err(error) => Err(error),

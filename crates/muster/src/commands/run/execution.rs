@@ -17,7 +17,7 @@ use muster_client::{
 };
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::ExplainSubject;
 use muster_proto::{Span, TaskId};
 use muster_report::escape::escape_control;
@@ -77,6 +77,8 @@ pub struct Execution<'a> {
     pub rows: TaskRows,
     /// The tasks whose outcomes have come.
     pub received: TaskSet,
+    /// The tasks whose outcomes another command has taken.
+    pub taken: Vec<TaskId>,
     /// Limits the open tasks.
     pub window: Window,
     /// Whether to explain why no task ends.
@@ -248,10 +250,14 @@ impl Execution<'_> {
             return Ok(());
         }
         let mut watching = self.client.watch(self.rows.ranges()).await?;
-        while self.tally.done() < self.rows.submitted() {
-            match watching.next().await? {
-                Some(mut outcomes) => self.receive_known(&mut outcomes.outcomes).await?,
-                None => break,
+        let mut look_for_taken = taken_check_interval();
+        while self.ended_count() < self.rows.submitted() {
+            tokio::select! {
+                outcomes = watching.next() => match outcomes? {
+                    Some(mut outcomes) => self.receive_known(&mut outcomes.outcomes).await?,
+                    None => break,
+                },
+                _ = look_for_taken.tick() => self.note_taken(Some(&watching)).await?,
             }
         }
         Ok(())
@@ -277,7 +283,7 @@ impl Execution<'_> {
         let mut look_for_taken = taken_check_interval();
         let mut count_slots = interval(SLOTS_INTERVAL);
         count_slots.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while feeding || self.tally.done() < self.rows.submitted() {
+        while feeding || self.ended_count() < self.rows.submitted() {
             let needs_slots =
                 self.master_use == MasterUse::Shared && self.window.holds_back(self.tally.total);
             tokio::select! {
@@ -300,11 +306,11 @@ impl Execution<'_> {
                 }
                 _ = tick.tick() => self.show().await,
                 _ = look_for_taken.tick(), if self.master_use == MasterUse::Shared => {
-                    self.check_none_taken(watching.as_ref()).await?;
+                    self.note_taken(watching.as_ref()).await?;
                 }
                 _ = count_slots.tick(), if needs_slots => self.update_status().await,
             }
-            self.window.advance(self.tally.done());
+            self.window.advance(self.ended_count());
             if self
                 .failures_max
                 .is_some_and(|most| self.tally.failed > most)
@@ -315,28 +321,46 @@ impl Execution<'_> {
                 return Ok(Completion::OutputClosed);
             }
         }
-        Ok(Completion::Complete)
+        match self.taken.first() {
+            Some(&task) => Err(ClientError::ResultTaken { task }.into()),
+            None => Ok(Completion::Complete),
+        }
     }
 
-    /// Checks that no other command has taken a result that the run waits for.
-    async fn check_none_taken(&self, watching: Option<&OutcomeStream>) -> Result<(), ClientError> {
+    /// Returns the number of tasks that the run no longer waits for.
+    fn ended_count(&self) -> u64 {
+        self.tally.done() + self.taken.len() as u64
+    }
+
+    /// Stops waiting for the results that another command has taken.
+    async fn note_taken(&mut self, watching: Option<&OutcomeStream>) -> Result<(), CommandError> {
         let Some(watching) = watching else {
             return Ok(());
         };
         let ranges = self.rows.ranges().into_iter();
         let awaited = ranges.flat_map(|range| self.received.absent_in(range));
         let taken = self.client.find_taken(watching, &awaited.collect()).await?;
-        match taken.ranges().next() {
-            Some((task, _)) => Err(ClientError::ResultTaken { task }),
-            None => Ok(()),
+        for task in taken.ranges().flat_map(tasks_of) {
+            self.received.insert(task);
+            self.taken.push(task);
+            if let Some(row) = self.rows.row(task) {
+                self.streams
+                    .add(row, TaggedStreams::default())
+                    .map_err(stdout_error)?;
+            }
         }
+        Ok(())
     }
 
     /// Takes and delivers the outcomes whose rows are known. The others have overtaken the reply to
     /// their submit.
     async fn receive_known(&mut self, outcomes: &mut Vec<Outcome>) -> Result<(), CommandError> {
+        // A master that has crashed may send an outcome that counts as taken.
+        outcomes.retain(|outcome| !self.received.contains(outcome.task));
         let is_known = |outcome: &mut Outcome| self.rows.row(outcome.task).is_some();
-        let known = outcomes.extract_if(.., is_known).collect();
+        let known: Vec<Outcome> = outcomes.extract_if(.., is_known).collect();
+        self.received
+            .extend(known.iter().map(|outcome| (outcome.task, outcome.task)));
         self.receive(known).await
     }
 
@@ -345,8 +369,6 @@ impl Execution<'_> {
         if outcomes.is_empty() {
             return Ok(());
         }
-        self.received
-            .extend(outcomes.iter().map(|outcome| (outcome.task, outcome.task)));
         let place = |task| {
             let row = self.rows.row(task).unwrap_or_default();
             local_path(&self.ensemble.fill(&self.output_dir, row))
