@@ -69,6 +69,13 @@ fn commands_report_the_tasks_that_a_restore_has_lost() {
             assert_lost(&fixture, &format!("{command} --project p"));
         }
         assert_lost(&fixture, "submit --project p --after last true");
+        assert!(
+            fixture
+                .run("wait @echo", SOON)
+                .ended_with(1)
+                .stderr
+                .contains("lost tasks 2-3")
+        );
         fixture
             .run("wait --project p --discard last", SOON)
             .ended_with(0);
@@ -110,6 +117,8 @@ fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
     );
     assert_lost(&fixture, "wait --project p last");
     assert_lost(&fixture, "wait --project p 1");
+    assert_lost(&fixture, &format!("wait --master {address} 1"));
+    assert_lost(&fixture, "cancel --project p 1");
     fixture
         .run("run --on p --joblog log --resume echo old", LONG)
         .ended_with(0);

@@ -217,6 +217,63 @@ fn a_run_whose_result_a_wait_has_taken_says_so_and_resumes() {
     );
 }
 
+#[test]
+fn the_name_and_the_address_of_a_master_have_one_last_submit() {
+    let fixture = Fixture::new();
+    let (mut master, _worker) = start(&fixture);
+    run(&fixture, "submit true", 0);
+    run(
+        &fixture,
+        &format!("submit --master {} false", master.address()),
+        0,
+    );
+    run(&fixture, "wait all", 1);
+    run(&fixture, "wait last", 1);
+    run(
+        &fixture,
+        &format!("wait all --master {}", master.address()),
+        1,
+    );
+}
+
+#[test]
+fn an_output_that_could_not_be_placed_fails_each_wait() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    fixture.write("file", "");
+    run(
+        &fixture,
+        "submit --wait --output-dir file/dir --output r touch r",
+        1,
+    );
+    assert!(
+        run(&fixture, "wait last", 1)
+            .stderr
+            .contains("could not be placed")
+    );
+}
+
+#[test]
+fn a_retry_keeps_an_input_that_is_gone_and_runs_a_dependent_task_once() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    let ready = fixture.work().join("ready");
+    fixture.write("data", "12345");
+    run(
+        &fixture,
+        &format!(
+            "submit sh -c 'test -e {} && cat $0 | wc -c' data",
+            ready.display()
+        ),
+        0,
+    );
+    run(&fixture, "submit --after last echo after", 0);
+    run(&fixture, "wait all", 1);
+    fs::rename(fixture.work().join("data"), ready).expect("the input is moved");
+    assert_eq!(run(&fixture, "retry", 0).stdout, "3-4\n");
+    assert_eq!(run(&fixture, "wait all", 0).stdout, "5\nafter\n");
+}
+
 /// Starts a master and a worker.
 fn start(fixture: &Fixture) -> (Daemon<'_>, Daemon<'_>) {
     let mut master = Daemon::master(fixture, "p");

@@ -80,6 +80,7 @@ pub struct Client {
     identity: IdentityCheck,
     tasks: Tasks,
     user: Peer,
+    address: SocketAddr,
 }
 
 /// Identifies a submit, so that the master recognises a repeated one.
@@ -129,6 +130,7 @@ impl Client {
         tasks.spawn("client", session.run(connected));
         let client = Client {
             user: options.credentials.peer().clone(),
+            address: options.address,
             requests,
             submits: Mutex::new(SubmitSequence {
                 session: RandomState::new().hash_one(0),
@@ -144,6 +146,11 @@ impl Client {
             .await
             .map_err(|_| client.session_error())?;
         Ok(client)
+    }
+
+    /// The master's address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
     }
 
     /// Who uses this connection.

@@ -232,6 +232,11 @@ impl Ensemble {
         self.sources.skip(places, Vec::new());
     }
 
+    /// Returns the category of its tasks.
+    pub fn category(&self) -> &str {
+        &self.category
+    }
+
     /// Returns the place, counted from 0, of the task with this number.
     pub fn place_of(&self, number: u64) -> Option<u64> {
         self.sources.place_of(number)

@@ -21,5 +21,7 @@ pub use master::{MasterAddressArgs, RECONNECT_TIMEOUT};
 pub use people::PersonArgs;
 pub use place::{DebugArgs, PlaceArgs, Unsupported};
 pub use receive::ReceiveArgs;
-pub use task_selector::{BadSelector, TaskSelector, describe_tasks, existing_tasks, format_ranges};
+pub use task_selector::{
+    BadSelector, TaskSelector, check_not_reissued, describe_tasks, existing_tasks, format_ranges,
+};
 pub use tasks::{NoMarker, TaskArgs, TaskHosts};

@@ -4,4 +4,4 @@ mod last_submit;
 mod submitted_tasks;
 
 pub use last_submit::{LastSubmit, LastWait};
-pub use submitted_tasks::{SubmitRecorder, SubmittedTasks};
+pub use submitted_tasks::{SubmitDescription, SubmitRecorder, SubmittedTasks};

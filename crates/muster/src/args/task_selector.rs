@@ -7,7 +7,7 @@ use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;
 use muster_proto::task_set::TaskSet;
 
-use crate::submitted::{LastSubmit, SubmittedTasks};
+use crate::submitted::{LastSubmit, LastWait, SubmittedTasks};
 
 /// A selection of tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,6 +108,13 @@ pub fn existing_tasks(
         .collect();
     if !lost.is_empty() {
         submitted.note_lost(&lost);
+        // `wait all` repeats this failure until there are new tasks.
+        let before = LastWait::read(numbering.master, name);
+        LastWait {
+            exit: ExitCode::Failed,
+            ..before
+        }
+        .write(numbering.master);
         return Err(BadSelector::Lost {
             tasks: lost.ranges().collect(),
         }
@@ -127,6 +134,32 @@ pub fn existing_tasks(
     match missing.or(first.filter(|_| existing.is_empty())) {
         Some(task) => Err(BadSelector::Unknown { task }.into()),
         None => Ok(existing),
+    }
+}
+
+/// Checks that no number in `text` was that of a lost task of this computer and names another now.
+///
+/// # Errors
+/// One does.
+pub fn check_not_reissued(
+    text: &str,
+    name: &str,
+    numbering: &Numbering,
+) -> Result<(), CommandError> {
+    let Ok(TaskSelector::Ranges(ranges)) = TaskSelector::parse(text) else {
+        return Ok(());
+    };
+    let lost = SubmittedTasks::read_by_name(name, numbering.master)?.lost(numbering);
+    let issued = ranges
+        .into_iter()
+        .flat_map(|range| numbering.issued_in(range));
+    let tasks: Vec<TaskRange> = issued
+        .flat_map(|issued| lost.present_in(issued.range()))
+        .collect();
+    if tasks.is_empty() {
+        Ok(())
+    } else {
+        Err(BadSelector::Lost { tasks }.into())
     }
 }
 

@@ -5,7 +5,7 @@ use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 
-use crate::args::MasterAddressArgs;
+use crate::args::{MasterAddressArgs, check_not_reissued};
 use crate::commands::task_list::TaskFilter;
 use crate::output::print;
 
@@ -22,8 +22,10 @@ pub struct CancelArgs {
 /// Cancels tasks and prints their number.
 pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
-    let tasks = TaskFilter::parse_words(&args.selector, &master.name()?)?;
+    let (name, text) = (master.name()?, args.selector.join(","));
+    let tasks = TaskFilter::parse(&text, &name)?;
     let (count, is_limited) = master.with_client(async |client| {
+        check_not_reissued(&text, &name, &client.numbering().await?)?;
         let mut count = 0;
         for ranges in tasks.ranges(client).await?.chunks(RANGES_MAX) {
             count += client.stop(ranges.to_vec()).await?;

@@ -14,8 +14,10 @@ use muster_client::{Client, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;
+use muster_proto::outcome::Failure;
 use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::TaskSet;
+use muster_proto::wire::QueueSize;
 use muster_proto::{MasterId, TaskId};
 use muster_report::escape::escape_control;
 use serde_json::Value;
@@ -23,7 +25,7 @@ use serde_json::Value;
 use crate::args::{MasterAddressArgs, TaskSelector, describe_tasks, existing_tasks, format_ranges};
 use crate::commands::remembered_submits::{RememberedSubmit, RememberedSubmits};
 use crate::commands::task_list::TaskFilter;
-use crate::output::{OutputPatterns, print, shell_quote};
+use crate::output::{print, shell_quote};
 use crate::submitted::{LastSubmit, SubmitRecorder, SubmittedTasks};
 
 /// Submit tasks again, such as those that have failed
@@ -53,10 +55,14 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
                 record.retried_as.is_none() && !submitted_again.contains(task)
             });
         }
+        let ended = tasks.values().filter(|record| !is_open(record));
+        client
+            .check_room(QueueSize::of(ended.count() as u64, 0))
+            .await?;
         Ok((numbering.master, submits, tasks))
     })?;
     tasks.retain(|task, record| {
-        let is_open = matches!(record.state, TaskState::Waiting | TaskState::Running);
+        let is_open = is_open(record);
         if is_open {
             eprintln!(" {task} has not ended, so it is not submitted again");
         }
@@ -67,7 +73,12 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
         return Ok(ExitCode::Success);
     }
     let mut by_submit: BTreeMap<usize, Vec<TaskId>> = BTreeMap::new();
-    for task in tasks.keys() {
+    for (task, record) in &tasks {
+        // The master runs it again together with the task that has prevented it.
+        if matches!(record.failure, Some(Failure::Dependency(first)) if tasks.contains_key(&first))
+        {
+            continue;
+        }
         // A number is used anew by a new master, so the last submit counts.
         let has_task = |submit: &RememberedSubmit| submit.row(*task).is_some();
         if let Some(at) = submits.iter().rposition(has_task) {
@@ -87,6 +98,10 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
             None => print(&printed),
         }
     })
+}
+
+fn is_open(record: &TaskRecord) -> bool {
+    matches!(record.state, TaskState::Waiting | TaskState::Running)
 }
 
 /// Returns the records of the selected tasks.
@@ -119,7 +134,7 @@ async fn retry_at_master(
     // The client needs the numbers to identify the new tasks.
     client.numbering().await?;
     let mut earlier = SubmittedTasks::read(master)?;
-    let mut recorder = SubmitRecorder::begin(master, OutputPatterns::default())?;
+    let mut recorder = SubmitRecorder::begin(master)?;
     recorder.hold_results();
     let selected: Vec<_> = tasks.keys().map(|task| (*task, None)).collect();
     let Some(retried) = client.retry(&selected).await? else {
@@ -132,6 +147,12 @@ async fn retry_at_master(
             .is_some_and(|task| task.retried_as.is_some());
         if !is_known && !submitted.contains(new) && kept.insert(new) {
             let dir = earlier.output_dir(client, task)?;
+            recorder.describe(
+                earlier
+                    .description(client, task)
+                    .map(|(_, it)| it.clone())
+                    .unwrap_or_default(),
+            );
             recorder.add(client, (new, new), |_| dir.clone())?;
         }
     }
@@ -175,9 +196,9 @@ fn report(
         };
         eprintln!(" {task} is not kept any more: submit it again, as {command}{inputs}");
     }
-    if let Some(last) = new.last().copied() {
+    if !new.is_empty() {
         let (before, new) = (to_ranges(before), to_ranges(new));
-        LastSubmit::write(name, &new, master, client.identify(last))?;
+        LastSubmit::write(client, (name, master), &new)?;
         let new = format_ranges(&new);
         eprintln!(" {new} run again what {} ran", format_ranges(&before));
         print(&format!("{new}\n"))?;

@@ -1,7 +1,7 @@
 //! `muster submit`: submits an ensemble to a running master.
 
-use std::collections::BTreeMap;
-use std::env;
+mod again;
+
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,13 +14,11 @@ use muster_client::sandbox_path::local_path;
 use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart, submit_ensemble};
 use muster_client::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::numbering::TaskIdentity;
 use muster_proto::task::{
     Argv, Command, Dependency, DependencyKind, InputFile, Policy, TaskBody, Template,
 };
-use muster_proto::task_record::TaskRecord;
 use muster_proto::wire::QueueSize;
-use muster_proto::{RelPath, Resources, TaskId, os_text};
+use muster_proto::{RelPath, Resources, os_text};
 use muster_report::escape::escape_control;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
@@ -29,13 +27,12 @@ use super::run::TaskRows;
 use super::wait::{self, Selection};
 use crate::args::{
     AfterArgs, MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, TaskArgs, TaskHosts,
-    TaskSelector, format_ranges,
+    format_ranges,
 };
-use crate::commands::remembered_submits::RememberedSubmits;
-use crate::commands::task_list::{TaskFilter, is_same_command};
 use crate::output::{OutputPatterns, stdout_error};
 use crate::runtime::runtime;
-use crate::submitted::{LastSubmit, SubmitRecorder};
+use crate::submitted::{LastSubmit, SubmitDescription, SubmitRecorder};
+use again::{pair_with_new, remember_arguments, select_again};
 
 /// Submit tasks to a running master and print their ids
 #[derive(Args, Debug)]
@@ -84,17 +81,25 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let runtime = runtime()?;
     let exit = runtime.block_on(async {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
-        let master = client.check_room(estimate_size(&ensemble)).await?.master;
+        let master = client
+            .check_room(estimate_size(args, &ensemble))
+            .await?
+            .master;
         let mut rows = TaskRows::default();
-        let recorder = SubmitRecorder::begin(master, OutputPatterns::of_spec(&spec))?;
+        let mut recorder = SubmitRecorder::begin(master)?;
+        let (category, patterns) = (
+            ensemble.category().to_owned(),
+            OutputPatterns::of_spec(&spec),
+        );
+        recorder.describe(SubmitDescription { category, patterns });
         let submitted = submit_rows(&client, recorder, &ensemble, dir_of_row, &mut rows).await;
         let ranges = rows.ranges();
         if let Some((_, last)) = ranges.last() {
             let last = client.identify(*last);
-            LastSubmit::write(&name, &ranges, master, last)?;
             if let Err(error) = remember_arguments(&name, (&ensemble, &rows), last, &again) {
                 tracing::warn!(%error, "muster retry will not be able to submit these tasks again");
             }
+            LastSubmit::write(&client, (&name, master), &ranges)?;
             print_submitted(args, &ranges)?;
             client.retry(&pair_with_new(&again, &rows)).await?;
             if let Some(command) = &args.on_done {
@@ -123,13 +128,14 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
 }
 
 /// Estimates the room that an ensemble takes at its master, by the command of its middle task.
-fn estimate_size(ensemble: &Ensemble) -> QueueSize {
+fn estimate_size(args: &SubmitArgs, ensemble: &Ensemble) -> QueueSize {
     let count = ensemble.task_count();
     let argv = Argv::new(&ensemble.command_of(count / 2)).unwrap_or_default();
     let task = TaskBody {
         argv,
         ..TaskBody::default()
     };
+    let count = count.saturating_add(args.on_done.is_some().into());
     QueueSize::of(count, count.saturating_mul(task.weight() as u64))
 }
 
@@ -234,68 +240,4 @@ impl Diagnostic for LongCommand {
     fn code(&self) -> &'static str {
         "MU0503"
     }
-}
-
-/// Returns the tasks `again`, whose rows these are in order, each with its new number.
-fn pair_with_new(again: &[TaskId], rows: &TaskRows) -> Vec<(TaskId, Option<TaskId>)> {
-    let ranges = rows.ranges().into_iter();
-    let new = ranges.flat_map(|(first, last)| first.0..=last.0);
-    let pair = |new| {
-        let row = usize::try_from(rows.row(TaskId(new))?).ok()?;
-        Some((*again.get(row)?, Some(TaskId(new))))
-    };
-    new.filter_map(pair).collect()
-}
-
-/// Keeps only those rows of the ensemble that `tasks` were when they were submitted, and returns these tasks. Tasks whose
-/// arguments came from a pipe or have changed since are left out.
-fn select_again(
-    ensemble: &mut Ensemble,
-    tasks: &str,
-    (master, name): (&MasterAddressArgs, &str),
-) -> Result<Vec<TaskId>, CommandError> {
-    let mut records = BTreeMap::new();
-    let ranges = TaskSelector::parse(tasks)?.ranges(name)?;
-    let listed = TaskFilter::of(ranges.clone());
-    let numbering = master.with_client(async |client| {
-        let add = |record: &TaskRecord| {
-            records.insert(record.task, record.clone());
-            Ok(())
-        };
-        listed.for_each(client, add).await?;
-        Ok(client.numbering().await?)
-    })?;
-    let (submits, _) = RememberedSubmits::of_master(name).read(&numbering);
-    let (mut left, mut rows) = (Vec::new(), Vec::new());
-    for (task, record) in records {
-        let row = submits.iter().rev().find_map(|submit| submit.row(task));
-        let row = row.filter(|row| *row < ensemble.task_count());
-        let is_same = |row: &u64| is_same_command(&record, &ensemble.command_of(*row));
-        if let Some(row) = row.filter(is_same) {
-            left.push(task);
-            rows.push(row);
-        }
-    }
-    ensemble.select(rows);
-    Ok(left)
-}
-
-/// Remembers how the tasks `rows` were submitted, for `muster retry`, and which tasks they run again.
-fn remember_arguments(
-    name: &str,
-    (ensemble, rows): (&Ensemble, &TaskRows),
-    last: Option<TaskIdentity>,
-    again: &[TaskId],
-) -> io::Result<()> {
-    // `--again` and its value come first.
-    let own = if again.is_empty() { 2 } else { 4 };
-    let arguments = env::args_os().skip(own);
-    let arguments = arguments.map(|word| os_text::encode(word.as_encoded_bytes()).into_owned());
-    let submits = RememberedSubmits::of_master(name);
-    let row_of = |at| ensemble.number_of(at) - 1;
-    submits.add(arguments.collect(), rows, last, row_of)?;
-    if !again.is_empty() {
-        submits.add_retried(again.iter().copied())?;
-    }
-    Ok(())
 }

@@ -84,14 +84,6 @@ impl TaskFilter {
         Property::parse(text).is_some() || TaskSelector::parse(text).is_ok()
     }
 
-    /// Parses selections in words of their own, such as those of `muster cancel 47 48`.
-    ///
-    /// # Errors
-    /// See [`TaskFilter::parse`].
-    pub fn parse_words(words: &[String], name: &str) -> Result<TaskFilter, CommandError> {
-        TaskFilter::parse(&words.join(","), name)
-    }
-
     /// Returns whether tasks are selected by their state, not by their numbers.
     pub fn is_by_state(&self) -> bool {
         matches!(self.property, Some(Property::State(_)))
@@ -278,7 +270,8 @@ fn table_row([task, state, exit, host, seconds]: [&str; 5], command: &str) -> St
     format!("{task:>8} {state:9} {exit:>4} {host:24} {seconds:>9}  {command}\n")
 }
 
-fn to_json(record: &TaskRecord) -> serde_json::Value {
+/// Returns the JSON form of a task in lists.
+pub fn to_json(record: &TaskRecord) -> serde_json::Value {
     json!({
         "schema": "muster.task/1",
         "task": record.task.0,

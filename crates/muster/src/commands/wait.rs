@@ -18,7 +18,9 @@ use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
 use tokio::time::timeout;
 
-use crate::args::{BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs};
+use crate::args::{
+    BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued,
+};
 use crate::commands::task_list::TaskFilter;
 use crate::output::run_on_done;
 use crate::runtime::{Interrupt, runtime};
@@ -52,9 +54,9 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
     let (name, text) = (args.master.name()?, args.selector.join(","));
     let filter = TaskFilter::parse(&text, &name)?;
     if args.discard {
-        return args
-            .master
-            .with_client(async |client| discard(client, &filter, args.people(client)?).await);
+        return args.master.with_client(async |client| {
+            discard(client, (&text, &filter), &name, args.people(client)?).await
+        });
     }
     let runtime = runtime()?;
     let exit = runtime.block_on(async {
@@ -92,14 +94,16 @@ impl WaitArgs {
 /// Drops the results of tasks that have ended.
 async fn discard(
     client: &Client,
-    filter: &TaskFilter,
+    (text, filter): (&str, &TaskFilter),
+    name: &str,
     people: People,
 ) -> Result<ExitCode, CommandError> {
     if !client.user().role.may_submit() {
         return Err(ClientError::NotAllowed(client.user().clone()).into());
     }
     let numbering = client.numbering().await?;
-    if let Err(lost) = filter.check_last_in(&numbering) {
+    let checked = filter.check_last_in(&numbering).map_err(CommandError::from);
+    if let Err(lost) = checked.and_then(|()| check_not_reissued(text, name, &numbering)) {
         eprintln!(" nothing is discarded: {lost}");
         return Ok(ExitCode::Success);
     }
@@ -162,18 +166,15 @@ async fn complete(
     let last_wait = selection
         .all_of
         .as_deref()
-        .map(|name| (name, LastWait::read(name)));
+        .map(|name| (name, LastWait::read(selection.master, name)));
     let mut exit = receiver.receive_all(&selection.watched).await?;
     let received = receiver.received();
     let others = selection
         .awaited
         .ranges()
         .flat_map(|range| received.absent_in(range));
-    exit = worse(
-        exit,
-        other_tasks::await_ends(client, &others.collect()).await?,
-    );
-    exit = worse(exit, selection.report_uncategorized());
+    exit = worse(exit, receiver.await_others(&others.collect()).await?);
+    exit = worse(exit, selection.report_missing());
     let Some((name, before)) = last_wait else {
         return Ok(exit);
     };
@@ -181,7 +182,7 @@ async fn complete(
     // turn its failures into a success.
     let has_new_tasks = !received.is_empty() || !selection.awaited.is_empty();
     if before.exit != ExitCode::Success && !(before.is_complete && has_new_tasks) {
-        eprintln!(" not all tasks of the last `muster wait all` have succeeded");
+        eprintln!(" not all tasks of an earlier wait have succeeded");
         exit = worse(exit, before.exit);
     }
     let numbering = client.numbering().await?;
@@ -200,7 +201,7 @@ async fn complete(
         exit,
         is_complete: true,
     }
-    .write(name);
+    .write(selection.master);
     Ok(exit)
 }
 

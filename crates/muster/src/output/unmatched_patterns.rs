@@ -14,7 +14,7 @@ use muster_report::escape::escape_control;
 use serde::{Deserialize, Serialize};
 
 /// The outputs of a submit that have wildcards. They may have placeholders too.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OutputPatterns {
     on_success: Vec<String>,
     on_failure: Vec<String>,

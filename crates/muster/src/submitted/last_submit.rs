@@ -1,11 +1,12 @@
 //! The last submit to a master from this computer, and the end of the last `muster wait all`.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use muster_client::{FileError, TaskRange, dirs};
+use muster_client::{Client, FileError, TaskRange, dirs};
 use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::numbering::{Numbering, TaskIdentity};
@@ -34,27 +35,40 @@ struct Origin {
 }
 
 impl LastSubmit {
-    /// Remembers a submit to the master `name`. `last` is its last task.
+    /// Remembers a submit of `client` to the master `name`. It also counts for the master's address,
+    /// and for the other names by which tasks were submitted to it.
     ///
     /// # Errors
     /// The state directory cannot be written.
     pub fn write(
-        name: &str,
+        client: &Client,
+        (name, master): (&str, MasterId),
         ranges: &[TaskRange],
-        master: MasterId,
-        last: Option<TaskIdentity>,
     ) -> Result<(), CommandError> {
         let tasks = format_ranges(ranges);
+        let last = ranges.last().and_then(|(_, last)| client.identify(*last));
         let origin = last.map(|last| Origin {
             tasks: tasks.clone(),
             master,
             last,
         });
-        replace(
-            &path_of(ORIGINS, name)?,
-            &serde_json::json!(origin).to_string(),
-        )?;
-        Ok(replace(&path_of(NUMBERS, name)?, &tasks)?)
+        let mut names = BTreeSet::from([name.to_owned(), client.address().to_string()]);
+        let known = fs::read_dir(path_of(ORIGINS, "")?)
+            .into_iter()
+            .flatten()
+            .flatten();
+        let known = known.filter_map(|entry| entry.file_name().into_string().ok());
+        // Masters of wire version 1 tell no id.
+        let is_same = |last: LastSubmit| last.master() == Some(master) && master != MasterId(0);
+        names.extend(known.filter(|other| LastSubmit::read(other).is_ok_and(is_same)));
+        for name in names {
+            replace(
+                &path_of(ORIGINS, &name)?,
+                &serde_json::json!(origin).to_string(),
+            )?;
+            replace(&path_of(NUMBERS, &name)?, &tasks)?;
+        }
+        Ok(())
     }
 
     /// Returns the last submit to the master `name`.
@@ -119,11 +133,12 @@ pub struct LastWait {
 }
 
 impl LastWait {
-    /// Returns the last one at the master `name`.
-    pub fn read(name: &str) -> LastWait {
-        let path = path_of(NUMBERS, &format!("{name}.wait")).ok();
-        let text = path
-            .and_then(|path| fs::read_to_string(path).ok())
+    /// Returns the last one at a master. Earlier releases have stored it by the master's `name`.
+    pub fn read(master: MasterId, name: &str) -> LastWait {
+        let read =
+            |key: &str| fs::read_to_string(path_of(NUMBERS, &format!("{key}.wait")).ok()?).ok();
+        let text = read(&master.to_string())
+            .or_else(|| read(name))
             .unwrap_or_default();
         let exit = match text.trim_end_matches(INCOMPLETE) {
             "1" => ExitCode::Failed,
@@ -137,10 +152,10 @@ impl LastWait {
     }
 
     /// Remembers it, or warns that it cannot.
-    pub fn write(self, name: &str) {
+    pub fn write(self, master: MasterId) {
         let rest = if self.is_complete { "" } else { INCOMPLETE };
         let text = format!("{}{rest}", self.exit as u8);
-        let path = path_of(NUMBERS, &format!("{name}.wait"));
+        let path = path_of(NUMBERS, &format!("{master}.wait"));
         if let Err(error) = path.and_then(|path| Ok(replace(&path, &text)?)) {
             tracing::warn!(%error, "the next `muster wait all` will not know how these tasks have ended");
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use muster_client::sandbox_path::local_path;
 use muster_client::{Client, FileError, TaskRange, dirs};
 use muster_proto::diagnostic::CommandError;
-use muster_proto::numbering::Numbering;
+use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{Incarnation, MasterId, TaskId, os_text};
 use serde::{Deserialize, Serialize};
@@ -28,6 +28,8 @@ enum Line {
     Part(Part),
     /// The user knows how the tasks of these ranges have ended, or that they are lost.
     Reported(Incarnation, Vec<TaskRange>),
+    /// Outputs of these tasks could not be placed, and were kept in this directory.
+    Unplaced(Vec<TaskIdentity>, String),
 }
 
 /// Consecutive tasks of one submit.
@@ -38,7 +40,14 @@ struct Part {
     /// The first task of the submit.
     submit: TaskId,
     output_dirs: OutputDirs,
-    patterns: OutputPatterns,
+    description: SubmitDescription,
+}
+
+/// What a wait needs to know of a submit, beside its output directories.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SubmitDescription {
+    pub category: String,
+    pub patterns: OutputPatterns,
 }
 
 /// The absolute output directories of a part, encoded by [`os_text`].
@@ -56,27 +65,31 @@ enum OutputDirs {
 pub struct SubmitRecorder {
     dir: PathBuf,
     file: File,
-    patterns: OutputPatterns,
+    description: SubmitDescription,
     first: Option<TaskId>,
 }
 
 impl SubmitRecorder {
-    /// Begins a submit whose outputs have these patterns.
+    /// Begins a submit.
     ///
     /// # Errors
     /// The state directory cannot be written.
-    pub fn begin(
-        master: MasterId,
-        patterns: OutputPatterns,
-    ) -> Result<SubmitRecorder, CommandError> {
+    pub fn begin(master: MasterId) -> Result<SubmitRecorder, CommandError> {
         let dir = dir_of(master)?;
         let file = open_for_append(&dir).map_err(|source| FileError::new(&dir, source))?;
         Ok(SubmitRecorder {
             dir,
             file,
-            patterns,
+            description: SubmitDescription::default(),
             first: None,
         })
+    }
+
+    /// Sets the description of the next tasks. Another one than before begins a new submit.
+    pub fn describe(&mut self, description: SubmitDescription) {
+        if self.description != description {
+            (self.description, self.first) = (description, None);
+        }
     }
 
     /// Makes commands that receive a result wait until its output directory is recorded, or until
@@ -102,13 +115,13 @@ impl SubmitRecorder {
             let dirs = tasks_of(range).map_while(&output_dir);
             let name = format!("{:016x}-{}.dirs", incarnation.0, range.0.0);
             let written = self.store_dirs(dirs, name).and_then(|output_dirs| {
-                let patterns = self.patterns.clone();
+                let description = self.description.clone();
                 let part = Part {
                     incarnation,
                     range,
                     submit,
                     output_dirs,
-                    patterns,
+                    description,
                 };
                 append(&self.file, &Line::Part(part))
             });
@@ -144,6 +157,7 @@ pub struct SubmittedTasks {
     /// By incarnation and first task.
     parts: BTreeMap<(Incarnation, TaskId), Part>,
     reported: BTreeMap<Incarnation, TaskSet>,
+    unplaced: Vec<(Vec<TaskIdentity>, String)>,
     /// The files of output directories that were read last, by their names.
     listed: BTreeMap<String, Vec<String>>,
 }
@@ -183,11 +197,43 @@ impl SubmittedTasks {
         parts.flat_map(|part| kept.absent_in(part.range)).collect()
     }
 
+    /// Returns the tasks of a category that the master lacks.
+    pub fn lost_of_category(&self, numbering: &Numbering, category: &str) -> TaskSet {
+        let parts = self
+            .parts
+            .values()
+            .filter(|part| part.description.category == category);
+        parts.flat_map(|part| part.lost(numbering)).collect()
+    }
+
+    /// Notes that outputs of these tasks could not be placed, and are kept in `kept_in`.
+    pub fn note_unplaced(&self, tasks: Vec<TaskIdentity>, kept_in: &Path) {
+        // The user has been told. Without the line, the next wait does not repeat it.
+        let line = Line::Unplaced(tasks, kept_in.display().to_string());
+        open_for_append(&self.dir)
+            .and_then(|file| append(&file, &line))
+            .ok();
+    }
+
+    /// Returns those of `tasks` whose outputs could not be placed, with the directories that keep them.
+    pub fn unplaced(&self, client: &Client, tasks: &TaskSet) -> Vec<(TaskSet, &str)> {
+        let is_meant =
+            |it: &&TaskIdentity| tasks.contains(it.task) && client.identify(it.task) == Some(**it);
+        let found = self.unplaced.iter().map(|(unplaced, dir)| {
+            let meant = unplaced
+                .iter()
+                .filter(is_meant)
+                .map(|it| (it.task, it.task));
+            (TaskSet::from_iter(meant), dir.as_str())
+        });
+        found.filter(|(tasks, _)| !tasks.is_empty()).collect()
+    }
+
     /// Returns the lost tasks of which no wait has told the user, and notes that one has now.
     pub fn take_unreported_losses(&self, numbering: &Numbering) -> TaskSet {
         let (mut lost, none) = (TaskSet::default(), TaskSet::default());
         for part in self.parts.values() {
-            let missing = TaskSet::from_iter(part.kept(numbering)).absent_in(part.range);
+            let missing = part.lost(numbering);
             let reported = self.reported.get(&part.incarnation).unwrap_or(&none);
             let new = missing
                 .into_iter()
@@ -280,10 +326,14 @@ impl SubmittedTasks {
             .map(|dir| local_path(dir)))
     }
 
-    /// Returns the first task of a task's submit, and the patterns of its outputs.
-    pub fn patterns(&self, client: &Client, task: TaskId) -> Option<(TaskId, &OutputPatterns)> {
+    /// Returns the first task of a task's submit, and the description of that.
+    pub fn description(
+        &self,
+        client: &Client,
+        task: TaskId,
+    ) -> Option<(TaskId, &SubmitDescription)> {
         let part = self.part_of(client, task)?;
-        Some((part.submit, &part.patterns))
+        Some((part.submit, &part.description))
     }
 
     fn part_of(&self, client: &Client, task: TaskId) -> Option<&Part> {
@@ -330,6 +380,7 @@ impl SubmittedTasks {
                 Ok(Line::Reported(incarnation, ranges)) => {
                     self.reported.entry(incarnation).or_default().extend(ranges);
                 }
+                Ok(Line::Unplaced(tasks, dir)) => self.unplaced.push((tasks, dir)),
                 // It is empty, was cut by a crash, or is of a later release.
                 Err(_) => {}
             }
@@ -340,6 +391,11 @@ impl SubmittedTasks {
 }
 
 impl Part {
+    /// Returns those of its tasks that a master lacks.
+    fn lost(&self, numbering: &Numbering) -> Vec<TaskRange> {
+        TaskSet::from_iter(self.kept(numbering)).absent_in(self.range)
+    }
+
     /// Returns those of its tasks that a master has.
     fn kept(&self, numbering: &Numbering) -> impl Iterator<Item = TaskRange> {
         let issued = numbering.issued_in(self.range);

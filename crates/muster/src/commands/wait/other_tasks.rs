@@ -4,18 +4,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use muster_client::{Client, ClientError};
+use muster_client::Client;
 use muster_proto::TaskId;
-use muster_proto::diagnostic::ExitCode;
+use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::KnownState;
 use tokio::time::sleep;
 
 use super::worse;
-use crate::args::describe_tasks;
+use crate::args::{ReceiveArgs, describe_tasks};
+use crate::commands::task_list::{TaskFilter, to_json};
+use crate::output::print;
 
 /// Waits until `tasks` have ended, reports their states, and returns the exit code for them.
-pub async fn await_ends(client: &Client, tasks: &TaskSet) -> Result<ExitCode, ClientError> {
+pub async fn await_ends(
+    client: &Client,
+    tasks: &TaskSet,
+    args: &ReceiveArgs,
+) -> Result<ExitCode, CommandError> {
     let mut ended: BTreeMap<(bool, KnownState), TaskSet> = BTreeMap::new();
     let mut open = tasks.clone();
     let mut asked = tasks.clone();
@@ -62,6 +68,14 @@ pub async fn await_ends(client: &Client, tasks: &TaskSet) -> Result<ExitCode, Cl
             " {}: {end}; {why}",
             describe_tasks(&Vec::from_iter(tasks.ranges()))
         );
+        if args.json && !is_own {
+            let listed = TaskFilter::of(tasks.ranges().collect());
+            listed
+                .for_each(client, |record| {
+                    print(&format!("{}\n", to_json(record))).map(drop)
+                })
+                .await?;
+        }
         exit = worse(exit, code);
     }
     Ok(exit)

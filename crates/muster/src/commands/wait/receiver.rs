@@ -9,17 +9,17 @@ use muster_client::download::{TaskStreams, download, keep_unplaced};
 use muster_client::result_places::ResultPlaces;
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
 use muster_client::{Client, TaskRange};
-use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
+use muster_proto::{MasterId, TaskId};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_outcome;
 
-use super::{Selection, worse};
-use crate::args::ReceiveArgs;
+use super::{Selection, other_tasks, worse};
+use crate::args::{ReceiveArgs, describe_tasks};
 use crate::commands::outcome_json::outcome_json;
 use crate::commands::task_list::TaskFilter;
 use crate::output::{
@@ -36,8 +36,8 @@ pub struct Receiver<'a> {
     /// The place where the outputs may go.
     places: Arc<ResultPlaces>,
     submitted: SubmittedTasks,
-    /// The name of the master, if the wait is for `all`.
-    all_of: Option<String>,
+    /// The master, if the wait is for `all`.
+    all_of: Option<MasterId>,
     /// The output patterns of each submit, by its first task.
     patterns: BTreeMap<TaskId, UnmatchedPatterns>,
     received: TaskSet,
@@ -58,7 +58,7 @@ impl<'a> Receiver<'a> {
             scratch: command_scratch(Cleanup::Remove)?,
             places: Arc::new(places),
             submitted: SubmittedTasks::read(selection.master)?,
-            all_of: selection.all_of.clone(),
+            all_of: selection.all_of.is_some().then_some(selection.master),
             patterns: BTreeMap::new(),
             received: TaskSet::default(),
             exit: ExitCode::Success,
@@ -76,6 +76,20 @@ impl<'a> Receiver<'a> {
             self.receive_ranges(ranges).await?;
         }
         Ok(self.exit)
+    }
+
+    /// Waits for tasks whose results do not come here, reports them, and returns their exit code.
+    pub async fn await_others(&self, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
+        let mut exit = other_tasks::await_ends(self.client, tasks, self.args).await?;
+        for (tasks, dir) in self.submitted.unplaced(self.client, tasks) {
+            let (tasks, dir) = (
+                describe_tasks(&Vec::from_iter(tasks.ranges())),
+                escape_control(dir),
+            );
+            eprintln!(" {tasks}: outputs could not be placed, and were kept in {dir}");
+            exit = ExitCode::Failed;
+        }
+        Ok(exit)
     }
 
     /// Prints the notes about the results, and remembers that the user has them.
@@ -120,9 +134,14 @@ impl<'a> Receiver<'a> {
         )
         .await?;
         let kept = keep_unplaced(self.client, places).await?;
-        places.note(|notes| notes.unplaced.clear());
+        let mut unplaced = Vec::new();
+        places.note(|notes| unplaced.append(&mut notes.unplaced));
         eprint!("{}", describe_unplaced(&kept));
         if kept.first.is_some() {
+            let unplaced = unplaced
+                .iter()
+                .filter_map(|result| self.client.identify(result.task));
+            self.submitted.note_unplaced(unplaced.collect(), &kept.dir);
             self.note_exit(ExitCode::Failed);
         }
         let commands = self.commands_of(outcomes).await?;
@@ -132,11 +151,12 @@ impl<'a> Receiver<'a> {
             } else if !outcome.is_done() {
                 self.note_exit(ExitCode::Failed);
             }
-            if let Some((submit, patterns)) = self.submitted.patterns(self.client, outcome.task) {
+            if let Some((submit, described)) = self.submitted.description(self.client, outcome.task)
+            {
                 let unmatched = self
                     .patterns
                     .entry(submit)
-                    .or_insert_with(|| UnmatchedPatterns::new(patterns));
+                    .or_insert_with(|| UnmatchedPatterns::new(&described.patterns));
                 unmatched.add(outcome, &written);
             }
             let command = commands.get(&outcome.task).map(String::as_str);
@@ -164,13 +184,13 @@ impl<'a> Receiver<'a> {
     fn note_exit(&mut self, exit: ExitCode) {
         let exit = worse(self.exit, exit);
         if std::mem::replace(&mut self.exit, exit) != exit
-            && let Some(name) = &self.all_of
+            && let Some(master) = self.all_of
         {
             LastWait {
                 exit,
                 is_complete: false,
             }
-            .write(name);
+            .write(master);
         }
     }
 

@@ -10,6 +10,7 @@ use muster_proto::{MasterId, Role, TaskId};
 
 use crate::args::{BadSelector, TaskSelector, describe_tasks, existing_tasks};
 use crate::commands::task_list::TaskFilter;
+use crate::submitted::SubmittedTasks;
 
 /// The people whose results a wait takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +38,8 @@ pub struct Selection {
     pub(super) all_of: Option<String>,
     /// Tasks with undelivered results that may belong to the selected category.
     uncategorized: TaskSet,
+    /// Tasks of the selected category that the master has lost.
+    lost: TaskSet,
 }
 
 impl Selection {
@@ -63,6 +66,8 @@ impl Selection {
             ..Selection::default()
         };
         if let Some(category) = filter.category() {
+            let submitted = SubmittedTasks::read_by_name(name, numbering.master)?;
+            selection.lost = submitted.lost_of_category(&numbering, category);
             selection.add_category(client, category, people).await?;
         } else if filter.is_by_state() {
             selection.awaited.extend(filter.ranges(client).await?);
@@ -91,16 +96,22 @@ impl Selection {
         Ok(selection)
     }
 
-    /// Says which results may belong to the category and were not taken. Returns the exit code.
-    pub(super) fn report_uncategorized(&self) -> ExitCode {
-        if self.uncategorized.is_empty() {
-            return ExitCode::Success;
+    /// Reports the tasks of a category that could not be selected. Returns the exit code.
+    pub(super) fn report_missing(&self) -> ExitCode {
+        let mut exit = ExitCode::Success;
+        if !self.uncategorized.is_empty() {
+            let tasks = describe_tasks(&Vec::from_iter(self.uncategorized.ranges()));
+            eprintln!(
+                " the event log has dropped the category of {tasks}: wait for these numbers, or for all"
+            );
+            exit = ExitCode::Failed;
         }
-        let tasks = describe_tasks(&Vec::from_iter(self.uncategorized.ranges()));
-        eprintln!(
-            " the event log has dropped the category of {tasks}: wait for these numbers, or for all"
-        );
-        ExitCode::Failed
+        if !self.lost.is_empty() {
+            let tasks = self.lost.ranges().collect();
+            eprintln!(" {}", BadSelector::Lost { tasks });
+            exit = ExitCode::Failed;
+        }
+        exit
     }
 
     async fn add_category(
@@ -122,7 +133,7 @@ impl Selection {
             .for_each(client, add)
             .await?;
         self.uncategorized = pending_of(&client.task_states(&partial).await?, people);
-        if self.awaited.is_empty() && self.uncategorized.is_empty() {
+        if self.awaited.is_empty() && self.uncategorized.is_empty() && self.lost.is_empty() {
             let name = name.to_owned();
             return Err(BadSelector::NoCategory { name }.into());
         }

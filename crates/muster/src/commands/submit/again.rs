@@ -1,0 +1,135 @@
+//! The part of `muster submit` that serves `muster retry`: remembers the arguments of a submit, and
+//! selects the rows that are submitted again.
+
+use std::collections::BTreeMap;
+use std::{env, io};
+
+use muster_client::ensemble::{Ensemble, InputFiles};
+use muster_client::sandbox_path::local_path;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::numbering::TaskIdentity;
+use muster_proto::task_record::TaskRecord;
+use muster_proto::{TaskId, os_text};
+
+use crate::args::{MasterAddressArgs, TaskSelector, format_ranges};
+use crate::commands::remembered_submits::RememberedSubmits;
+use crate::commands::run::TaskRows;
+use crate::commands::task_list::{TaskFilter, is_same_command};
+use crate::submitted::LastSubmit;
+
+/// Returns the tasks `again`, whose rows these are in order, each with its new number.
+pub fn pair_with_new(again: &[TaskId], rows: &TaskRows) -> Vec<(TaskId, Option<TaskId>)> {
+    let ranges = rows.ranges().into_iter();
+    let new = ranges.flat_map(|(first, last)| first.0..=last.0);
+    let pair = |new| {
+        let row = usize::try_from(rows.row(TaskId(new))?).ok()?;
+        Some((*again.get(row)?, Some(TaskId(new))))
+    };
+    new.filter_map(pair).collect()
+}
+
+/// Keeps only those rows of the ensemble that `tasks` were when they were submitted, and returns these tasks. Tasks whose
+/// arguments came from a pipe or have changed since are left out, and so are those whose inputs are gone.
+pub fn select_again(
+    ensemble: &mut Ensemble,
+    tasks: &str,
+    (master, name): (&MasterAddressArgs, &str),
+) -> Result<Vec<TaskId>, CommandError> {
+    let mut records = BTreeMap::new();
+    let ranges = TaskSelector::parse(tasks)?.ranges(name)?;
+    let listed = TaskFilter::of(ranges.clone());
+    let numbering = master.with_client(async |client| {
+        let add = |record: &TaskRecord| {
+            records.insert(record.task, record.clone());
+            Ok(())
+        };
+        listed.for_each(client, add).await?;
+        Ok(client.numbering().await?)
+    })?;
+    let (submits, _) = RememberedSubmits::of_master(name).read(&numbering);
+    let (mut left, mut rows) = (Vec::new(), Vec::new());
+    let mut files = InputFiles::with_hash_cache();
+    for (task, record) in records {
+        let row = submits.iter().rev().find_map(|submit| submit.row(task));
+        let row = row.filter(|row| *row < ensemble.task_count());
+        let is_same = |row: &u64| is_same_command(&record, &ensemble.command_of(*row));
+        if let Some(row) = row.filter(is_same)
+            && !lacks_input(ensemble, row, &record, &mut files)
+        {
+            left.push(task);
+            rows.push(row);
+        }
+    }
+    ensemble.select(rows);
+    Ok(left)
+}
+
+/// Remembers how the tasks `rows` were submitted, for `muster retry`, and which tasks they run again. Call it
+/// before they become the last submit.
+pub fn remember_arguments(
+    name: &str,
+    (ensemble, rows): (&Ensemble, &TaskRows),
+    last: Option<TaskIdentity>,
+    again: &[TaskId],
+) -> io::Result<()> {
+    // `--again` and its value come first.
+    let own = if again.is_empty() { 2 } else { 4 };
+    let arguments = env::args_os().skip(own);
+    let arguments = arguments.map(|word| os_text::encode(word.as_encoded_bytes()).into_owned());
+    let submits = RememberedSubmits::of_master(name);
+    let row_of = |at| ensemble.number_of(at) - 1;
+    let mut arguments: Vec<String> = arguments.collect();
+    resolve_last(name, &mut arguments);
+    submits.add(arguments, rows, last, row_of)?;
+    if !again.is_empty() {
+        submits.add_retried(again.iter().copied())?;
+    }
+    Ok(())
+}
+
+/// Replaces `last` in the options `--after...` by the tasks that it means before this submit.
+fn resolve_last(name: &str, arguments: &mut [String]) {
+    let Ok(last) = LastSubmit::read(name) else {
+        return;
+    };
+    let tasks = format_ranges(&last.ranges);
+    let mut follows_option = false;
+    for word in arguments.iter_mut().take_while(|word| *word != "--") {
+        let is_option = |text: &str| AFTER_OPTIONS.contains(&text);
+        if std::mem::replace(&mut follows_option, is_option(word)) && word == "last" {
+            word.clone_from(&tasks);
+        } else if let Some(option) = word.strip_suffix("=last").filter(|text| is_option(text)) {
+            *word = format!("{option}={tasks}");
+        }
+    }
+}
+
+/// Whether the task of `row` would lack an input that its command names: a word whose file is gone
+/// counts as plain text.
+fn lacks_input(ensemble: &Ensemble, row: u64, record: &TaskRecord, files: &mut InputFiles) -> bool {
+    let is_gone = |name: &&String| {
+        let top = name.split('/').next().unwrap_or(name);
+        let is_named = |path: &str| record.command.iter().any(|word| word.contains(path));
+        [top, name]
+            .iter()
+            .any(|path| is_named(path) && !local_path(path).exists())
+    };
+    let gone: Vec<&String> = record.inputs.iter().filter(is_gone).collect();
+    if gone.is_empty() {
+        return false;
+    }
+    // An option may give such a name to another file. The submit reports errors of those.
+    let (Ok(template), Ok(tasks)) = (
+        ensemble.template(files),
+        ensemble.tasks(files, row..row + 1),
+    ) else {
+        return false;
+    };
+    let own = tasks.value.iter().flat_map(|task| &task.inputs);
+    let inputs = own.chain(&template.value.inputs);
+    !gone
+        .iter()
+        .all(|name| inputs.clone().any(|input| input.name.to_string() == **name))
+}
+
+const AFTER_OPTIONS: [&str; 4] = ["--after", "--after-each", "--after-end", "--after-failure"];
