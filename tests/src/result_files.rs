@@ -81,3 +81,26 @@ fn paths_and_names_of_inputs_may_contain_equals_signs() {
         assert_eq!(ran.stdout, wanted, "{line}");
     }
 }
+
+#[test]
+fn a_link_to_a_directory_that_is_no_output_comes_back_as_its_contents() {
+    let fixture = Fixture::new();
+    let script = sh(
+        "mkdir -p out/own real/sub; echo 1 > real/sub/a; echo 2 > out/own/b; ln -s . real/loop; \
+         ln -s /etc real/outside; ln -s ../real out/copied; ln -s own out/linked",
+    );
+    let ran = fixture
+        .run(format!("run --output out -- {script}"), SOON)
+        .ended_with(0);
+    assert_eq!(
+        fixture.read("out/copied/sub/a") + &fixture.read("out/linked/b"),
+        "1\n2\n"
+    );
+    assert!(fixture.work().join("out/linked").is_symlink());
+    for name in ["out/copied/loop", "out/copied/outside"] {
+        assert!(
+            !fixture.work().join(name).exists() && ran.stderr.contains(name),
+            "{ran:?}"
+        );
+    }
+}

@@ -3,6 +3,8 @@
 //! All processes of the task are dead by then, so nothing changes while files are read. The files themselves are
 //! untrusted: no link is followed out of the sandbox. Inputs that the task has left alone are no outputs.
 
+mod linked_directory;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ffi::{CStr, OsStr};
 use std::fs::File;
@@ -464,6 +466,10 @@ impl Collector<'_> {
     fn collect_links(&mut self) -> Result<(), ExitReason> {
         for link in std::mem::take(&mut self.links) {
             if self.taken.contains(&link.name) {
+                continue;
+            }
+            if self.leads_to_unreturned_directory(&link) {
+                self.copy_linked_directory(&link)?;
                 continue;
             }
             match self.collect_link(&link) {

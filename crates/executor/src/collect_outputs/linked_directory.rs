@@ -1,0 +1,96 @@
+//! Returns a copy of a directory in the place of a link to it, if the user would not have the
+//! link's target. No link is followed out of the sandbox.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+
+use muster_proto::RelPath;
+use muster_proto::limits::FILES_PER_TASK_MAX;
+use muster_proto::task::OutputLocation;
+use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
+
+use super::{Collector, FoundLink, LISTED_MAX, left_behind, resolve_name, store_failure};
+use crate::message::ExitReason;
+use crate::open_within::open_within;
+
+impl Collector<'_> {
+    /// Whether a link among the outputs leads to a directory of which nothing is an input or output.
+    pub(super) fn leads_to_unreturned_directory(&self, link: &FoundLink) -> bool {
+        let is_directory = |(_, found): (OwnedFd, Stat)| kind_of(&found) == FileType::Directory;
+        if link.is_named || !self.open_followed(&link.name).is_some_and(is_directory) {
+            return false;
+        }
+        let name = link.name.as_bytes();
+        let target = rustix::fs::readlinkat(self.sources.work, &*name, Vec::new());
+        let Some(target) = target
+            .ok()
+            .and_then(|to| resolve_name(&name, to.as_bytes()))
+        else {
+            return false;
+        };
+        let below = format!("{target}/");
+        let mut returned = self.taken.iter().chain([&link.name]);
+        !self.sources.staged.contains(&target.as_bytes())
+            && !returned.any(|name| *name == target || name.as_str().starts_with(&below))
+    }
+
+    /// Packs what the linked directory contains, under the name of the link.
+    pub(super) fn copy_linked_directory(&mut self, link: &FoundLink) -> Result<(), ExitReason> {
+        // Each entry has the inodes of the directories above it, by which a cycle is recognised.
+        let mut pending = vec![(link.name.clone(), Vec::new())];
+        while let Some((name, mut above)) = pending.pop() {
+            let is_full = self.outputs.len() >= FILES_PER_TASK_MAX;
+            if is_full || self.taken.len() + pending.len() > LISTED_MAX {
+                return Err(ExitReason::TooMuchOutput);
+            }
+            self.taken.insert(name.clone());
+            let failed = |error: io::Error| store_failure(name.as_str(), &error);
+            match self.open_followed(&name) {
+                Some((file, found)) if kind_of(&found) == FileType::RegularFile => {
+                    let (bytes, attributes) = (found.st_size as u64, self.attributes_of(&found));
+                    self.bytes_left = self
+                        .bytes_left
+                        .checked_sub(bytes)
+                        .ok_or(ExitReason::TooMuchOutput)?;
+                    self.pack
+                        .add_file(&name.as_bytes(), attributes, bytes, File::from(file))
+                        .map_err(failed)?;
+                }
+                Some((dir, found))
+                    if kind_of(&found) == FileType::Directory && !above.contains(&found.st_ino) =>
+                {
+                    above.push(found.st_ino);
+                    let entries = self.list_directory(dir.as_fd(), name.as_str())?;
+                    if entries.is_empty() {
+                        self.pack
+                            .add_directory(&name.as_bytes(), self.attributes_of(&found))
+                            .map_err(failed)?;
+                    }
+                    for entry in entries.iter().rev() {
+                        let entry = RelPath::new(&format!("{name}/{entry}"));
+                        pending
+                            .push((entry.map_err(|_| ExitReason::TooMuchOutput)?, above.clone()));
+                    }
+                }
+                Some(_) | None => self
+                    .outputs
+                    .push(left_behind(name, 0, OutputLocation::Special)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Opens an entry through links that stay in the sandbox.
+    fn open_followed(&self, name: &RelPath) -> Option<(OwnedFd, Stat)> {
+        let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let within = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS | ResolveFlags::NO_XDEV;
+        let file = open_within(self.sources.work, &*name.as_bytes(), flags, within).ok()?;
+        let found = rustix::fs::fstat(&file).ok()?;
+        Some((file, found))
+    }
+}
+
+fn kind_of(found: &Stat) -> FileType {
+    FileType::from_raw_mode(found.st_mode)
+}
