@@ -15,7 +15,10 @@ fn patterns_match_in_directories_and_follow_no_link() {
     );
     let line = format!("run -q --output out/*/stats --output-on-success **/*.log -- {script}");
     let ran = fixture.run(line, SOON).ended_with(0);
-    assert_eq!(ran.stdout + &ran.stderr, "");
+    assert!(
+        ran.stderr.ends_with("lead elsewhere: out/link, out/loop\n"),
+        "{ran:?}"
+    );
     assert_eq!(
         ["out/a/stats", "out/b/c/x.log", "y.log"].map(|name| fixture.read(name)),
         ["1\n", "3\n", "4\n"]

@@ -65,6 +65,7 @@ pub(super) fn collect(
         missing: Vec::new(),
         taken: HashSet::new(),
         links: Vec::new(),
+        unsearched_links: Vec::new(),
         pack: OutputPack::new(sources.slot),
     };
     let has_succeeded = *reason == ExitReason::Exited(0);
@@ -82,6 +83,7 @@ pub(super) fn collect(
     }
     collector.collect_links()?;
     collector.finish_pack()?;
+    collector.name_unsearched_links();
     if has_succeeded && run.call.is_none() && !sources.is_empty {
         // Undeclared files must not fill the report, nor make it fail.
         let unnamed = collector.find_unnamed(run).unwrap_or_default();
@@ -141,6 +143,8 @@ struct Collector<'a> {
     taken: HashSet<RelPath>,
     /// Links that are yet to be returned.
     links: Vec<FoundLink>,
+    /// Links behind which a pattern may have matches.
+    unsearched_links: Vec<RelPath>,
     pack: OutputPack<'a>,
 }
 
@@ -267,11 +271,20 @@ impl Collector<'_> {
     ) -> Result<BTreeMap<String, EntryNames>, ExitReason> {
         let mut matches: BTreeMap<String, EntryNames> = BTreeMap::new();
         let (base_name, mut count) = (pattern.base(), 0);
-        let searched = pattern.search(base, &mut self.search_steps_left, |path| {
-            let path = format!(
+        let full_name = |path: &[u8]| {
+            format!(
                 "{base_name}/{}",
-                os_text::encode_except(&path, char::is_control)
-            );
+                os_text::encode_except(path, char::is_control)
+            )
+        };
+        let add_link = |path: Vec<u8>| {
+            if self.unsearched_links.len() < UNNAMED_SEEN_MAX {
+                self.unsearched_links
+                    .extend(RelPath::new(full_name(&path).trim_start_matches('/')));
+            }
+        };
+        let add_match = |path: Vec<u8>| {
+            let path = full_name(&path);
             let (parent, last) = split_name(path.trim_start_matches('/'));
             let names = matches.entry(parent.to_owned()).or_default();
             names.insert(last.to_owned());
@@ -281,8 +294,8 @@ impl Collector<'_> {
             } else {
                 ControlFlow::Continue(())
             }
-        });
-        match searched {
+        };
+        match pattern.search(base, &mut self.search_steps_left, add_match, add_link) {
             Ok(()) if count <= LISTED_MAX => Ok(matches),
             Ok(()) | Err(SearchError::TooLarge) => Err(ExitReason::TooMuchOutput),
             Err(SearchError::Io(error)) => Err(store_failure(name, &error)),

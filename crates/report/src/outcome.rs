@@ -73,7 +73,7 @@ pub fn describe_failure(failure: &Failure) -> String {
         Failure::BadArchive { name, fault } => {
             let why = match fault {
                 ArchiveFault::Malformed => {
-                    "it is no tar archive, compressed by gzip or not, or is cut short"
+                    "it is no tar archive, compressed by gzip or not, or is cut short, or has a file or link in the place of a directory of the inputs"
                 }
                 ArchiveFault::LeadsOut => "a name or link in it leads out of it",
                 ArchiveFault::Irregular => "it holds something that is no file, directory or link",

@@ -10,7 +10,9 @@ use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::task::OutputLocation;
 use rustix::fs::{FileType, OFlags, ResolveFlags, Stat};
 
-use super::{Collector, FoundLink, LISTED_MAX, left_behind, resolve_name, store_failure};
+use super::{
+    Collector, FoundLink, LISTED_MAX, UNNAMED_MAX, left_behind, resolve_name, store_failure,
+};
 use crate::message::ExitReason;
 use crate::open_within::open_within;
 
@@ -79,6 +81,23 @@ impl Collector<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Names some of the links that patterns have not entered, so that the user is warned.
+    pub(super) fn name_unsearched_links(&mut self) {
+        let is_file = |(_, found): (OwnedFd, Stat)| kind_of(&found) != FileType::Directory;
+        let mut links = std::mem::take(&mut self.unsearched_links);
+        links.sort();
+        links.dedup();
+        links.retain(|name| {
+            !self.taken.contains(name)
+                && !self.sources.staged.contains(&name.as_bytes())
+                && !self.open_followed(name).is_some_and(is_file)
+        });
+        links.truncate(UNNAMED_MAX.min(FILES_PER_TASK_MAX.saturating_sub(self.outputs.len())));
+        let named = links.into_iter();
+        self.outputs
+            .extend(named.map(|name| left_behind(name, 0, OutputLocation::Special)));
     }
 
     /// Opens an entry through links that stay in the sandbox.

@@ -82,7 +82,7 @@ impl PathPattern {
         let dir = File::open(dir).map_err(SearchError::Io)?;
         let base = format!("./{}", self.base());
         match rustix::fs::openat(dir, &*os_text::decode(&base), DIRECTORY, Mode::empty()) {
-            Ok(base) => self.search(base.as_fd(), steps_left, visit),
+            Ok(base) => self.search(base.as_fd(), steps_left, visit, drop),
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(()),
             Err(error) => Err(SearchError::Io(error.into())),
         }
@@ -99,11 +99,13 @@ impl PathPattern {
     }
 
     /// Searches the opened base directory. Enters neither links, mount points, nor matches.
+    /// `visit_link` gets each link that a shell would enter.
     pub(crate) fn search(
         &self,
         base: BorrowedFd<'_>,
         steps_left: &mut u64,
         mut visit: impl FnMut(Vec<u8>) -> ControlFlow<()>,
+        mut visit_link: impl FnMut(Vec<u8>),
     ) -> Result<(), SearchError> {
         let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
         let mut buffer = [MaybeUninit::uninit(); BUFFER_BYTES];
@@ -131,6 +133,8 @@ impl PathPattern {
                 {
                     steps += depth;
                     pending.push(([&prefix, entry.to_bytes(), b"/"].concat(), depth + 1, next));
+                } else if kind == FileType::Symlink && self.is_named(&states, entry.to_bytes()) {
+                    visit_link([&prefix, entry.to_bytes()].concat());
                 }
                 *steps_left = steps_left.saturating_sub(steps as u64);
                 !is_stopped && *steps_left > 0
@@ -141,6 +145,13 @@ impl PathPattern {
             }
         }
         Ok(())
+    }
+
+    /// Whether another component than `**` matches `name` in one of `states`.
+    fn is_named(&self, states: &[usize], name: &[u8]) -> bool {
+        let is_plain = |state: &usize| self.parts.get(*state).is_some_and(|it| it != ANY_DEPTH);
+        let plain: Vec<usize> = states.iter().copied().filter(is_plain).collect();
+        !self.advance(&plain, name).is_empty()
     }
 
     /// Returns the states that follow `states` after the component `name`.
