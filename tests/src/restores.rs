@@ -6,7 +6,7 @@ use std::process::Command;
 use rustix::process::Signal;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Running};
+use crate::fixture::{Fixture, Ran, Running};
 use crate::wait::{LONG, SOON, until_true};
 
 #[test]
@@ -106,9 +106,10 @@ fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
     fs::remove_file(master.state_dir().join("events.jsonl")).expect("the project is deleted");
     master.start();
-    let mut elsewhere = fixture.muster(format!("submit --master {address} echo ::: new old"));
-    elsewhere.env("MUSTER_STATE", fixture.path("other-computer"));
-    Running::start(elsewhere).finish(SOON).ended_with(0);
+    elsewhere(
+        &fixture,
+        &format!("submit --master {address} echo ::: new old"),
+    );
     let _worker = Daemon::worker(&fixture, "w", &address, 1);
     let ran = waiting.finish(LONG).ended_with(1);
     assert!(
@@ -127,6 +128,128 @@ fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
         3,
         "task 2 has the same command, and is not that of the run"
     );
+}
+
+#[test]
+fn a_workflow_adopts_no_task_whose_input_has_changed() {
+    for is_restored in [false, true] {
+        let fixture = Fixture::new();
+        let mut master = Daemon::master(&fixture, "p");
+        fixture.write("Makeflow", "b: a\n\tcat a > b\nc: b\n\tcat b > c\n");
+        fixture.write("a", "old");
+        interrupt_workflow(&fixture, 2);
+        if is_restored {
+            back_up(&fixture, &mut master);
+            let _worker = Daemon::worker(&fixture, "first", &master.address(), 1);
+            fixture.run("makeflow --on p", LONG).ended_with(0);
+        }
+        fixture.write("a", "new");
+        if is_restored {
+            // A file that has changed within 10 ms of a rule's end counts as unchanged.
+            fs::remove_file(fixture.work().join("b")).expect("it was made");
+            master = restore(&fixture, master, "--take-over");
+        }
+        let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+        fixture.run("makeflow --on p", LONG).ended_with(0);
+        assert_eq!(fixture.read("c"), "new");
+        let tasks = &fixture.status("--project p")["tasks"];
+        assert!(
+            tasks["submitted"] == 4 && tasks["accounted"] == 4,
+            "{tasks}"
+        );
+    }
+}
+
+#[test]
+fn a_workflow_adopts_no_task_that_follows_a_rule_which_has_run_again() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let rules = |word| format!("b:\n\techo {word} > b\nc: b\n\tcat b > c\n");
+    fixture.write("Makeflow", rules("old"));
+    interrupt_workflow(&fixture, 2);
+    fixture.write("Makeflow", rules("new"));
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    fixture.run("makeflow --on p", LONG).ended_with(0);
+    assert_eq!(fixture.read("c"), "new\n");
+}
+
+#[test]
+fn the_commands_of_slurm_report_a_lost_job() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    back_up(&fixture, &mut master);
+    fixture
+        .run("__slurm sbatch --wrap true", SOON)
+        .ended_with(0);
+    let _master = restore(&fixture, master, "--take-over");
+    let all = fixture.run("wait all", SOON).ended_with(1);
+    assert!(all.stderr.contains("lost task 1"), "{all:?}");
+    for line in [
+        "sacct -j 1",
+        "squeue -j 1",
+        "sbatch -d afterok:1 --wrap true",
+    ] {
+        let ran = fixture.run(format!("__slurm {line}"), SOON).ended_with(1);
+        assert!(ran.stderr.contains("task 1 is lost"), "{line}: {ran:?}");
+    }
+}
+
+#[test]
+fn former_tasks_of_a_project_are_reported_after_a_new_submit() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    submit(&fixture, "echo ::: a b");
+    fixture
+        .run("__slurm sbatch --wrap true", SOON)
+        .ended_with(0);
+    master.kill();
+    fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
+    fs::remove_file(master.state_dir().join("events.jsonl")).expect("the project is deleted");
+    master.start();
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    submit(&fixture, "echo new");
+    elsewhere(
+        &fixture,
+        &format!("submit --master {} echo ::: c d", master.address()),
+    );
+    assert_lost(&fixture, "wait --project p 3");
+    let all = fixture.run("wait --project p all", LONG).ended_with(0);
+    assert!(all.stderr.contains("tasks 1-2 of the former"), "{all:?}");
+}
+
+#[test]
+fn a_range_that_spans_a_restore_gives_a_warning_on_another_computer() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    submit(&fixture, "true");
+    back_up(&fixture, &mut master);
+    let mut master = restore(&fixture, master, "");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    let last = submit(&fixture, "true");
+    let ran = elsewhere(
+        &fixture,
+        &format!("wait --master {} 1-{last}", master.address()),
+    );
+    assert!(
+        ran.stderr.contains("copy that ends with task 1;"),
+        "{ran:?}"
+    );
+}
+
+/// Runs a command that must succeed with the state directory of another computer.
+fn elsewhere(fixture: &Fixture, line: &str) -> Ran {
+    let mut command = fixture.muster(line);
+    command.env("MUSTER_STATE", fixture.path("other-computer"));
+    Running::start(command).finish(LONG).ended_with(0)
+}
+
+/// Starts the workflow, and kills the command when its log has this number of tasks.
+fn interrupt_workflow(fixture: &Fixture, tasks: usize) {
+    let _running = Running::start(fixture.muster("makeflow --on p"));
+    until_true("the tasks are in the log", SOON, || {
+        let log = fs::read_to_string(fixture.work().join("Makeflow.makeflowlog"));
+        log.is_ok_and(|log| log.matches("# TASK").count() == tasks)
+    });
 }
 
 /// Submits tasks, and returns their numbers.

@@ -15,7 +15,7 @@ pub fn catch_panic<T, E: From<CallError>>(call: impl FnOnce() -> Result<T, E>) -
         let text = text
             .or(payload.downcast_ref::<&str>().copied())
             .unwrap_or_default();
-        Err(CallError::from(QueueFailed(format!("a defect of Muster: {text}"))).into())
+        Err(CallError::from(QueueFailed::new(format!("a defect of Muster: {text}"))).into())
     })
 }
 

@@ -32,6 +32,7 @@ pub mod scratch;
 pub mod status_json;
 mod stream_contents;
 pub mod submit_ensemble;
+pub mod submitted_tasks;
 mod unpack_results;
 pub mod url_inputs;
 mod user_credentials;

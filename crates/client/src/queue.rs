@@ -93,12 +93,12 @@ impl QueueConnection {
         let thread = thread::Builder::new().name("muster-line".to_owned());
         let thread = thread.spawn(move || {
             let reason = match run(options, &thread_state, &connected_sender) {
-                Ok(()) => "the queue is closed".to_owned(),
+                Ok(()) => QueueFailed::new("the queue is closed"),
                 Err(error) => {
-                    let text = error.to_string();
+                    let failed = QueueFailed::from(&error);
                     // Received only while the queue starts. Later errors are in the state.
                     connected_sender.send(Err(error)).ok();
-                    text
+                    failed
                 }
             };
             thread_state.fail(reason);

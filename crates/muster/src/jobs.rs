@@ -11,6 +11,7 @@ mod signals;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use muster_client::queue::QueueFailed;
 use muster_proto::{Resources, Span, TaskId};
 
 pub use blocks::{BlockEvent, Blocks, Compute};
@@ -107,7 +108,7 @@ pub enum JobEvent {
     /// The user interrupts the command.
     Interrupted,
     /// Workers cannot be reached any more.
-    ManagerFailed(String),
+    ManagerFailed(QueueFailed),
 }
 
 /// Why a job has not run.

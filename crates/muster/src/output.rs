@@ -16,4 +16,4 @@ pub use print::{print, print_error, stdout_error};
 pub use result_file::ResultFile;
 pub use result_notes::{describe_notes, describe_unplaced};
 pub use shell_quote::shell_quote;
-pub use unmatched_patterns::{OutputPatterns, UnmatchedPatterns};
+pub use unmatched_patterns::UnmatchedPatterns;

@@ -93,6 +93,12 @@ impl Numbering {
         (TaskId(1)..=self.last_used).contains(&task) && !self.is_issued(task)
     }
 
+    /// Returns the greatest issued number before the last start on a copy.
+    pub fn last_before_copy(&self) -> Option<TaskId> {
+        let mut ends = self.issued.iter().rev().map(|range| range.last);
+        ends.find(|last| self.is_skipped(TaskId(last.0.saturating_add(1))))
+    }
+
     /// Returns the identity of the task with this number.
     pub fn identify(&self, task: TaskId) -> Option<TaskIdentity> {
         let incarnation = self.range_of(task)?.incarnation;

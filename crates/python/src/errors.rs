@@ -22,7 +22,7 @@ pub fn to_python(error: impl Into<CallError>) -> PyErr {
         CallError::File(error) => file_error(&error.path, error.source),
         CallError::System(error) => error.into(),
         CallError::Unreachable(text) => PyConnectionError::new_err(text),
-        CallError::Failed(failed) => MusterError::new_err(failed.0),
+        CallError::Failed(failed) => MusterError::new_err(failed.to_string()),
         error @ CallError::Forked => PyRuntimeError::new_err(error.to_string()),
     }
 }

@@ -15,6 +15,7 @@ mod json;
 mod listing;
 mod options;
 mod project;
+mod records;
 mod sacct;
 mod sbatch;
 mod scancel;

@@ -22,6 +22,7 @@ use crate::job::{Element, Job, task_command};
 use crate::listing::{KNOWN_S, State, list_from};
 use crate::options::JobOptions;
 use crate::project::{self, with_client, with_patient_client};
+use crate::records;
 use crate::spool::{self, Launch};
 use crate::table::print;
 use crate::values::{ArraySpec, Warning, parse_array, parse_warning};
@@ -159,11 +160,7 @@ async fn submit(client: &Client, args: &Args, script: &[u8]) -> Result<TaskRange
     let bodies = task_bodies(args, &dependencies, template.weight())?;
     // A master that does not answer may have the job all the same.
     let _kept = spool.keep();
-    client
-        .submit(&template, bodies)
-        .await?
-        .pop()
-        .context("the master has named no task")
+    records::submit(client, &template, bodies).await
 }
 
 /// Returns the tasks of a job. They fit one message, so that their numbers follow each other.
@@ -199,6 +196,7 @@ fn task_bodies(
 
 /// Returns the greatest exit code of the jobs.
 async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
+    records::check_not_lost(client, [tasks.0.0].into_iter()).await?;
     let mut outcomes = client.watch(vec![tasks]).await?;
     while outcomes
         .next()

@@ -12,6 +12,7 @@ use crate::fields::{date, long_time, memory, or_null, resources, time_limit};
 use crate::job::{Job, task_command};
 use crate::listing::{ListedJob, RECENT_S, State};
 use crate::project::with_client;
+use crate::records;
 use crate::selection::{JobIds, Selection};
 use crate::spool::{Request, Run};
 use crate::table::{print, shown};
@@ -138,9 +139,7 @@ async fn requeue(client: &Client, ids: &[&str]) -> Result<u8> {
                 argv: task_command(allocation.element)?,
                 ..TaskBody::default()
             };
-            client
-                .submit(&job.template(launch.place)?, vec![body])
-                .await?;
+            records::submit(client, &job.template(launch.place)?, vec![body]).await?;
         }
     }
     Ok(0)

@@ -8,6 +8,7 @@ use muster_client::Client;
 
 use crate::allocation::Allocation;
 use crate::listing::{ListedJob, State, list_from, list_open};
+use crate::records;
 use crate::values::parse_array;
 
 /// Such as `12`, `12_3`, `12_[1-4]` or `12.batch`. The number of an array means all its jobs.
@@ -113,6 +114,7 @@ impl Selection {
                 false => list_from(client, 1).await,
             };
         };
+        records::check_not_lost(client, self.ids.numbers()).await?;
         let mut jobs = list_from(client, first).await?;
         jobs.retain(|job| self.ids.naming(&job.allocation).next().is_some());
         Ok(jobs)

@@ -5,8 +5,9 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_proto::limits::TASK_NUMBER_MAX;
+use muster_proto::limits::{TAKE_OVER_EPOCHS, TASK_NUMBER_MAX};
 use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::wire::StatusReply;
 use muster_proto::{Epoch, Incarnation, TaskId};
 
 use super::{ClientError, TaskRange};
@@ -21,8 +22,8 @@ struct Relied {
     numbering: Option<Numbering>,
     /// The greatest number that the client has used. It may name no task.
     used: TaskId,
-    /// The greatest of them that the master has confirmed.
-    confirmed: Option<TaskId>,
+    /// The epoch of the master, if it is of wire version 8 or earlier.
+    earlier_release_epoch: Option<u32>,
 }
 
 impl IdentityCheck {
@@ -39,7 +40,6 @@ impl IdentityCheck {
     pub fn note_issued(&self, task: TaskId) {
         let mut relied = self.lock();
         relied.used = relied.used.max(task);
-        relied.confirmed = relied.confirmed.max(Some(task));
         if let Some(numbering) = &mut relied.numbering {
             numbering.issue_up_to(task, Epoch(0));
         }
@@ -55,28 +55,44 @@ impl IdentityCheck {
         self.lock().numbering.as_ref().map(read)
     }
 
+    /// Whether the master is of wire version 8 or earlier.
+    pub fn is_earlier_release(&self) -> bool {
+        self.lock().earlier_release_epoch.is_some()
+    }
+
     /// Takes the numbers that a master has sent, if they include the tasks that are relied on.
     pub fn accept(&self, new: &Numbering) -> Result<(), ClientError> {
         let mut relied = self.lock();
-        let last = relied.last_identity(new.master.into());
-        if let Some(TaskIdentity { task, .. }) = last.filter(|last| !new.contains(*last)) {
-            return Err(ClientError::TasksLost { task });
-        }
-        relied.numbering = Some(new.clone());
+        relied.replace(new.clone())?;
+        relied.earlier_release_epoch = None;
         Ok(())
     }
 
-    /// Accepts a master that has no incarnations, unless a task with one is relied on.
-    pub fn accept_earlier_release(&self) -> Result<(), ClientError> {
-        let relied = self.lock();
-        let master = relied.numbering.as_ref().map(|numbering| numbering.master);
-        let unrecorded = master.unwrap_or_default().into();
-        match relied.last_identity(unrecorded) {
-            Some(TaskIdentity { task, incarnation }) if incarnation != unrecorded => {
-                Err(ClientError::TasksLost { task })
-            }
-            Some(_) | None => Ok(()),
+    /// Does the same with the first status of a connection to a master without incarnations.
+    pub fn accept_earlier_release(&self, status: &StatusReply) -> Result<(), ClientError> {
+        let mut relied = self.lock();
+        // A take-over adds its epochs to those of the copy, which may be some restarts behind. Such
+        // a master then issues the numbers of lost tasks again.
+        let is_take_over = |known| status.epoch.abs_diff(known) >= TAKE_OVER_EPOCHS / 2;
+        if relied.earlier_release_epoch.is_some_and(is_take_over)
+            && let Some(TaskIdentity { task, .. }) = relied.last_identity()
+        {
+            return Err(ClientError::TasksLost { task });
         }
+        relied.replace(Numbering::consecutive(
+            status.details.master,
+            status.tasks.submitted,
+        ))?;
+        relied.earlier_release_epoch = Some(status.epoch);
+        Ok(())
+    }
+
+    /// Notes the tasks that a later status of such a master counts, and returns its numbers.
+    pub fn note_status(&self, status: &StatusReply) -> Numbering {
+        if let Some(numbering) = &mut self.lock().numbering {
+            numbering.issue_up_to(TaskId(status.tasks.submitted), Epoch(0));
+        }
+        Numbering::consecutive(status.details.master, status.tasks.submitted)
     }
 
     fn lock(&self) -> MutexGuard<'_, Relied> {
@@ -85,15 +101,27 @@ impl IdentityCheck {
 }
 
 impl Relied {
-    /// Returns the last task that is relied on. Those of an earlier release have `unrecorded`.
-    fn last_identity(&self, unrecorded: Incarnation) -> Option<TaskIdentity> {
-        match &self.numbering {
-            Some(numbering) => numbering.identify(numbering.last_up_to(self.used)?),
-            None => self.confirmed.map(|task| TaskIdentity {
-                task,
-                incarnation: unrecorded,
-            }),
+    fn replace(&mut self, new: Numbering) -> Result<(), ClientError> {
+        // Masters of wire version 1 tell no id.
+        let unrecorded = |last: TaskIdentity| match last.incarnation {
+            Incarnation(0) => TaskIdentity {
+                incarnation: new.master.into(),
+                ..last
+            },
+            Incarnation(_) => last,
+        };
+        let last = self.last_identity().map(unrecorded);
+        if let Some(TaskIdentity { task, .. }) = last.filter(|last| !new.contains(*last)) {
+            return Err(ClientError::TasksLost { task });
         }
+        self.numbering = Some(new);
+        Ok(())
+    }
+
+    /// Returns the last task that is relied on.
+    fn last_identity(&self) -> Option<TaskIdentity> {
+        let numbering = self.numbering.as_ref()?;
+        numbering.identify(numbering.last_up_to(self.used)?)
     }
 }
 
@@ -118,7 +146,7 @@ mod tests {
         check.note_issued(TaskId(5));
         assert!(check.accept(&started(20, 9)).is_err());
         assert!(check.accept(&started(10, 4)).is_err());
-        assert!(check.accept_earlier_release().is_err());
+        assert!(check.accept_earlier_release(&status(1, 3, 9)).is_err());
         assert!(check.accept(&started(10, 5)).is_ok());
     }
 
@@ -135,16 +163,42 @@ mod tests {
         );
     }
 
+    /// The status of a master without incarnations.
+    fn status(master: u64, epoch: u32, submitted: u64) -> StatusReply {
+        let mut status = StatusReply {
+            epoch,
+            ..StatusReply::default()
+        };
+        status.details.master = MasterId(master);
+        status.tasks.submitted = submitted;
+        status
+    }
+
     #[test]
-    fn tasks_of_an_earlier_release_survive_its_upgrade() {
-        let check = IdentityCheck::default();
-        check.note_issued(TaskId(3));
-        assert!(check.accept_earlier_release().is_ok());
-        assert!(
+    fn tasks_of_an_earlier_release_survive_its_restart_and_its_upgrade() {
+        for told_id in [0, 1] {
+            let check = IdentityCheck::default();
             check
-                .accept(&Numbering::consecutive(MasterId(1), 2))
-                .is_err()
-        );
-        assert!(check.accept(&started(10, 9)).is_ok());
+                .accept_earlier_release(&status(told_id, 1, 0))
+                .unwrap();
+            check.note_issued(TaskId(3));
+            assert!(check.accept_earlier_release(&status(told_id, 2, 7)).is_ok());
+            assert!(
+                check
+                    .accept(&Numbering::consecutive(MasterId(1), 2))
+                    .is_err()
+            );
+            assert!(check.accept(&started(10, 9)).is_ok());
+        }
+    }
+
+    #[test]
+    fn an_earlier_release_loses_tasks_by_a_new_project_a_restore_or_a_take_over() {
+        let check = IdentityCheck::default();
+        check.accept_earlier_release(&status(1, 5, 0)).unwrap();
+        check.note_issued(TaskId(3));
+        for later in [status(2, 1, 9), status(1, 6, 2), status(1, 1_002, 9)] {
+            assert!(check.accept_earlier_release(&later).is_err(), "{later:?}");
+        }
     }
 }

@@ -10,7 +10,7 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow, FoundData, Frame,
     Outcomes, OutputChunk, OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange,
-    StatusReply, SubmitRefusal, Submitted, VERSIONS, Watch,
+    Status, StatusReply, SubmitRefusal, Submitted, VERSIONS, Watch,
 };
 use muster_proto::{Role, TaskId, Time};
 use quinn::SendStream;
@@ -211,10 +211,12 @@ impl Session {
         let mut awaits_numbering = self.has_incarnations();
         if awaits_numbering {
             Frame::from(DescribeQueue {}).encode(&mut bytes);
-        } else {
-            self.identity.accept_earlier_release()?;
         }
-        let mut is_held = awaits_numbering && self.identity.is_needed();
+        let mut awaits_status = self.options.role == Role::Master && !awaits_numbering;
+        if awaits_status {
+            Frame::from(Status {}).encode(&mut bytes);
+        }
+        let mut is_held = awaits_status || awaits_numbering && self.identity.is_needed();
         if !is_held {
             self.repeat_requests(&mut bytes);
         }
@@ -241,6 +243,11 @@ impl Session {
                         } else if std::mem::take(&mut is_held) {
                             self.repeat_requests(&mut bytes);
                         }
+                    }
+                    Ok(Frame::StatusReply(status)) if awaits_status => {
+                        self.identity.accept_earlier_release(&status)?;
+                        (awaits_status, is_held) = (false, false);
+                        self.repeat_requests(&mut bytes);
                     }
                     Ok(frame) => if self.handle_frame(frame, &mut bytes).is_err() {
                         link.close(CloseCode::Protocol);

@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use muster_proto::TaskId;
+use muster_proto::certificates::PEOPLE;
 use muster_proto::numbering::{IssuedRange, Numbering, TaskIdentity};
 use muster_proto::task_record::TaskState;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
-    DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange,
+    DescribeQueue, Explain, ExplainSubject, KnownState, QueryStates, QueueInfo, QueueSize,
+    StateRange,
 };
+use muster_proto::{Role, TaskId};
+use tokio::sync::oneshot;
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
-use super::session::ReplySender;
+use super::session::{ReplySender, SessionRequest};
 use super::{Client, ClientError, OutcomeStream, TaskRange};
 
 impl Client {
@@ -35,8 +38,7 @@ impl Client {
         Ok(info.numbering)
     }
 
-    /// Returns the identity of a task that this client has submitted or learned of. At a master of
-    /// wire version 8 or earlier, [`Client::numbering`] must have been called.
+    /// Returns the identity of a task that this client has submitted or learned of.
     pub fn identify(&self, task: TaskId) -> Option<TaskIdentity> {
         self.identity
             .with_numbering(|numbering| numbering.identify(task))?
@@ -147,6 +149,44 @@ impl Client {
         Ok(taken.map(|found| found.range).collect())
     }
 
+    /// Returns those of `tasks` that other people have submitted, if the master is of wire version 8
+    /// or earlier. Such a master sends an owner everybody's outcomes.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn find_unfiltered_tasks_of_others(
+        &self,
+        tasks: &[TaskId],
+    ) -> Result<TaskSet, ClientError> {
+        let mut others = TaskSet::default();
+        if self.user.role != Role::User || !self.identity.is_earlier_release() {
+            return Ok(others);
+        }
+        let own_name = (self.user.site == PEOPLE).then_some(self.user.name.as_str());
+        for part in tasks.chunks(EXPLAINS_AT_ONCE_MAX) {
+            let mut replies = Vec::new();
+            for task in part {
+                let (sender, reply) = oneshot::channel();
+                let subject = ExplainSubject::Task(*task);
+                let frame = Explain { subject }.into();
+                self.send_request(SessionRequest::Frame(frame, ReplySender::Explained(sender)))
+                    .await?;
+                replies.push((*task, reply));
+            }
+            for (task, reply) in replies {
+                let lines = reply.await.map_err(|_| self.session_error())?;
+                if lines
+                    .iter()
+                    .find_map(|line| line.strip_prefix("submitted by "))
+                    != own_name
+                {
+                    others.insert(task);
+                }
+            }
+        }
+        Ok(others)
+    }
+
     async fn queue_info(&self) -> Result<QueueInfo, ClientError> {
         if let Some(info) = self
             .request(DescribeQueue {}.into(), ReplySender::Queue)
@@ -155,8 +195,7 @@ impl Client {
             return Ok(info);
         }
         let status = self.status().await?;
-        let numbering = Numbering::consecutive(status.details.master, status.tasks.submitted);
-        self.identity.accept(&numbering)?;
+        let numbering = self.identity.note_status(&status);
         Ok(QueueInfo {
             numbering,
             open: QueueSize::of(status.tasks.waiting.saturating_add(status.tasks.leased), 0),
@@ -191,5 +230,7 @@ pub fn taken_check_interval() -> Interval {
     timer
 }
 
+/// Requests for the history of a task that are unanswered at a time.
+const EXPLAINS_AT_ONCE_MAX: usize = 64;
 /// The longest that this check holds up the outcomes of its caller.
 const TAKEN_CHECK_TIMEOUT: Duration = Duration::from_secs(2);

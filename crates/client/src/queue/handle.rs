@@ -99,7 +99,7 @@ impl Queue {
 
     fn start(parts: QueueParts) -> Result<Queue, CallError> {
         let credentials = issue_user_credentials(&parts.keys, "python")
-            .map_err(|error| QueueFailed(error.to_string()))?;
+            .map_err(|error| QueueFailed::new(error.to_string()))?;
         let inputs = TaskInputs::new(&parts.scratch)?;
         let state = Arc::new(QueueState::default());
         let options = QueueOptions {

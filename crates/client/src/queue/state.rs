@@ -7,6 +7,7 @@ use std::sync::mpsc::{Sender, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_proto::diagnostic::Diagnostic;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::task_set::{TaskSet, tasks_of};
@@ -15,11 +16,12 @@ use muster_proto::{Digest, TaskId};
 use muster_transport::clock::wall_ms;
 use tokio::sync::Notify;
 
+use super::QueueError;
 use super::awaited::{AwaitedTasks, awaited_by};
 use super::live_output::{WatchedOutput, WatchedTask, WrittenPart};
 use super::outcome::{EndedTask, OutputDestination, TaskRecord};
 use super::submission_log::LoggedTask;
-use crate::{TaskRange, to_ranges};
+use crate::{ClientError, TaskRange, to_ranges};
 
 /// The shared state of a queue.
 #[derive(Debug, Default)]
@@ -107,7 +109,7 @@ struct StateFields {
     /// The number of outcomes that went to channels.
     redirected_count: u64,
     accepted: Vec<TaskId>,
-    failure: Option<String>,
+    failure: Option<QueueFailed>,
     last_number: u64,
     /// The last task that an earlier process submitted.
     last_earlier: TaskId,
@@ -150,8 +152,40 @@ impl Default for StateFields {
 
 /// The connection has failed, for this reason.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct QueueFailed(pub String);
+#[error("{message}")]
+pub struct QueueFailed {
+    message: String,
+    cause: Option<ClientError>,
+}
+
+impl QueueFailed {
+    /// Returns a failure that does not come from the master.
+    pub fn new(message: impl Into<String>) -> QueueFailed {
+        QueueFailed {
+            message: message.into(),
+            cause: None,
+        }
+    }
+}
+
+impl From<&QueueError> for QueueFailed {
+    fn from(error: &QueueError) -> QueueFailed {
+        let cause = match error {
+            QueueError::Client(error) => Some(error.clone()),
+            QueueError::System(_) => None,
+        };
+        QueueFailed {
+            message: error.to_string(),
+            cause,
+        }
+    }
+}
+
+impl Diagnostic for QueueFailed {
+    fn code(&self) -> &'static str {
+        self.cause.as_ref().map_or("MU0107", Diagnostic::code)
+    }
+}
 
 impl QueueState {
     fn lock(&self) -> MutexGuard<'_, StateFields> {
@@ -184,7 +218,7 @@ impl QueueState {
     pub fn send_request(&self, request: QueueRequest) -> Result<(), QueueFailed> {
         let mut state = self.lock();
         if let Some(failure) = &state.failure {
-            return Err(QueueFailed(failure.clone()));
+            return Err(failure.clone());
         }
         if let QueueRequest::Submit(pending) = &request {
             let open_task = OpenTask {
@@ -466,7 +500,7 @@ impl QueueState {
             .wait_timeout_while(self.lock(), timeout, is_waiting);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         match &state.failure {
-            Some(failure) if state.redirected_count <= count => Err(QueueFailed(failure.clone())),
+            Some(failure) if state.redirected_count <= count => Err(failure.clone()),
             Some(_) | None => Ok(()),
         }
     }
@@ -483,7 +517,7 @@ impl QueueState {
             .wait_timeout_while(self.lock(), timeout, is_waiting);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         match &state.failure {
-            Some(failure) if !has_news(&state) => Err(QueueFailed(failure.clone())),
+            Some(failure) if !has_news(&state) => Err(failure.clone()),
             Some(_) | None => Ok(has_news(&state)),
         }
     }
@@ -523,7 +557,7 @@ impl QueueState {
     }
 
     /// Records that the connection has ended, for this reason.
-    pub fn fail(&self, reason: String) {
+    pub fn fail(&self, reason: QueueFailed) {
         let mut state = self.lock();
         state.failure.get_or_insert(reason);
         // Dropping the requests ends the wait for their replies.
@@ -535,7 +569,7 @@ impl QueueState {
     /// Returns why the connection has ended.
     pub fn failure(&self) -> QueueFailed {
         let failure = self.lock().failure.clone();
-        QueueFailed(failure.unwrap_or_else(|| "the queue is closed".to_owned()))
+        failure.unwrap_or_else(|| QueueFailed::new("the queue is closed"))
     }
 }
 

@@ -101,6 +101,17 @@ impl PlaceArgs {
         limit.unwrap_or_else(cores).clamp(1, LOCAL_MAX)
     }
 
+    /// Returns the running master that gets the jobs, if one does.
+    pub fn master(&self) -> Option<MasterLocation> {
+        Some(MasterLocation {
+            project: Some(self.on.clone()?),
+            address: None,
+            catalog: self.manager.catalog.clone().map(|address| vec![address]),
+            keys: None,
+            includes_runs: false,
+        })
+    }
+
     /// Opens the queue for jobs that run at workers, if they do.
     pub fn open_manager(
         &self,
@@ -108,22 +119,15 @@ impl PlaceArgs {
     ) -> Result<Option<JobManager>, CommandError> {
         self.check_supported()?;
         let policy = self.manager.policy()?;
-        if let Some(project) = &self.on {
-            let master = MasterLocation {
-                project: Some(project.clone()),
-                address: None,
-                catalog: self.manager.catalog.clone().map(|address| vec![address]),
-                keys: None,
-                includes_runs: false,
-            };
-            let (address, numbering) = runtime()?.block_on(async {
-                let address = master.address().await?;
+        if let Some(master) = self.master() {
+            let address = runtime()?.block_on(async {
+                // The queue would bear with an absent master for much longer.
                 let client = master.connect(CONNECT_TIMEOUT).await?;
-                let numbering = client.numbering().await?;
+                let address = client.address();
                 client.close().await;
-                Ok::<_, CommandError>((address, numbering))
+                Ok::<_, CommandError>(address)
             })?;
-            let place = ManagerPlace::At(address, numbering);
+            let place = ManagerPlace::At(address);
             return JobManager::open(&place, dirs::keys()?, policy, events.clone()).map(Some);
         }
         if self.batch_type == "local" {

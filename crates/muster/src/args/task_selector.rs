@@ -1,13 +1,14 @@
 //! Parses selections of tasks, such as `1-10` or `last`.
 
 use muster_client::TaskRange;
+use muster_client::submitted_tasks::SubmitHistory;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;
 use muster_proto::task_set::TaskSet;
 
-use crate::submitted::{LastSubmit, LastWait, SubmittedTasks};
+use crate::submitted::{LastSubmit, LastWait};
 
 /// A selection of tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,8 +101,8 @@ pub fn existing_tasks(
     if selector == TaskSelector::All {
         return Ok(existing);
     }
-    let submitted = SubmittedTasks::read_by_name(name, numbering.master)?;
-    let lost = submitted.lost(numbering);
+    let submitted = SubmitHistory::read(name, numbering)?;
+    let lost = submitted.lost();
     let lost: TaskSet = selected
         .ranges()
         .flat_map(|range| lost.present_in(range))
@@ -133,7 +134,26 @@ pub fn existing_tasks(
     let first = selected.ranges().next().map(|(first, _)| first);
     match missing.or(first.filter(|_| existing.is_empty())) {
         Some(task) => Err(BadSelector::Unknown { task }.into()),
-        None => Ok(existing),
+        None => {
+            warn_of_restores(&selected, numbering);
+            Ok(existing)
+        }
+    }
+}
+
+/// Warns of each range that spans a start on a copy. The master cannot know whether it has lost
+/// tasks of other computers there.
+fn warn_of_restores(selected: &TaskSet, numbering: &Numbering) {
+    for range in selected.ranges() {
+        for issued in numbering.issued_in(range) {
+            let last = issued.last.0;
+            if last < range.1.0 && numbering.is_skipped(TaskId(last + 1)) {
+                eprintln!(
+                    " warning: the master was started on a copy that ends with task {last}; \
+                     any task that was submitted between the copy and that start is lost"
+                );
+            }
+        }
     }
 }
 
@@ -149,7 +169,7 @@ pub fn check_not_reissued(
     let Ok(TaskSelector::Ranges(ranges)) = TaskSelector::parse(text) else {
         return Ok(());
     };
-    let lost = SubmittedTasks::read_by_name(name, numbering.master)?.lost(numbering);
+    let lost = SubmitHistory::read(name, numbering)?.lost();
     let issued = ranges
         .into_iter()
         .flat_map(|range| numbering.issued_in(range));

@@ -3,6 +3,7 @@
 //! Rules run by processes of this host in the user's directory, or at workers. What was done is in the log beside the workflow, in the
 //! format of the original, so the same command goes on after an interruption.
 
+mod adoption;
 mod analyze;
 mod clean;
 mod engine;
@@ -15,6 +16,7 @@ mod project;
 mod source;
 mod viz;
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -127,6 +129,7 @@ pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         failures: Vec::new(),
         at_workers: 0,
         is_at_project: vec![false; makeflow.rules.len()],
+        task_keys: BTreeMap::new(),
         is_terminal: std::io::stderr().is_terminal(),
     };
     engine.run()

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 
 use clap::Args;
 use muster_client::sandbox_path::local_path;
+use muster_client::submitted_tasks::{SubmitRecorder, SubmittedTasks};
 use muster_client::{Client, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
@@ -26,7 +27,7 @@ use crate::args::{MasterAddressArgs, TaskSelector, describe_tasks, existing_task
 use crate::commands::remembered_submits::{RememberedSubmit, RememberedSubmits};
 use crate::commands::task_list::TaskFilter;
 use crate::output::{print, shell_quote};
-use crate::submitted::{LastSubmit, SubmitRecorder, SubmittedTasks};
+use crate::submitted::LastSubmit;
 
 /// Submit tasks again, such as those that have failed
 ///
@@ -92,7 +93,7 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
         }
     }
     args.master.with_client(async |client| {
-        match retry_at_master(client, master, &tasks, &parse_submitted(&printed)).await? {
+        match retry_at_master((client, master), &name, &tasks, &parse_submitted(&printed)).await? {
             Some(retried) => report((client, master), &name, tasks, &retried),
             // A master of an earlier release has only those that were submitted from here.
             None => print(&printed),
@@ -126,15 +127,15 @@ async fn select(
 /// Lets the master run those of `tasks` again that are not among the `submitted`. They keep their
 /// output directories. Returns the new numbers of all.
 async fn retry_at_master(
-    client: &Client,
-    master: MasterId,
+    (client, master): (&Client, MasterId),
+    name: &str,
     tasks: &BTreeMap<TaskId, TaskRecord>,
     submitted: &TaskSet,
 ) -> Result<Option<Vec<(TaskId, TaskId)>>, CommandError> {
     // The client needs the numbers to identify the new tasks.
     client.numbering().await?;
     let mut earlier = SubmittedTasks::read(master)?;
-    let mut recorder = SubmitRecorder::begin(master)?;
+    let mut recorder = SubmitRecorder::begin(client, name, master)?;
     recorder.hold_results();
     let selected: Vec<_> = tasks.keys().map(|task| (*task, None)).collect();
     let Some(retried) = client.retry(&selected).await? else {

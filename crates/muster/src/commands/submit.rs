@@ -12,6 +12,7 @@ use muster_client::in_place::MarkerLifetime;
 use muster_client::result_places::ResultPlaces;
 use muster_client::sandbox_path::local_path;
 use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart, submit_ensemble};
+use muster_client::submitted_tasks::{OutputPatterns, SubmitDescription, SubmitRecorder};
 use muster_client::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::task::{
@@ -29,9 +30,9 @@ use crate::args::{
     AfterArgs, MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, TaskArgs, TaskHosts,
     format_ranges,
 };
-use crate::output::{OutputPatterns, stdout_error};
+use crate::output::stdout_error;
 use crate::runtime::runtime;
-use crate::submitted::{LastSubmit, SubmitDescription, SubmitRecorder};
+use crate::submitted::LastSubmit;
 use again::{pair_with_new, remember_arguments, select_again};
 
 /// Submit tasks to a running master and print their ids
@@ -86,7 +87,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
             .await?
             .master;
         let mut rows = TaskRows::default();
-        let mut recorder = SubmitRecorder::begin(master)?;
+        let mut recorder = SubmitRecorder::begin(&client, &name, master)?;
         let (category, patterns) = (
             ensemble.category().to_owned(),
             OutputPatterns::of_spec(&spec),

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use clap::Args;
 use muster_client::result_places::ResultPlaces;
-use muster_client::{Client, ClientError};
+use muster_client::submitted_tasks::{SubmitHistory, SubmittedTasks};
+use muster_client::{Client, ClientError, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::KnownState;
@@ -20,11 +21,12 @@ use tokio::time::timeout;
 
 use crate::args::{
     BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued,
+    describe_tasks,
 };
 use crate::commands::task_list::TaskFilter;
 use crate::output::run_on_done;
 use crate::runtime::{Interrupt, runtime};
-use crate::submitted::{LastSubmit, LastWait, SubmittedTasks};
+use crate::submitted::{LastSubmit, LastWait};
 use receiver::Receiver;
 pub use selection::{People, Selection};
 
@@ -116,12 +118,19 @@ async fn discard(
         None => (client.task_states(&tasks).await?, false),
     };
     selection::note_results_of_others(client, &states, people);
+    let mut discarded = TaskSet::default();
     for found in states.iter().filter(|found| people.include(found)) {
         if found.is_undelivered || !is_exact && found.state != KnownState::Open {
-            let ended: Vec<TaskId> = tasks_of(found.range).collect();
+            let mut ended: Vec<TaskId> = tasks_of(found.range).collect();
+            if people == People::Caller {
+                let others = client.find_unfiltered_tasks_of_others(&ended).await?;
+                ended.retain(|task| !others.contains(*task));
+            }
             client.mark_delivered(&ended).await?;
+            discarded.extend(to_ranges(ended));
         }
     }
+    SubmittedTasks::read(numbering.master)?.note_received(client, &discarded);
     // The master replies when it has handled all requests before.
     client.numbering().await?;
     Ok(ExitCode::Success)
@@ -182,20 +191,23 @@ async fn complete(
     // turn its failures into a success.
     let has_new_tasks = !received.is_empty() || !selection.awaited.is_empty();
     if before.exit != ExitCode::Success && !(before.is_complete && has_new_tasks) {
-        eprintln!(" not all tasks of an earlier wait have succeeded");
+        eprintln!(
+            " not all tasks of an earlier wait have succeeded: `muster status --tasks all` lists them"
+        );
         exit = worse(exit, before.exit);
     }
     let numbering = client.numbering().await?;
-    let lost =
-        SubmittedTasks::read_by_name(name, numbering.master)?.take_unreported_losses(&numbering);
-    if !lost.is_empty() {
-        eprintln!(
-            " {}",
-            BadSelector::Lost {
-                tasks: lost.ranges().collect()
-            }
-        );
+    let losses = SubmitHistory::read(name, &numbering)?.take_unreported_losses();
+    if !losses.latest.is_empty() {
+        let tasks = losses.latest.ranges().collect();
+        eprintln!(" {}", BadSelector::Lost { tasks });
         exit = ExitCode::Failed;
+    }
+    if !losses.earlier.is_empty() {
+        let tasks = describe_tasks(&Vec::from_iter(losses.earlier.ranges()));
+        eprintln!(
+            " warning: the project was created again; no result has come for {tasks} of the former one"
+        );
     }
     LastWait {
         exit,

@@ -110,7 +110,7 @@ impl Blocks {
     /// The job cannot be submitted.
     pub fn submit(&mut self, number: u64, job: Job) -> Result<(), CommandError> {
         if let Some(manager) = &mut self.manager {
-            manager.submit(Job { number, ..job })?;
+            manager.submit(&Job { number, ..job })?;
             self.running += 1;
         }
         Ok(())
@@ -146,7 +146,7 @@ impl Blocks {
                     self.calls.end(signal);
                 }
                 Ok(JobEvent::ManagerFailed(why)) => {
-                    return Err(SystemError(std::io::Error::other(why)).into());
+                    return Err(why.into());
                 }
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                     return Ok(BlockEvent::Nothing);

@@ -23,7 +23,7 @@ use muster_client::{
     issue_user_credentials,
 };
 use muster_proto::diagnostic::CommandError;
-use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::numbering::TaskIdentity;
 use muster_proto::task::{
     Argv, Command, Dependency, DependencyKind, InputFile, OutputFile, OutputLocation, OutputNeed,
     Policy, ReturnWhen, TaskBody, Template,
@@ -45,8 +45,8 @@ pub enum ManagerPlace {
         /// Replicas of the catalog in which it registers.
         catalog: Vec<String>,
     },
-    /// At this address, with these task numbers.
-    At(SocketAddr, Numbering),
+    /// At this address.
+    At(SocketAddr),
 }
 
 /// A queue of jobs at a master. Dropped, it closes the connection; its own master ends.
@@ -62,8 +62,6 @@ pub struct JobManager {
     scratch: Scratch,
     keys: PathBuf,
     address: SocketAddr,
-    /// The tasks that the master had when the queue was opened.
-    numbering: Numbering,
     policy: Policy,
     /// The last template, which most jobs share.
     last_template: Option<Arc<Template>>,
@@ -82,7 +80,7 @@ impl JobManager {
     ) -> Result<JobManager, CommandError> {
         let scratch = command_scratch(Cleanup::Remove)?;
         let (master, address, master_use) = match place {
-            ManagerPlace::At(address, _) => (None, *address, MasterUse::Shared),
+            ManagerPlace::At(address) => (None, *address, MasterUse::Shared),
             ManagerPlace::Here {
                 listen,
                 project,
@@ -141,10 +139,6 @@ impl JobManager {
             scratch,
             keys,
             address,
-            numbering: match place {
-                ManagerPlace::At(_, numbering) => numbering.clone(),
-                ManagerPlace::Here { .. } => Numbering::default(),
-            },
             policy,
             last_template: None,
         })
@@ -153,11 +147,6 @@ impl JobManager {
     /// The address at which workers find the master.
     pub fn address(&self) -> SocketAddr {
         self.address
-    }
-
-    /// Returns the identity of the task that had this number when the queue was opened.
-    pub fn identify(&self, task: TaskId) -> Option<TaskIdentity> {
-        self.numbering.identify(task)
     }
 
     /// Starts a worker on this host as well.
@@ -203,12 +192,12 @@ impl JobManager {
         Ok(())
     }
 
-    /// Submits a job.
+    /// Submits a job, and returns its inputs.
     ///
     /// # Errors
     /// One of its files cannot be read or has no name there.
-    pub fn submit(&mut self, job: Job) -> Result<(), CommandError> {
-        let (inputs, local) = self.add_inputs(&job)?;
+    pub fn submit(&mut self, job: &Job) -> Result<Vec<InputFile>, CommandError> {
+        let (inputs, local) = self.add_inputs(job)?;
         let destinations = destinations(&job.outputs)?;
         let output = |name: &OutputDestination| {
             Ok(OutputFile {
@@ -225,14 +214,14 @@ impl JobManager {
         let argv = Argv::new(&words).map_err(|why| SystemError(io::Error::other(why)))?;
         let body = TaskBody {
             argv,
-            inputs: inputs.into(),
+            inputs: inputs.clone().into(),
             outputs: outputs.into(),
         };
         let buffers = local.iter().filter(|input| input.is_buffer);
         let buffers = buffers.map(|input| input.file.digest).collect();
         let pending = PendingTask {
             number: number_of(job.number),
-            template: self.template(&job),
+            template: self.template(job),
             body,
             files: local
                 .into_iter()
@@ -243,8 +232,20 @@ impl JobManager {
             note: None,
         };
         let request = QueueRequest::Submit(Box::new(pending));
-        let sent = self.state.send_request(request);
-        Ok(sent.map_err(|failed| SystemError(io::Error::other(failed.0)))?)
+        self.state.send_request(request)?;
+        Ok(inputs)
+    }
+
+    /// Returns the inputs that a job would have if it were submitted now.
+    ///
+    /// # Errors
+    /// One of its files cannot be read or has no name there.
+    pub fn hash_inputs(&self, job: &Job) -> Result<Vec<InputFile>, CommandError> {
+        let (inputs, local) = self.add_inputs(job)?;
+        let buffers = local.iter().filter(|input| input.is_buffer);
+        let mut all = self.inputs.lock().unwrap_or_else(PoisonError::into_inner);
+        all.release_buffers(buffers.map(|input| input.file.digest));
+        Ok(inputs)
     }
 
     /// Waits until the master has all jobs that were begun. `note` gets their ids as they come.
@@ -256,13 +257,11 @@ impl JobManager {
         mut note: impl FnMut(Vec<(u64, TaskIdentity)>) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
         let (reply, received) = sync_channel(1);
-        let lost = |why: String| SystemError(io::Error::other(why));
-        let sent = self.state.send_request(QueueRequest::Flush(reply));
-        sent.map_err(|failed| lost(failed.0))?;
+        self.state.send_request(QueueRequest::Flush(reply))?;
         loop {
             let waited = received.recv_timeout(IDS_INTERVAL);
             if matches!(waited, Err(RecvTimeoutError::Disconnected)) {
-                return Err(lost(self.state.failure().0).into());
+                return Err(self.state.failure().into());
             }
             let new = self.state.take_new_ids().into_iter();
             note(new.map(|(number, task)| (job_of(number), task)).collect())?;
@@ -435,7 +434,7 @@ fn pass_on(state: &QueueState, events: &Sender<JobEvent>) {
             Ok(_) => {}
             Err(failed) => {
                 // Nobody listens when the command ends.
-                events.send(JobEvent::ManagerFailed(failed.0)).ok();
+                events.send(JobEvent::ManagerFailed(failed)).ok();
                 return;
             }
         }

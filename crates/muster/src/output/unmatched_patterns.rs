@@ -6,36 +6,12 @@ use std::path::PathBuf;
 use muster_client::download::TaskStreams;
 use muster_client::ensemble::EnsembleSpec;
 use muster_client::sandbox_path::local_path;
-use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory, is_pattern};
+use muster_client::submitted_tasks::OutputPatterns;
+use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory};
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::OutputLocation;
 use muster_report::escape::escape_control;
-use serde::{Deserialize, Serialize};
-
-/// The outputs of a submit that have wildcards. They may have placeholders too.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct OutputPatterns {
-    on_success: Vec<String>,
-    on_failure: Vec<String>,
-    /// The directory of tasks that run in place.
-    in_place: Option<String>,
-}
-
-impl OutputPatterns {
-    /// Returns those of an ensemble.
-    pub fn of_spec(spec: &EnsembleSpec) -> OutputPatterns {
-        let patterns = |lists: &[&Vec<String>]| {
-            let names = lists.iter().copied().flatten();
-            names.filter(|name| is_pattern(name)).cloned().collect()
-        };
-        OutputPatterns {
-            on_success: patterns(&[&spec.outputs, &spec.output_on_success, &spec.output_at_site]),
-            on_failure: patterns(&[&spec.output_on_failure]),
-            in_place: spec.in_place.as_ref().map(|place| place.directory.clone()),
-        }
-    }
-}
 
 /// The patterns of one submit that no outcome has matched yet.
 ///

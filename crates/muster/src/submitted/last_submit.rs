@@ -96,7 +96,7 @@ impl LastSubmit {
     }
 
     /// Returns the master that has accepted it.
-    pub fn master(&self) -> Option<MasterId> {
+    fn master(&self) -> Option<MasterId> {
         self.origin.as_ref().map(|origin| origin.master)
     }
 

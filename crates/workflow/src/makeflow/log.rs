@@ -5,7 +5,8 @@
 //! ```
 //!
 //! Other lines begin with `#`. `# DONE <rule> <fingerprint>` says what the rule was when it succeeded, so that a workflow which was edited
-//! since goes on as well. `# TASK <fingerprint> <task> <incarnation>` says which task a rule is at a running master.
+//! since goes on as well. `# TASK <fingerprint> <task> <incarnation> <key>` says which task a rule is at a running master. The key
+//! is a digest of all that the task was made from. `# FORGET TASKS` voids the `# TASK` lines before it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,14 +37,41 @@ pub struct Logged {
     /// Jobs that ran when the log ended, by their rules.
     pub running: BTreeMap<u32, u64>,
     /// Tasks at the master of a project, by the fingerprints of their rules. They may go on without the command.
-    pub tasks: BTreeMap<u64, (String, u64)>,
+    pub tasks: BTreeMap<u64, LoggedTask>,
     /// Files that were removed because no rule needed them any more.
     pub removed: BTreeSet<String>,
 }
 
+/// The task of a rule at a running master.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoggedTask {
+    /// Its number.
+    pub task: u64,
+    /// The incarnation that issued the number; in logs without keys, the master's id.
+    pub incarnation: String,
+    /// The digest of its command, variables and source files. Earlier releases wrote none.
+    pub key: Option<String>,
+    /// The time of the last change of a rule before its line.
+    pub at_us: u64,
+}
+
+impl LoggedTask {
+    /// Returns its line, for the rule with this fingerprint.
+    pub fn line(&self, fingerprint: u64) -> String {
+        let key = self.key.as_deref().unwrap_or_default();
+        format!(
+            "# TASK {fingerprint:x} {} {} {key}\n",
+            self.task, self.incarnation
+        )
+    }
+}
+
+/// The line that voids the tasks before it.
+pub const FORGET_TASKS: &str = "# FORGET TASKS\n";
+
 /// Reads a log. A line that is cut or unknown is passed over.
 pub fn read(text: &str) -> Logged {
-    let mut logged = Logged::default();
+    let (mut logged, mut at_us) = (Logged::default(), 0);
     for line in text.lines() {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
         match words[..] {
@@ -54,9 +82,20 @@ pub fn read(text: &str) -> Logged {
                     logged.done.insert(done, *at);
                 }
             }
-            ["#", "TASK", fingerprint, task, project] => {
+            ["#", "FORGET", "TASKS"] => logged.tasks.clear(),
+            ["#", "TASK", fingerprint, task, incarnation, ref key @ ..] => {
                 if let (Ok(rule), Ok(task)) = (u64::from_str_radix(fingerprint, 16), task.parse()) {
-                    logged.tasks.insert(rule, (project.to_owned(), task));
+                    let (incarnation, key) =
+                        (incarnation.to_owned(), key.first().map(ToString::to_string));
+                    logged.tasks.insert(
+                        rule,
+                        LoggedTask {
+                            task,
+                            incarnation,
+                            key,
+                            at_us,
+                        },
+                    );
                 }
             }
             ["#", "FILE", _, .., state, _] => {
@@ -72,6 +111,7 @@ pub fn read(text: &str) -> Logged {
                 let (Ok(at), Ok(rule)) = (at.parse(), rule.parse()) else {
                     continue;
                 };
+                at_us = at;
                 logged.running.remove(&rule);
                 logged.complete.remove(&rule);
                 match state {

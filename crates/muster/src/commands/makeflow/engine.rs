@@ -1,5 +1,6 @@
 //! Runs the rules of a workflow.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
@@ -38,6 +39,8 @@ pub struct Engine<'a> {
     pub at_workers: usize,
     /// Whether each rule is a task at a running master.
     pub is_at_project: Vec<bool>,
+    /// The keys of submitted rules whose tasks are not in the log yet.
+    pub task_keys: BTreeMap<u32, String>,
     pub is_terminal: bool,
 }
 
@@ -85,7 +88,7 @@ impl Engine<'_> {
                 Ok(JobEvent::Interrupted) => return self.interrupt(),
                 Ok(JobEvent::ManagerFailed(why)) => {
                     self.log.end("ABORTED")?;
-                    return Err(SystemError(io::Error::other(why)).into());
+                    return Err(why.into());
                 }
                 Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
                     self.show_progress();
@@ -136,7 +139,11 @@ impl Engine<'_> {
             u64::from(started.map_err(SystemError)?)
         } else {
             if let Some(manager) = &mut self.manager {
-                manager.submit(job)?;
+                let inputs = manager.submit(&job)?;
+                if self.has_project() {
+                    self.task_keys
+                        .insert(number, self.task_key(rule, &job, &inputs));
+                }
             }
             self.at_workers += 1;
             self.is_at_project[number as usize] = self.has_project();
@@ -304,7 +311,7 @@ impl Engine<'_> {
         if !self.is_terminal {
             return;
         }
-        let mut categories: std::collections::BTreeMap<&str, (usize, usize)> = Default::default();
+        let mut categories: BTreeMap<&str, (usize, usize)> = Default::default();
         for (number, rule) in (0..).zip(&self.makeflow.rules) {
             let (complete, all) = categories.entry(&rule.category).or_default();
             *complete += usize::from(self.schedule.is_complete(number));

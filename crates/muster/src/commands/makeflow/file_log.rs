@@ -12,7 +12,7 @@ use muster_client::FileError;
 use muster_client::sandbox_path::local_path;
 use muster_proto::os_text;
 use muster_transport::clock::wall_ms;
-use muster_workflow::makeflow::log::{self, Logged, RuleState, fingerprint};
+use muster_workflow::makeflow::log::{self, Logged, LoggedTask, RuleState, fingerprint};
 use muster_workflow::makeflow::{Graph, Makeflow};
 use rustix::process::{Pid, Signal, kill_process_group};
 
@@ -24,7 +24,7 @@ pub struct FileLog {
     path: PathBuf,
     file: File,
     complete: Vec<bool>,
-    tasks: BTreeMap<u64, (String, u64)>,
+    tasks: BTreeMap<u64, LoggedTask>,
 }
 
 impl FileLog {
@@ -72,9 +72,9 @@ impl FileLog {
         &self.complete
     }
 
-    /// The master and the number of the task that each rule was, by fingerprint.
-    pub fn tasks(&self) -> &BTreeMap<u64, (String, u64)> {
-        &self.tasks
+    /// Removes and returns the task that each rule was, by fingerprint.
+    pub fn take_tasks(&mut self) -> BTreeMap<u64, LoggedTask> {
+        std::mem::take(&mut self.tasks)
     }
 
     /// Notes that a rule has another state. `more` are further lines, before it.
@@ -120,7 +120,7 @@ fn now_us() -> u64 {
 }
 
 /// The time of the last change of a file in microseconds since 1970.
-fn changed_us(name: &str) -> Option<u64> {
+pub fn changed_us(name: &str) -> Option<u64> {
     let found = fs::metadata(local_path(name)).ok()?;
     let micros = i128::from(found.mtime()) * 1_000_000 + i128::from(found.mtime_nsec()) / 1_000;
     u64::try_from(micros).ok()

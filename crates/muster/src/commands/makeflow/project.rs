@@ -4,10 +4,10 @@
 //! gone. The log says which task a rule is, so that a later run takes it over.
 
 use muster_proto::diagnostic::CommandError;
-use muster_proto::{Incarnation, TaskId};
 use muster_workflow::makeflow::log::fingerprint;
 use muster_workflow::makeflow::{Action, RuleFile};
 
+use super::adoption::logged_task;
 use super::engine::Engine;
 use crate::jobs::{JobSource, Skipped};
 
@@ -15,36 +15,6 @@ impl Engine<'_> {
     /// Whether rules run at a running master.
     pub fn has_project(&self) -> bool {
         self.args.place.project().is_some()
-    }
-
-    /// Takes over the rules that an earlier run has submitted and whose files have not come.
-    pub fn adopt_rules(&mut self) -> Result<(), CommandError> {
-        let Some(manager) = self.manager.as_ref().filter(|_| self.has_project()) else {
-            return Ok(());
-        };
-        manager.collect_ids();
-        let (mut adopted, mut jobs) = (Vec::new(), Vec::new());
-        for (number, rule) in (0..).zip(&self.makeflow.rules) {
-            let task = self.log.tasks().get(&fingerprint(self.makeflow, rule));
-            let task = task.filter(|(logged, task)| {
-                let found = manager.identify(TaskId(*task));
-                found.is_some_and(|found| logged_name(found.incarnation) == *logged)
-            });
-            if let Some((_, task)) = task.filter(|_| self.schedule.is_waiting(number)) {
-                let outputs = self.job_files(&rule.outputs, false);
-                jobs.push((u64::from(number), TaskId(*task), outputs));
-                adopted.push(number);
-            }
-        }
-        if !jobs.is_empty() {
-            manager.adopt(jobs)?;
-        }
-        for number in &adopted {
-            self.schedule.start(*number);
-            self.is_at_project[*number as usize] = true;
-        }
-        self.at_workers += adopted.len();
-        Ok(())
     }
 
     /// Submits the rules whose missing files are made by rules that are submitted.
@@ -77,12 +47,14 @@ impl Engine<'_> {
         manager.follow_ids(|new| {
             let mut lines = String::new();
             for (job, task) in new {
-                let rule = usize::try_from(job).ok();
-                if let Some(rule) = rule.and_then(|rule| self.makeflow.rules.get(rule)) {
-                    let rule = fingerprint(self.makeflow, rule);
-                    let incarnation = logged_name(task.incarnation);
-                    lines += &format!("# TASK {rule:x} {} {incarnation}\n", task.task.0);
-                }
+                let Some((number, key)) = u32::try_from(job)
+                    .ok()
+                    .and_then(|it| self.task_keys.remove_entry(&it))
+                else {
+                    continue;
+                };
+                let rule = &self.makeflow.rules[number as usize];
+                lines += &logged_task(task, key).line(fingerprint(self.makeflow, rule));
             }
             Ok(self.log.write(&lines)?)
         })
@@ -124,9 +96,4 @@ impl Engine<'_> {
             false => self.schedule.hold(number),
         }
     }
-}
-
-/// Returns an incarnation as the log has it. Older logs have the master's id in the same form.
-fn logged_name(incarnation: Incarnation) -> String {
-    format!("m{}", incarnation.0)
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use muster_client::download::{TaskStreams, download, keep_unplaced};
 use muster_client::result_places::ResultPlaces;
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
+use muster_client::submitted_tasks::SubmittedTasks;
 use muster_client::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
@@ -18,14 +19,15 @@ use muster_proto::{MasterId, TaskId};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_outcome;
 
-use super::{Selection, other_tasks, worse};
+use super::selection::note_left_results;
+use super::{People, Selection, other_tasks, worse};
 use crate::args::{ReceiveArgs, describe_tasks};
 use crate::commands::outcome_json::outcome_json;
 use crate::commands::task_list::TaskFilter;
 use crate::output::{
     UnmatchedPatterns, describe_notes, describe_unplaced, shell_quote, stdout_error,
 };
-use crate::submitted::{LastWait, SubmittedTasks};
+use crate::submitted::LastWait;
 
 /// Receives outcomes from one master.
 pub struct Receiver<'a> {
@@ -36,6 +38,7 @@ pub struct Receiver<'a> {
     /// The place where the outputs may go.
     places: Arc<ResultPlaces>,
     submitted: SubmittedTasks,
+    people: People,
     /// The master, if the wait is for `all`.
     all_of: Option<MasterId>,
     /// The output patterns of each submit, by its first task.
@@ -58,6 +61,7 @@ impl<'a> Receiver<'a> {
             scratch: command_scratch(Cleanup::Remove)?,
             places: Arc::new(places),
             submitted: SubmittedTasks::read(selection.master)?,
+            people: selection.people,
             all_of: selection.all_of.is_some().then_some(selection.master),
             patterns: BTreeMap::new(),
             received: TaskSet::default(),
@@ -72,9 +76,16 @@ impl<'a> Receiver<'a> {
 
     /// Receives outcomes until every task has one and the master holds no undelivered one.
     pub async fn receive_all(&mut self, ranges: &[TaskRange]) -> Result<ExitCode, CommandError> {
-        for ranges in ranges.chunks(RANGES_MAX) {
-            self.receive_ranges(ranges).await?;
+        let (mut rest, mut left) = (ranges.to_vec(), TaskSet::default());
+        while !rest.is_empty() {
+            let watched: Vec<TaskRange> = rest.drain(..rest.len().min(RANGES_MAX)).collect();
+            let others = self.receive_ranges(&watched).await?;
+            if !others.is_empty() {
+                rest.splice(..0, watched.iter().flat_map(|it| others.absent_in(*it)));
+                left.extend(others.ranges());
+            }
         }
+        note_left_results(self.client, &left);
         Ok(self.exit)
     }
 
@@ -99,13 +110,19 @@ impl<'a> Receiver<'a> {
         self.submitted.note_received(self.client, &self.received);
     }
 
-    async fn receive_ranges(&mut self, ranges: &[TaskRange]) -> Result<(), CommandError> {
+    /// Receives the outcomes of `ranges`. If the master sends some of other people, it stops and
+    /// returns these tasks.
+    async fn receive_ranges(&mut self, ranges: &[TaskRange]) -> Result<TaskSet, CommandError> {
         'again: loop {
             let mut watching = self.client.watch(ranges.to_vec()).await?;
             let mut received = 0;
             while let Some(outcomes) = watching.next().await? {
                 if outcomes.outcomes.is_empty() && outcomes.open == 0 && received == 0 {
-                    return Ok(());
+                    return Ok(TaskSet::default());
+                }
+                let others = self.find_tasks_of_others(&outcomes.outcomes).await?;
+                if !others.is_empty() {
+                    return Ok(others);
                 }
                 received += outcomes.outcomes.len();
                 self.receive(&outcomes.outcomes).await?;
@@ -115,6 +132,14 @@ impl<'a> Receiver<'a> {
                 }
             }
         }
+    }
+
+    async fn find_tasks_of_others(&self, outcomes: &[Outcome]) -> Result<TaskSet, CommandError> {
+        if self.people == People::Everyone {
+            return Ok(TaskSet::default());
+        }
+        let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
+        Ok(self.client.find_unfiltered_tasks_of_others(&tasks).await?)
     }
 
     /// Brings the outputs of `outcomes`, prints them, and tells the master that they are delivered.

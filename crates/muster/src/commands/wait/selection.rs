@@ -1,5 +1,6 @@
 //! Finds the tasks that a wait answers for, and those whose results it takes.
 
+use muster_client::submitted_tasks::SubmitHistory;
 use muster_client::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::TASK_NUMBER_MAX;
@@ -10,11 +11,11 @@ use muster_proto::{MasterId, Role, TaskId};
 
 use crate::args::{BadSelector, TaskSelector, describe_tasks, existing_tasks};
 use crate::commands::task_list::TaskFilter;
-use crate::submitted::SubmittedTasks;
 
 /// The people whose results a wait takes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum People {
+    #[default]
     Caller,
     Everyone,
 }
@@ -30,6 +31,7 @@ impl People {
 #[derive(Debug, Default)]
 pub struct Selection {
     pub(super) master: MasterId,
+    pub(super) people: People,
     /// The tasks whose results it takes.
     pub(super) watched: Vec<TaskRange>,
     /// The tasks that must have succeeded, besides those whose results come.
@@ -63,11 +65,11 @@ impl Selection {
         let numbering = client.numbering().await?;
         let mut selection = Selection {
             master: numbering.master,
+            people,
             ..Selection::default()
         };
         if let Some(category) = filter.category() {
-            let submitted = SubmittedTasks::read_by_name(name, numbering.master)?;
-            selection.lost = submitted.lost_of_category(&numbering, category);
+            selection.lost = SubmitHistory::read(name, &numbering)?.lost_of_category(category);
             selection.add_category(client, category, people).await?;
         } else if filter.is_by_state() {
             selection.awaited.extend(filter.ranges(client).await?);
@@ -153,7 +155,11 @@ pub(super) fn note_results_of_others(client: &Client, states: &[StateRange], peo
     let left = states
         .iter()
         .filter(|found| found.is_undelivered && !people.include(found));
-    let left: TaskSet = left.map(|found| found.range).collect();
+    note_left_results(client, &left.map(|found| found.range).collect());
+}
+
+/// Tells an owner that the results of these tasks stay at the master.
+pub(super) fn note_left_results(client: &Client, left: &TaskSet) {
     if !left.is_empty() && client.user().role == Role::User {
         let tasks = describe_tasks(&Vec::from_iter(left.ranges()));
         eprintln!(" other people's results stay at the master ({tasks}); --everyone takes them");

@@ -4,14 +4,15 @@
 //! Each master id has a directory with a file of JSON lines. Tasks with different output
 //! directories have these in a file beside it, which is read only when their results come.
 
+mod history;
+
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::path::{self, Path, PathBuf};
 use std::time::Duration;
 
-use muster_client::sandbox_path::local_path;
-use muster_client::{Client, FileError, TaskRange, dirs};
+use muster_executor::glob::is_pattern;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task_set::{TaskSet, tasks_of};
@@ -19,8 +20,11 @@ use muster_proto::{Incarnation, MasterId, TaskId, os_text};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
-use super::LastSubmit;
-use crate::output::OutputPatterns;
+use crate::ensemble::EnsembleSpec;
+use crate::sandbox_path::local_path;
+use crate::{Client, FileError, TaskRange, dirs};
+
+pub use history::{SubmitHistory, UnreportedLosses};
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -46,8 +50,36 @@ struct Part {
 /// What a wait needs to know of a submit, beside its output directories.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SubmitDescription {
+    /// The category of its tasks.
     pub category: String,
+    /// Its outputs with wildcards.
     pub patterns: OutputPatterns,
+}
+
+/// The outputs of a submit that have wildcards. They may have placeholders too.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct OutputPatterns {
+    /// Those that a successful task should match.
+    pub on_success: Vec<String>,
+    /// Those that a failed task should match.
+    pub on_failure: Vec<String>,
+    /// The directory of tasks that run in place.
+    pub in_place: Option<String>,
+}
+
+impl OutputPatterns {
+    /// Returns those of an ensemble.
+    pub fn of_spec(spec: &EnsembleSpec) -> OutputPatterns {
+        let patterns = |lists: &[&Vec<String>]| {
+            let names = lists.iter().copied().flatten();
+            names.filter(|name| is_pattern(name)).cloned().collect()
+        };
+        OutputPatterns {
+            on_success: patterns(&[&spec.outputs, &spec.output_on_success, &spec.output_at_site]),
+            on_failure: patterns(&[&spec.output_on_failure]),
+            in_place: spec.in_place.as_ref().map(|place| place.directory.clone()),
+        }
+    }
 }
 
 /// The absolute output directories of a part, encoded by [`os_text`].
@@ -70,11 +102,17 @@ pub struct SubmitRecorder {
 }
 
 impl SubmitRecorder {
-    /// Begins a submit.
+    /// Begins a submit to the master that `client` has reached by `name`.
     ///
     /// # Errors
     /// The state directory cannot be written.
-    pub fn begin(master: MasterId) -> Result<SubmitRecorder, CommandError> {
+    pub fn begin(
+        client: &Client,
+        name: &str,
+        master: MasterId,
+    ) -> Result<SubmitRecorder, CommandError> {
+        history::note_name(name, master)?;
+        history::note_name(&client.address().to_string(), master)?;
         let dir = dir_of(master)?;
         let file = open_for_append(&dir).map_err(|source| FileError::new(&dir, source))?;
         Ok(SubmitRecorder {
@@ -176,36 +214,6 @@ impl SubmittedTasks {
         Ok(tasks)
     }
 
-    /// Reads the tasks of the master that had the name `name` at the last submit from here. That is
-    /// another one than `present` if the project was created again since.
-    ///
-    /// # Errors
-    /// Their file exists and cannot be read.
-    pub fn read_by_name(name: &str, present: MasterId) -> Result<SubmittedTasks, CommandError> {
-        let last = LastSubmit::read(name).ok().and_then(|last| last.master());
-        SubmittedTasks::read(last.unwrap_or(present))
-    }
-
-    /// Returns the numbers of the tasks that the master lacks, except those that this computer has
-    /// since been given for other tasks.
-    pub fn lost(&self, numbering: &Numbering) -> TaskSet {
-        let parts = self.parts.values();
-        let kept: TaskSet = parts
-            .clone()
-            .flat_map(|part| part.kept(numbering))
-            .collect();
-        parts.flat_map(|part| kept.absent_in(part.range)).collect()
-    }
-
-    /// Returns the tasks of a category that the master lacks.
-    pub fn lost_of_category(&self, numbering: &Numbering, category: &str) -> TaskSet {
-        let parts = self
-            .parts
-            .values()
-            .filter(|part| part.description.category == category);
-        parts.flat_map(|part| part.lost(numbering)).collect()
-    }
-
     /// Notes that outputs of these tasks could not be placed, and are kept in `kept_in`.
     pub fn note_unplaced(&self, tasks: Vec<TaskIdentity>, kept_in: &Path) {
         // The user has been told. Without the line, the next wait does not repeat it.
@@ -227,29 +235,6 @@ impl SubmittedTasks {
             (TaskSet::from_iter(meant), dir.as_str())
         });
         found.filter(|(tasks, _)| !tasks.is_empty()).collect()
-    }
-
-    /// Returns the lost tasks of which no wait has told the user, and notes that one has now.
-    pub fn take_unreported_losses(&self, numbering: &Numbering) -> TaskSet {
-        let (mut lost, none) = (TaskSet::default(), TaskSet::default());
-        for part in self.parts.values() {
-            let missing = part.lost(numbering);
-            let reported = self.reported.get(&part.incarnation).unwrap_or(&none);
-            let new = missing
-                .into_iter()
-                .flat_map(|range| reported.absent_in(range));
-            let new: Vec<TaskRange> = new.collect();
-            lost.extend(new.iter().copied());
-            self.append_reported(part.incarnation, new);
-        }
-        lost
-    }
-
-    /// Notes that the user has learned of the loss of these numbers.
-    pub fn note_lost(&self, tasks: &TaskSet) {
-        for part in self.parts.values() {
-            self.append_reported(part.incarnation, tasks.present_in(part.range).collect());
-        }
     }
 
     /// Notes that the user has the outcomes of `tasks`, so that a restore does not lose them.
@@ -334,6 +319,15 @@ impl SubmittedTasks {
     ) -> Option<(TaskId, &SubmitDescription)> {
         let part = self.part_of(client, task)?;
         Some((part.submit, &part.description))
+    }
+
+    /// Returns the tasks of a part that the master lacks, and of which the user has not been told.
+    fn unreported_losses(&self, part: &Part, numbering: &Numbering) -> Vec<TaskRange> {
+        let lost = part.lost(numbering);
+        match self.reported.get(&part.incarnation) {
+            Some(reported) => lost.iter().flat_map(|it| reported.absent_in(*it)).collect(),
+            None => lost,
+        }
     }
 
     fn part_of(&self, client: &Client, task: TaskId) -> Option<&Part> {

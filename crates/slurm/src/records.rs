@@ -1,0 +1,51 @@
+//! Records the jobs that this computer submits, so that a number of a lost job is an error (M11).
+
+use anyhow::{Context as _, Result, bail};
+use muster_client::submitted_tasks::{SubmitHistory, SubmitRecorder};
+use muster_client::{Client, ClientError, TaskRange};
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::task_set::TaskSet;
+
+use crate::project;
+
+/// Submits the tasks of one job, and records them.
+pub async fn submit(
+    client: &Client,
+    template: &Template,
+    tasks: Vec<TaskBody>,
+) -> Result<TaskRange> {
+    let (name, master) = (project::name()?, client.numbering().await?.master);
+    let tasks = client.submit(template, tasks).await?.pop();
+    let tasks = tasks.context("the master has named no task")?;
+    let record = || -> Result<(), CommandError> {
+        Ok(SubmitRecorder::begin(client, &name, master)?.add(client, tasks, |_| None)?)
+    };
+    // Jobs submit jobs too, on hosts whose home directory may be read-only.
+    if let Err(error) = record() {
+        eprintln!(
+            "warning: a loss of job {} will not be noticed: {error}",
+            tasks.0.0
+        );
+    }
+    Ok(tasks)
+}
+
+/// Checks that none of these numbers is that of a job which the master has lost.
+pub async fn check_not_lost(client: &Client, numbers: impl Iterator<Item = u64>) -> Result<()> {
+    let numbering = client.numbering().await?;
+    let history = SubmitHistory::read(&project::name()?, &numbering).ok();
+    let recorded = history
+        .as_ref()
+        .map(SubmitHistory::lost)
+        .unwrap_or_default();
+    let is_lost = |task: &TaskId| recorded.contains(*task) || numbering.is_skipped(*task);
+    let lost = numbers.map(TaskId).filter(is_lost);
+    let lost: TaskSet = lost.map(|task| (task, task)).collect();
+    if let Some((task, _)) = lost.ranges().next() {
+        history.inspect(|history| history.note_lost(&lost));
+        bail!(ClientError::TasksLost { task });
+    }
+    Ok(())
+}
