@@ -1,6 +1,91 @@
 //! The grammar of sizes, durations and rates as people write them: `64MiB`, `1h30m`, `100Mbit/s`.
 //!
-//! The command line and scenarios of the simulator both read by it. Each decides for itself what a number without a unit means.
+//! [`parse_bytes`], [`parse_memory`], [`parse_span`] and [`parse_cores`] read the values of options,
+//! on the command line and in every library. [`parse_size`], [`parse_duration`] and [`parse_rate`]
+//! are the grammar below them; they require a unit, as scenarios of the simulator do.
+
+use crate::time::Span;
+
+/// The reason why a text is no value of an option.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidValue {
+    /// It is no number of cores.
+    #[error("cores are a number such as 4 or 0.5")]
+    Cores,
+    /// It is no size.
+    #[error("a size is a number with B, K, M, G or T, such as 512M or 4GiB")]
+    Size,
+    /// It is no time.
+    #[error("a time is such as 90s, 2m, 1h30m or 250ms")]
+    Time,
+    /// It is a time of zero.
+    #[error("a time is more than zero")]
+    ZeroTime,
+    /// It is a size above [`BYTES_MAX`].
+    #[error("a size is at most 1024 PiB")]
+    TooLarge,
+    /// It is a time above [`SPAN_MAX`].
+    #[error("a time is at most 100 years")]
+    TooLong,
+}
+
+/// The greatest size: one exbibyte.
+pub const BYTES_MAX: u64 = 1 << 60;
+/// The longest time: one hundred years.
+pub const SPAN_MAX: Span = Span::secs(100 * 365 * 86_400);
+
+/// Parses a number of cores into thousandths.
+///
+/// # Errors
+/// The text is no number from 0.001 to a million.
+pub fn parse_cores(text: &str) -> Result<u32, InvalidValue> {
+    match split_number(text.trim()) {
+        Some((cores, "")) if (0.001..=1e6).contains(&cores) => Ok((cores * 1e3).round() as u32),
+        Some(_) | None => Err(InvalidValue::Cores),
+    }
+}
+
+/// Parses a size in bytes: `512`, `100k`, `4G`, `2GiB`, `1.5TB`.
+///
+/// # Errors
+/// The text is no size, or too large.
+pub fn parse_bytes(text: &str) -> Result<u64, InvalidValue> {
+    parse_bytes_with(text, |number| number)
+}
+
+/// Parses memory or disk space. A number without a unit is mebibytes, as in Slurm, HTCondor and
+/// Work Queue. From 1 048 576 on it is bytes: scripts write bytes, and no task needs a terabyte.
+///
+/// # Errors
+/// The text is no size, or too large.
+pub fn parse_memory(text: &str) -> Result<u64, InvalidValue> {
+    const MIB: f64 = (1 << 20) as f64;
+    parse_bytes_with(
+        text,
+        |number| if number < MIB { number * MIB } else { number },
+    )
+}
+
+/// Parses a time: `90` or `90s`, `2m`, `1h30m`, `1d`, `250ms`. As in Slurm, `1:30` is minutes and
+/// seconds, `1:30:00` begins with hours, and `2-12` is days and hours.
+///
+/// # Errors
+/// The text is no time, zero, or too long.
+pub fn parse_span(text: &str) -> Result<Span, InvalidValue> {
+    let micros = match (clock_seconds(text.trim()), parse_duration(text)) {
+        (Some(seconds), _) => seconds as f64 * 1e6,
+        (None, Ok(micros)) => micros,
+        (None, Err(QuantityError::NoUnit { number })) => number * 1e6,
+        (None, Err(_)) => return Err(InvalidValue::Time),
+    };
+    if micros == 0.0 {
+        return Err(InvalidValue::ZeroTime);
+    }
+    if micros > SPAN_MAX.0 as f64 {
+        return Err(InvalidValue::TooLong);
+    }
+    Ok(Span((micros.round() as u64).max(1)))
+}
 
 /// The reason why a text is no quantity.
 #[derive(Clone, Debug, PartialEq)]
@@ -21,7 +106,8 @@ pub enum QuantityError {
 
 /// Returns a number of bytes.
 ///
-/// A letter alone or with `iB` is a power of 1024, a letter with a plain `B` one of 1000; `2G` and `2GiB` are equal, `2GB` is less.
+/// A letter alone or with `i` or `iB` is a power of 1024, a letter with a plain `B` one of 1000:
+/// `2G` and `2GiB` are equal, `2GB` is less.
 ///
 /// # Errors
 /// See [`QuantityError`].
@@ -69,6 +155,46 @@ pub fn split_number(text: &str) -> Option<(f64, &str)> {
     Some((digits.parse().ok()?, rest.trim_start()))
 }
 
+/// Parses a size; `bare` converts a number without a unit to bytes.
+fn parse_bytes_with(text: &str, bare: fn(f64) -> f64) -> Result<u64, InvalidValue> {
+    let bytes = match parse_size(text) {
+        Ok(bytes) => bytes,
+        Err(QuantityError::NoUnit { number }) => bare(number),
+        Err(_) => return Err(InvalidValue::Size),
+    };
+    if bytes > BYTES_MAX as f64 {
+        return Err(InvalidValue::TooLarge);
+    }
+    Ok(bytes.round() as u64)
+}
+
+/// Parses `MINUTES:SECONDS`, `HOURS:MINUTES:SECONDS` and `DAYS-HOURS[:MINUTES[:SECONDS]]`.
+fn clock_seconds(text: &str) -> Option<u64> {
+    let (days, clock) = match text.split_once('-') {
+        Some((days, clock)) => (Some(days), clock),
+        None => (None, text),
+    };
+    let is_digits = |part: &&str| {
+        !part.is_empty() && part.len() <= 6 && part.bytes().all(|byte| byte.is_ascii_digit())
+    };
+    let parts = clock
+        .split(':')
+        .map(|part| Some(part).filter(is_digits)?.parse::<u64>().ok());
+    let parts: Vec<u64> = parts.collect::<Option<_>>()?;
+    let seconds = match (days, &parts[..]) {
+        (None, [minutes, seconds]) => minutes * 60 + seconds,
+        (None, [hours, minutes, seconds]) => hours * 3_600 + minutes * 60 + seconds,
+        (Some(_), [hours]) => hours * 3_600,
+        (Some(_), [hours, minutes]) => hours * 3_600 + minutes * 60,
+        (Some(_), [hours, minutes, seconds]) => hours * 3_600 + minutes * 60 + seconds,
+        _ => return None,
+    };
+    let days = days.map_or(Some(0), |days| {
+        Some(days).filter(is_digits)?.parse::<u64>().ok()
+    })?;
+    Some(days * 86_400 + seconds)
+}
+
 fn parse_with(text: &str, factor: fn(&str) -> Option<f64>) -> Result<f64, QuantityError> {
     let (number, unit) = split_number(text.trim()).ok_or(QuantityError::NoNumber)?;
     if unit.is_empty() {
@@ -84,13 +210,12 @@ fn unknown(unit: &str) -> QuantityError {
 
 fn size_factor(unit: &str) -> Option<f64> {
     let unit = unit.to_ascii_lowercase();
-    let (letter, base) = match unit.strip_suffix('b') {
-        None => (unit.as_str(), 1024_f64),
-        Some(letter) => match letter.strip_suffix('i') {
-            Some("") => return None,
-            Some(letter) => (letter, 1024_f64),
-            None => (letter, 1000_f64),
-        },
+    let prefix = unit.strip_suffix('b').unwrap_or(&unit);
+    let (letter, base) = match prefix.strip_suffix('i') {
+        Some("") => return None,
+        Some(letter) => (letter, 1024_f64),
+        None if prefix == unit => (prefix, 1024_f64),
+        None => (prefix, 1000_f64),
     };
     let powers = ["", "k", "m", "g", "t", "p"];
     let power = powers.iter().position(|known| *known == letter)?;
@@ -98,7 +223,7 @@ fn size_factor(unit: &str) -> Option<f64> {
 }
 
 fn time_factor(unit: &str) -> Option<f64> {
-    Some(match unit {
+    Some(match unit.to_ascii_lowercase().as_str() {
         "us" => 1.0,
         "ms" => 1e3,
         "s" | "sec" | "secs" | "second" | "seconds" => 1e6,
@@ -171,5 +296,76 @@ mod tests {
         assert_eq!(parse_rate("1 Gbps"), Ok(125_000_000.0));
         assert_eq!(parse_rate("50MBps"), Ok(50_000_000.0));
         assert!(parse_rate("1Gbit").is_err());
+    }
+
+    #[test]
+    fn cores_may_be_parts_and_never_none() {
+        assert_eq!(parse_cores("4"), Ok(4_000));
+        assert_eq!(parse_cores("0.5"), Ok(500));
+        for wrong in [
+            "", "0", "-1", "0.0001", "1e3", "inf", "NaN", "four", "9999999",
+        ] {
+            assert!(parse_cores(wrong).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn sizes_are_powers_of_1024_unless_they_say_plain_bytes() {
+        for (text, bytes) in [
+            ("0", 0),
+            ("512", 512),
+            ("512B", 512),
+            ("1k", 1 << 10),
+            ("1K", 1 << 10),
+            ("1KiB", 1 << 10),
+            ("1kB", 1_000),
+            ("1.5G", 3 << 29),
+            ("2 GiB", 2 << 30),
+            ("2Gi", 2 << 30),
+            ("2 GB", 2_000_000_000),
+            ("4TB", 4_000_000_000_000),
+        ] {
+            assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
+        }
+        for wrong in ["", "B", "G", "-1", "1X", "1GG", "1iB", "99999999T", "1e9"] {
+            assert!(parse_bytes(wrong).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn memory_without_a_unit_is_megabytes_unless_it_must_be_bytes() {
+        for (text, bytes) in [
+            ("4096", 4 << 30),
+            ("0", 0),
+            ("1.5", 3 << 19),
+            ("4G", 4 << 30),
+            ("2097152", 2 << 20),
+            ("512B", 512),
+        ] {
+            assert_eq!(parse_memory(text), Ok(bytes), "{text}");
+        }
+    }
+
+    #[test]
+    fn times_add_up() {
+        for (text, wanted) in [
+            ("90", Span::secs(90)),
+            ("90s", Span::secs(90)),
+            ("2m", Span::secs(120)),
+            (" 2 MIN ", Span::secs(120)),
+            ("1h30m", Span::secs(5_400)),
+            ("1d", Span::secs(86_400)),
+            ("250ms", Span::millis(250)),
+            ("1.5s", Span::millis(1_500)),
+            ("1:30", Span::secs(90)),
+            ("1:30:00", Span::secs(5_400)),
+            ("2-12", Span::secs(60 * 3_600)),
+            ("1-0:30", Span::secs(88_200)),
+        ] {
+            assert_eq!(parse_span(text), Ok(wanted), "{text}");
+        }
+        for wrong in ["", "0", "s", "1x", "-5s", "1h30", "1 month", "1000000d"] {
+            assert!(parse_span(wrong).is_err(), "{wrong:?}");
+        }
     }
 }

@@ -134,7 +134,8 @@ impl LinkArgs {
 
 fn parse_rate(text: &str) -> Result<LinkRate, String> {
     let least = LinkRate::MIN / 1024;
-    LinkRate::new(parse_size(text)?).ok_or_else(|| format!("the least is {least}K a second"))
+    let bytes = parse_size(text).map_err(|error| error.to_string())?;
+    LinkRate::new(bytes).ok_or_else(|| format!("the least is {least}K a second"))
 }
 
 /// The way in which a master or foreman registers with the catalog.

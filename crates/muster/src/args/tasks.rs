@@ -410,7 +410,7 @@ fn parse_multiple(text: &str) -> Result<u32, String> {
 fn parse_grace(text: &str) -> Result<Span, String> {
     match text {
         "0" | "0s" => Ok(Span::ZERO),
-        _ => parse_span(text),
+        _ => parse_span(text).map_err(|error| error.to_string()),
     }
 }
 

@@ -179,7 +179,7 @@ fn open_log(path: &Path) -> Result<File, CommandError> {
 fn parse_timeout(text: &str) -> Result<Span, String> {
     match text.parse::<f64>() {
         Ok(0.0) => Ok(Span::ZERO),
-        Ok(_) | Err(_) => parse_span(text),
+        Ok(_) | Err(_) => parse_span(text).map_err(|error| error.to_string()),
     }
 }
 
