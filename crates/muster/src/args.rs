@@ -4,6 +4,9 @@ mod after;
 mod catalog;
 mod daemon;
 pub mod environment;
+mod event_source;
+mod journal_dir;
+mod keys;
 mod manager;
 mod master;
 mod people;
@@ -16,10 +19,13 @@ pub mod values;
 pub use after::AfterArgs;
 pub use catalog::{CatalogAddressArgs, CatalogClientArgs, CatalogReadArgs, NoCatalog};
 pub use daemon::{DaemonArgs, DiscoveryArgs, LinkArgs, NoParent, exit_with_parent};
+pub use event_source::{EventSource, LAST_RUN, read_history};
+pub use journal_dir::journal_dir;
+pub use keys::KeysArgs;
 pub use manager::ManagerListenArgs;
 pub use master::{MasterAddressArgs, RECONNECT_TIMEOUT};
 pub use people::PersonArgs;
-pub use place::{DebugArgs, PlaceArgs, Unsupported};
+pub use place::{DebugArgs, PlaceArgs};
 pub use receive::ReceiveArgs;
 pub use task_selector::{
     BadSelector, TaskSelector, check_not_reissued, describe_tasks, existing_tasks, format_ranges,

@@ -1,4 +1,6 @@
 //! The commands, one file each. A command with several parts has a folder beside its file.
+//!
+//! Commands do not import each other; `cargo xtask tidy` checks it.
 
 pub mod allpairs;
 pub mod bench;
@@ -15,16 +17,14 @@ pub mod foreman;
 pub mod join;
 pub mod journal;
 pub mod key;
+pub mod links;
 pub mod local_cluster;
 pub mod logs;
 pub mod makeflow;
 pub mod master;
 pub mod net;
-pub mod old_names;
-mod outcome_json;
 pub mod pool;
 pub mod projects;
-mod remembered_submits;
 pub mod report;
 pub mod retry;
 pub mod run;
@@ -36,7 +36,6 @@ pub mod site;
 pub mod sites;
 pub mod status;
 pub mod submit;
-mod task_list;
 pub mod top;
 pub mod usage;
 pub mod wait;
@@ -44,6 +43,3 @@ pub mod wavefront;
 pub mod web;
 pub mod work_queue;
 pub mod worker;
-
-/// The directory for sandboxes of failed tasks, in the state directory of the user who runs the worker.
-const KEPT_SANDBOXES: &str = "failed";

@@ -1,21 +1,11 @@
 //! Errors that several commands share. All others are defined where they arise.
 
-use std::io;
 use std::path::PathBuf;
 
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::machine::InvalidRecord;
 
-/// The system does not provide what a command needs to run: threads, signals, sockets.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot start: {0}")]
-pub struct SystemError(#[source] pub io::Error);
-
-impl Diagnostic for SystemError {
-    fn code(&self) -> &'static str {
-        "MU0107"
-    }
-}
+pub use muster_node::runtime::SystemError;
 
 /// A value cannot be written as JSON.
 #[derive(Debug, thiserror::Error)]

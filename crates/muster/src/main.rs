@@ -6,19 +6,24 @@
 
 mod args;
 mod commands;
+mod defaults;
 mod error;
 mod examples;
 mod gpu_features;
 mod host;
+mod host_capacity;
 mod host_features;
-mod jobs;
 mod log_repeats;
 mod logging;
+mod old_names;
 mod output;
 mod pools;
-mod runtime;
+mod receive;
+mod simulation;
+mod site_probe;
 mod site_rules;
 mod submitted;
+mod task_list;
 mod unknown_option;
 mod weight;
 
@@ -27,13 +32,14 @@ use std::process;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use muster_node::runtime;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use commands::{
     allpairs, bench, cancel, catalog, completions, data, demo, drain, events, exec, explain,
-    foreman, join, journal, key, local_cluster, logs, makeflow, master, net, old_names, pool,
-    projects, report, retry, run, sand, service, shell, sim, site, sites, status, submit, top,
-    usage, wait, wavefront, web, work_queue, worker,
+    foreman, join, journal, key, links, local_cluster, logs, makeflow, master, net, pool, projects,
+    report, retry, run, sand, service, shell, sim, site, sites, status, submit, top, usage, wait,
+    wavefront, web, work_queue, worker,
 };
 use logging::LogFormat;
 
@@ -81,7 +87,7 @@ enum Command {
     Wavefront(Box<wavefront::WavefrontArgs>),
     #[command(subcommand)]
     Sand(Box<sand::SandCommand>),
-    Links(old_names::LinksArgs),
+    Links(links::LinksArgs),
     Projects(projects::ProjectsArgs),
     #[command(subcommand)]
     Data(data::DataCommand),
@@ -153,7 +159,7 @@ impl Command {
             Command::Sand(command) => sand::run(command),
             Command::MakeflowAnalyze(args) => makeflow::analyze(args),
             Command::MakeflowViz(args) => makeflow::viz(args),
-            Command::Links(args) => old_names::links(args),
+            Command::Links(args) => links::links(args),
             Command::Projects(args) => projects::projects(args),
             Command::Data(command) => data::run(command),
             Command::Key(command) => key::run(command),

@@ -1,19 +1,25 @@
 //! What commands write to the terminal. Standard output is data, standard error is for people.
 
-mod matrix;
+mod catalog_item;
+mod duration;
 mod missing_part;
 mod on_done;
+mod outcome_json;
 mod print;
-mod result_file;
+mod report_page;
 mod result_notes;
 mod shell_quote;
+mod terminal_reporter;
 mod unmatched_patterns;
 
-pub use matrix::{Matrix, MatrixFormat};
+pub use catalog_item::item_json;
+pub use duration::format_minutes;
 pub use missing_part::MissingPart;
 pub use on_done::run_on_done;
+pub use outcome_json::outcome_json;
 pub use print::{print, print_error, stdout_error};
-pub use result_file::ResultFile;
+pub use report_page::write_page;
 pub use result_notes::{describe_notes, describe_unplaced};
 pub use shell_quote::shell_quote;
+pub use terminal_reporter::TerminalReporter;
 pub use unmatched_patterns::UnmatchedPatterns;

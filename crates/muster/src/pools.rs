@@ -4,14 +4,14 @@
 //! definitions there; the foreman notices it within a second. What a pool knows of its jobs is stored before each is submitted, so a
 //! foreman that was killed finds them again.
 
-mod commands;
+mod batch_command;
 mod directory;
 mod keeper;
 mod site_state;
 mod submit;
 
-pub use commands::{Ran, run_command};
-pub use directory::PoolDir;
+pub use batch_command::{Ran, run_command};
+pub use directory::{PoolDir, pools_of};
 pub use keeper::{PoolParent, finish_removal, keep_pools};
 pub use site_state::connect;
 pub use submit::{SCRIPT, SUBMISSION, Submitter, describe, excluded_nodes, trial};

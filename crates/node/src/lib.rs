@@ -7,4 +7,5 @@
 pub mod catalog;
 pub mod daemon;
 pub mod driver;
+pub mod runtime;
 pub mod task_runner;

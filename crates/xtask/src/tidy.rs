@@ -14,6 +14,7 @@ use ignore::WalkBuilder;
 
 use crate::cargo;
 
+mod commands;
 pub mod dependencies;
 mod documents;
 mod guarantees;
@@ -97,6 +98,7 @@ fn findings() -> Result<Vec<Finding>> {
     let mut findings = dependencies::check(&graph);
     findings.extend(files.iter().flat_map(sources::check));
     findings.extend(files.iter().flat_map(skips::check));
+    findings.extend(files.iter().flat_map(commands::check));
     findings.extend(documents::check(&files, &graph.outside));
     findings.extend(guarantees::check(&files));
     findings.sort();

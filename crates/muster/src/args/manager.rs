@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use muster_engine::{ListenOptions, Unsupported};
+use muster_proto::task::{Algorithm, Policy};
 
 /// Where workers connect, and how their jobs are scheduled.
 #[derive(Args, Clone, Debug)]
@@ -38,4 +40,35 @@ pub struct ManagerListenArgs {
         allow_hyphen_values = true
     )]
     pub priority: i32,
+}
+
+impl ManagerListenArgs {
+    /// Returns how the command's own master listens.
+    pub fn listen_options(&self) -> ListenOptions {
+        ListenOptions {
+            port: self.port,
+            port_file: self.port_file.clone(),
+            name: self.name.clone(),
+            password: self.password.clone(),
+        }
+    }
+
+    /// Returns how jobs are scheduled.
+    pub fn policy(&self) -> Result<Policy, Unsupported> {
+        let algorithm = match &self.schedule {
+            None => Algorithm::FirstCome,
+            Some(name) => {
+                let known = Algorithm::ALL.into_iter().find(|(_, known)| known == name);
+                known
+                    .ok_or_else(|| Unsupported(format!("the schedule {name}")))?
+                    .0
+            }
+        };
+        Ok(Policy {
+            priority: self.priority,
+            fast_abort_percent: self.fast_abort.map(|factor| (factor * 100.0) as u32),
+            algorithm,
+            ..Policy::default()
+        })
+    }
 }

@@ -1,33 +1,13 @@
 //! `muster allpairs`: compares each file of one set with each of another.
-//!
-//! Pairs are computed in blocks: by threads here, or by this program at workers, which gets the numbers of its pairs. What is known is in
-//! the output file, so the same command goes on after an interruption.
 
-mod compare;
-mod sets;
-
-use std::collections::BTreeMap;
-use std::fs;
-use std::io::IsTerminal as _;
-use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::FileError;
-use muster_proto::Span;
+use muster_engine::allpairs::{AllPairsOptions, compute_block, run};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_report::escape::escape_control;
-use muster_workflow::pairs::{PairBlock, Pairs, cells};
 
-use crate::args::{PlaceArgs, Unsupported};
-use crate::error::SystemError;
-use crate::jobs::{BlockEvent, Blocks, Calls, Job, JobEnd, JobFile};
-use crate::output::{Matrix, MatrixFormat, ResultFile, print};
-
-pub use compare::find_program;
-use compare::{Comparison, frames, read_block, write_block};
-use sets::Sets;
+use crate::args::PlaceArgs;
+use crate::output::{TerminalReporter, print};
 
 /// Compare each file of one set with each of another, by any program; the same command goes on after an interruption
 #[derive(Args, Debug)]
@@ -92,305 +72,27 @@ pub struct AllPairsArgs {
 
 /// Compares all pairs.
 pub fn allpairs(args: &AllPairsArgs) -> Result<ExitCode, CommandError> {
-    let sets = Sets::read([&args.set_a, &args.set_b], args.whole_names)?;
-    let comparison = Comparison::new(&args.function, &args.extra_args, &sets)?;
-    if let Some(block) = &args.block {
-        let text = fs::read(block).map_err(|source| FileError::new(block, source))?;
-        let (output, failure) = comparison.compute(&read_block(&text), &Default::default());
-        print(&output)?;
-        if let Some(failure) = failure {
-            eprintln!("{failure}");
-            return Ok(ExitCode::Failed);
-        }
-        return Ok(ExitCode::Success);
-    }
-    let format = args.output.as_deref().and_then(MatrixFormat::of);
-    let lines = match (&args.output, format) {
-        (Some(output), Some(_)) => Some(lines_beside(output)),
-        (output, _) => output.clone(),
+    let options = AllPairsOptions {
+        sets: [args.set_a.clone(), args.set_b.clone()],
+        function: args.function.clone(),
+        extra_args: args.extra_args.clone(),
+        input_files: args.input_file.clone(),
+        output: args.output.clone(),
+        symmetric: args.symmetric,
+        whole_names: args.whole_names,
+        estimated_time: args.estimated_time,
+        width: args.width,
+        height: args.height,
+        place: args.place.place()?,
     };
-    let (results, known) = ResultFile::open(lines.as_deref())?;
-    let [width, height] = sets.members.each_ref().map(Vec::len);
-    if width.saturating_mul(height) > PAIRS_MAX {
-        return Err(Unsupported(format!("a table of more than {PAIRS_MAX} pairs")).into());
-    }
-    let mut pairs = Pairs::new(sets.members[0].len(), sets.members[1].len(), args.symmetric);
-    let all = pairs.open();
-    for (column, row, _) in sets.results(&known) {
-        pairs.take(column, row);
-    }
-    if pairs.open() < all {
-        let known = all - pairs.open();
-        let file = lines.as_deref().unwrap_or(Path::new("")).display();
-        eprintln!(
-            "muster: {known} of {all} pairs are in {file}; without that file, they are compared again"
-        );
-    }
-    let run = Run {
-        args,
-        sets: &sets,
-        comparison: Arc::new(comparison),
-        blocks: Blocks::open(&args.place)?,
-        results,
-        open: pairs.open(),
-        pairs,
-        running: Default::default(),
-        seconds: args.estimated_time,
-        missing: 0,
-        first_failure: None,
+    let Some(block) = &args.block else {
+        return run(&options, &TerminalReporter::default());
     };
-    let exit = run.run()?;
-    if let (ExitCode::Success, Some(output), Some(format)) = (exit, &args.output, format) {
-        let lines = lines_beside(output);
-        let text = fs::read(&lines).map_err(|source| FileError::new(&lines, source))?;
-        matrix(&sets, &text, args.symmetric).write(output, format)?;
-        fs::remove_file(&lines).map_err(|source| FileError::new(&lines, source))?;
+    let (output, failure) = compute_block(&options, block)?;
+    print(&output)?;
+    if let Some(failure) = failure {
+        eprintln!("{failure}");
+        return Ok(ExitCode::Failed);
     }
-    Ok(exit)
+    Ok(ExitCode::Success)
 }
-
-/// Where the lines are until the table is complete.
-fn lines_beside(output: &Path) -> PathBuf {
-    let mut name = output.as_os_str().to_owned();
-    name.push(".lines");
-    name.into()
-}
-
-fn matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
-    let names = [0, 1].map(|set| {
-        sets.members[set]
-            .iter()
-            .map(|member| member.name.clone())
-            .collect()
-    });
-    let width = sets.members[1].len();
-    let mut cells = vec![None; sets.members[0].len() * width];
-    for (first, second, result) in sets.results(text) {
-        let result = String::from_utf8_lossy(result).into_owned();
-        if is_symmetric && let Some(cell) = cells.get_mut(second * width + first) {
-            *cell = Some(result.clone());
-        }
-        cells[first * width + second] = Some(result);
-    }
-    Matrix { names, cells }
-}
-
-struct Run<'a> {
-    args: &'a AllPairsArgs,
-    sets: &'a Sets,
-    comparison: Arc<Comparison>,
-    blocks: Blocks,
-    results: ResultFile,
-    /// The number of pairs at the start.
-    open: usize,
-    pairs: Pairs,
-    running: BTreeMap<u64, PairBlock>,
-    /// What a comparison takes.
-    seconds: Option<f64>,
-    /// Pairs without a result.
-    missing: usize,
-    first_failure: Option<String>,
-}
-
-impl Run<'_> {
-    fn run(mut self) -> Result<ExitCode, CommandError> {
-        let is_terminal = std::io::stderr().is_terminal();
-        let (mut number, mut done) = (0, 0);
-        loop {
-            while self.blocks.has_room()
-                && (self.seconds.is_some() || self.running.len() < FIRST_BLOCKS)
-            {
-                let (width, height) = self.block_size();
-                let Some(block) = self.pairs.next_block(width, height) else {
-                    break;
-                };
-                number += 1;
-                self.start(number, &block)?;
-                self.running.insert(number, block);
-            }
-            if self.blocks.running() == 0 {
-                break;
-            }
-            match self.blocks.next()? {
-                BlockEvent::Ended(end) => done += self.ended(&end)?,
-                BlockEvent::Nothing => {}
-                BlockEvent::Interrupted => {
-                    eprintln!(
-                        "muster: interrupted after {done} of {} pairs; the same command goes on",
-                        self.open
-                    );
-                    return Ok(ExitCode::Interrupted);
-                }
-            }
-            if is_terminal {
-                eprint!("\r\x1b[Kmuster: {done} of {} pairs", self.open);
-            }
-        }
-        if is_terminal {
-            eprint!("\r\x1b[K");
-        }
-        let Some(failure) = &self.first_failure else {
-            eprintln!("muster: {done} pairs compared");
-            return Ok(ExitCode::Success);
-        };
-        eprintln!(
-            "muster: {done} pairs compared; {} have no result. The first: {}. The same command tries them again",
-            self.missing,
-            escape_control(failure.trim())
-        );
-        Ok(ExitCode::Failed)
-    }
-
-    /// The size of the next block: a quarter of a second here, a minute at workers.
-    fn block_size(&self) -> (usize, usize) {
-        let (target, least) = match self.args.place.is_local() {
-            true => (0.25, 0.0),
-            false => (60.0, 1.0),
-        };
-        // The last blocks must keep all workers busy.
-        let share = self.open as f64 / SHARES;
-        let cells = self.seconds.map_or(FIRST_PAIRS, |seconds| {
-            let seconds = seconds.max(1e-6);
-            share.min(target / seconds).max(least / seconds).max(1.0)
-        });
-        let side = cells.sqrt().max(1.0);
-        let width = self.args.width.unwrap_or(side as usize);
-        let height = (cells / width.max(1) as f64).ceil() as usize;
-        (width, self.args.height.unwrap_or(height))
-    }
-
-    fn start(&mut self, number: u64, block: &PairBlock) -> Result<(), CommandError> {
-        if !self.args.place.is_local() {
-            let program = std::env::current_exe().map_err(SystemError)?;
-            let job = self.job(&program, block);
-            return self.blocks.submit(number, job);
-        }
-        let (comparison, block) = (Arc::clone(&self.comparison), block.clone());
-        let compute = move |calls: &Calls| comparison.compute(&block, calls);
-        self.blocks.compute(number, Box::new(compute));
-        Ok(())
-    }
-
-    /// The job that computes a block at a worker, by this program.
-    fn job(&self, program: &Path, block: &PairBlock) -> Job {
-        let mut inputs = vec![JobFile::path(program, "muster")];
-        // Only members of the block are sent, and numbers count these.
-        let used = members_of(block);
-        for set in [0, 1] {
-            let mut list = String::new();
-            for member in used[set]
-                .iter()
-                .map(|member| &self.sets.members[set][*member])
-            {
-                list += &format!("{}\n", member.there);
-                inputs.push(JobFile::path(&member.path, &member.there));
-            }
-            inputs.push(JobFile::bytes(list.into_bytes(), ["A.list", "B.list"][set]));
-        }
-        let number = |set: usize, member: usize| used[set].partition_point(|used| *used < member);
-        let there = |(row, columns): &(usize, Range<usize>)| {
-            let start = number(0, columns.start);
-            (number(1, *row), start..start + columns.len())
-        };
-        let block: PairBlock = block.iter().map(there).collect();
-        inputs.push(JobFile::bytes(write_block(&block), "pairs"));
-        let function = match self.comparison.program() {
-            None => self.args.function.clone(),
-            Some(program) => {
-                let name = program.file_name().unwrap_or_default().to_string_lossy();
-                inputs.push(JobFile::path(program, &name));
-                format!("./{name}")
-            }
-        };
-        for file in &self.args.input_file {
-            let name = file.file_name().unwrap_or_default().to_string_lossy();
-            inputs.push(JobFile::path(file, &name));
-        }
-        inputs.sort_by(|one, other| one.there.cmp(&other.there));
-        inputs.dedup_by(|one, other| one.there == other.there);
-        let words = [
-            "--extra-args",
-            &self.args.extra_args,
-            "--block",
-            "pairs",
-            "A.list",
-            "B.list",
-            &function,
-        ];
-        let words: Vec<String> = words
-            .iter()
-            .map(|word| muster_pool::systems::quote(word))
-            .collect();
-        let command = format!("./muster allpairs {}", words.join(" "));
-        Job::of_block(command, inputs, "allpairs")
-    }
-
-    /// Writes the results of a block. Returns their number.
-    fn ended(&mut self, end: &JobEnd) -> Result<usize, CommandError> {
-        let block = self.running.remove(&end.number).unwrap_or_default();
-        let all = cells(&block).count();
-        let used = members_of(&block);
-        let mut text = Vec::new();
-        let mut done = 0;
-        for (column, row, result) in frames(&end.stdout) {
-            let name = |set: usize, number: usize| {
-                let member = match self.args.place.is_local() {
-                    true => number,
-                    false => *used[set].get(number)?,
-                };
-                self.sets.members[set].get(member)
-            };
-            let (Some(first), Some(second)) = (name(0, column), name(1, row)) else {
-                continue;
-            };
-            done += 1;
-            text.extend(format!("{}\t{}\t", first.name, second.name).as_bytes());
-            text.extend(result);
-            if !result.ends_with(b"\n") {
-                text.push(b'\n');
-            }
-        }
-        self.results.write(&text)?;
-        self.missing += all.saturating_sub(done);
-        if let Some(failure) = &end.failure {
-            let stderr = String::from_utf8_lossy(&end.stderr).into_owned();
-            let text = if stderr.trim().is_empty() {
-                failure.clone()
-            } else {
-                stderr
-            };
-            self.first_failure.get_or_insert(text);
-        }
-        if done > 0 && end.wall > Span::ZERO && self.args.estimated_time.is_none() {
-            let seconds = end.wall.as_secs_f64() / done as f64;
-            self.seconds = Some(
-                self.seconds
-                    .map_or(seconds, |before| before.midpoint(seconds)),
-            );
-        }
-        Ok(done)
-    }
-}
-
-/// Returns the members of both sets that a block has, in their order.
-fn members_of(block: &PairBlock) -> [Vec<usize>; 2] {
-    let mut members = [Vec::new(), Vec::new()];
-    for (column, row) in cells(block) {
-        members[0].push(column);
-        members[1].push(row);
-    }
-    for members in &mut members {
-        members.sort_unstable();
-        members.dedup();
-    }
-    members
-}
-
-/// Pairs of one command; each takes a byte.
-const PAIRS_MAX: usize = 1_000_000_000;
-/// Pairs in a block before anything is measured.
-const FIRST_PAIRS: f64 = 9.0;
-/// Blocks before anything is measured.
-const FIRST_BLOCKS: usize = 8;
-/// A block has at most this share of all pairs.
-const SHARES: f64 = 200.0;

@@ -6,8 +6,8 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 
 use crate::args::{MasterAddressArgs, check_not_reissued};
-use crate::commands::task_list::TaskFilter;
 use crate::output::print;
+use crate::task_list::TaskFilter;
 
 /// Cancel tasks that have not ended
 #[derive(Args, Debug)]

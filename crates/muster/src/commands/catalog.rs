@@ -16,8 +16,6 @@ mod start;
 mod status;
 mod watch;
 
-pub use item::item_json;
-
 /// Run, use and administer the catalog, by which masters, foremen and workers find each other
 #[derive(Subcommand, Debug)]
 pub enum Catalog {

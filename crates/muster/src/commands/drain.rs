@@ -12,7 +12,7 @@ use muster_transport::clock::wall_ms;
 
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_span;
-use crate::output::print;
+use crate::output::{format_minutes, print};
 
 /// Start no tasks at a host, worker or site, for a time or until undrain
 ///
@@ -90,26 +90,15 @@ fn table(windows: &[DrainWindow], now_ms: u64) -> String {
     for window in windows {
         let begins = match window.begins_ms.saturating_sub(now_ms) {
             0 => "now".to_owned(),
-            ms => format!("in {}", length(ms)),
+            ms => format!("in {}", format_minutes(ms)),
         };
         let ends = match window.ends_ms {
             u64::MAX => "at undrain".to_owned(),
-            ends => format!("in {}", length(ends - now_ms)),
+            ends => format!("in {}", format_minutes(ends - now_ms)),
         };
         table.row([&window.name, &begins, &ends]);
     }
     table.to_string()
-}
-
-/// Returns a length of time in two units, such as `2h05m`.
-pub fn length(ms: u64) -> String {
-    let minutes = ms.div_ceil(60_000);
-    let (days, hours) = (minutes / 1_440, minutes / 60 % 24);
-    match (days, hours) {
-        (0, 0) => format!("{minutes}m"),
-        (0, hours) => format!("{hours}h{:02}m", minutes % 60),
-        (days, hours) => format!("{days}d{hours:02}h"),
-    }
 }
 
 /// Parses a date as the `date` program does, to milliseconds since 1970.

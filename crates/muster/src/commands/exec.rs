@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, watch};
 use crate::args::environment::{PassedVariables, select_variables};
 use crate::args::values::{os_text_parser, parse_cores, parse_memory, parse_span};
 use crate::args::{CatalogAddressArgs, MasterAddressArgs, NoMarker, RECONNECT_TIMEOUT};
-use crate::commands::run::HostCapacity;
+use crate::host_capacity::HostCapacity;
 use crate::output::{UnmatchedPatterns, describe_unplaced, print_error, stdout_error};
 use crate::runtime::{Interrupt, runtime};
 

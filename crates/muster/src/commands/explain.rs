@@ -15,8 +15,8 @@ use muster_report::escape::escape_control;
 use muster_report::outcome::describe_failure;
 
 use crate::args::MasterAddressArgs;
-use crate::commands::task_list::TaskFilter;
 use crate::output::{print, shell_quote};
+use crate::task_list::TaskFilter;
 
 /// The pages about errors, by code.
 static ERROR_PAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/errors");

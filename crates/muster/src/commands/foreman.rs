@@ -14,11 +14,10 @@ use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use tokio::sync::watch;
 
-use super::pool::pools_of;
-use super::worker::CACHE_BYTES;
 use crate::args::values::{parse_name, parse_size};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, NoParent};
-use crate::pools::{PoolParent, keep_pools};
+use crate::defaults::{CACHE_BYTES, FOREMAN_PORT};
+use crate::pools::{PoolParent, keep_pools, pools_of};
 use crate::site_rules::{RulesFile, StopOrder};
 use crate::weight::Weight;
 
@@ -86,7 +85,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         None => dirs::state()?.join("foremen").join(&args.site),
     };
     let rules = follow_rules(state_dir.clone(), args.weight.clone())?;
-    let listen = SocketAddr::from(([0, 0, 0, 0], PORT));
+    let listen = SocketAddr::from(([0, 0, 0, 0], FOREMAN_PORT));
     let options = args.daemon.options(state_dir, Some(listen))?;
     let parents = parents.iter().map(|text| given_address(text));
     let projects = match &args.projects {
@@ -190,6 +189,3 @@ fn parse_file_source(text: &str) -> Result<UrlPolicy, String> {
         _ => Err("it is `url` or `parent`".to_owned()),
     }
 }
-
-/// The default port, next to the master's.
-pub const PORT: u16 = 9124;

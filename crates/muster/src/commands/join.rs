@@ -15,7 +15,7 @@ use muster_transport::identity::{InvalidToken, Token};
 use muster_transport::keys::{JoinedHost, join_host};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use super::key::KeysArgs;
+use crate::args::KeysArgs;
 use crate::args::values::parse_name;
 use crate::output::print;
 

@@ -13,6 +13,7 @@ use muster_store::journal;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::args::journal_dir;
 use crate::error::RecordError;
 use crate::output::stdout_error;
 
@@ -37,15 +38,6 @@ pub fn run(command: &Journal) -> Result<ExitCode, CommandError> {
         Journal::Verify { path } => verify(&journal_dir(path)),
         Journal::Export { path } => export(&journal_dir(path)),
     }
-}
-
-/// Returns the journal in the state directory `path`, that of the master in a directory which `run --keep` has printed, or `path` itself.
-pub fn journal_dir(path: &Path) -> PathBuf {
-    let inner = ["journal", "federation/master/journal"];
-    let mut inner = inner.iter().map(|inner| path.join(inner));
-    inner
-        .find(|inner| inner.is_dir())
-        .unwrap_or_else(|| path.to_owned())
 }
 
 fn verify(dir: &Path) -> Result<ExitCode, CommandError> {

@@ -1,9 +1,7 @@
 //! `muster key`: invites hosts and people, lists them, and shuts them out.
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand};
-use muster_client::{dirs, find_master};
+use muster_client::find_master;
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Role, Span};
@@ -11,12 +9,13 @@ use muster_report::escape::escape_control;
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
 use muster_transport::clock::wall_ms;
-use muster_transport::identity::{Authority, IdentityError, Invitation, Member};
+use muster_transport::identity::{IdentityError, Invitation, Member};
 use serde_json::json;
 
-use super::drain::length;
+use crate::args::KeysArgs;
 use crate::args::MasterAddressArgs;
 use crate::args::values::{parse_name, parse_span};
+use crate::output::format_minutes;
 use crate::output::print;
 
 /// Invite hosts and people to a federation, list them, and shut them out
@@ -57,31 +56,6 @@ pub struct InviteArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-}
-
-/// Where the keys are.
-#[derive(Args, Debug)]
-pub struct KeysArgs {
-    /// Directory of the federation's keys
-    #[arg(long, value_name = "DIR", env = "MUSTER_KEYS")]
-    pub keys: Option<PathBuf>,
-}
-
-impl KeysArgs {
-    /// Returns the directory.
-    ///
-    /// # Errors
-    /// There is no home directory.
-    pub fn dir(&self) -> Result<PathBuf, CommandError> {
-        let given = self.keys.clone();
-        Ok(given
-            .filter(|keys| !keys.as_os_str().is_empty())
-            .map_or_else(dirs::keys, Ok)?)
-    }
-
-    fn authority(&self) -> Result<Authority, CommandError> {
-        Ok(Authority::open_or_create(&self.dir()?)?)
-    }
 }
 
 /// List the hosts and people that have joined, and the open invitations
@@ -176,7 +150,7 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
         1 => "once".to_owned(),
         uses => format!("{uses} times"),
     };
-    let valid = length(args.valid.0 / 1_000);
+    let valid = format_minutes(args.valid.0 / 1_000);
     eprintln!(
         "On the other host, run `muster join` and paste this token when it asks. It can be used {times} within {valid}, for {}, and \
          whoever has it can do so: send it as you would a password.",
@@ -234,7 +208,7 @@ fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
         let left = invitation.expires_ms.saturating_sub(wall_ms());
         let state = match left {
             0 => "expired".to_owned(),
-            left => format!("open for {}", length(left)),
+            left => format!("open for {}", format_minutes(left)),
         };
         text += &format!(
             "invitation for {}: {state}, {uses} left\n",
@@ -258,9 +232,9 @@ fn member_table(members: &[Member], is_rotating: bool) -> String {
             (Some(reason), _) => format!("revoked: {}", escape_control(reason)),
             (None, 0) => "expired; renewed when it connects within a year".to_owned(),
             (None, left) if is_rotating && member.is_of_earlier => {
-                format!("of the old key, for {}", length(left))
+                format!("of the old key, for {}", format_minutes(left))
             }
-            (None, left) => format!("valid for {}, then renewed", length(left)),
+            (None, left) => format!("valid for {}, then renewed", format_minutes(left)),
         };
         let key = member.key.to_string()[..KEY_DIGITS].to_owned();
         table.row([&member.peer, &key, &state]);

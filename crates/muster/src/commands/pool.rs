@@ -6,7 +6,7 @@ mod add;
 mod list;
 mod log;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
@@ -17,8 +17,11 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::{Resources, Role};
 use muster_store::DirLock;
 
+use crate::defaults::FOREMAN_PORT;
 use crate::output::print;
-use crate::pools::{PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, trial};
+use crate::pools::{
+    PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
+};
 
 /// Keep workers running on Slurm, Grid Engine, HTCondor, ssh hosts or this host, as many as waiting tasks can use
 #[derive(Subcommand, Debug)]
@@ -130,15 +133,10 @@ impl Site {
                 Some(keys) => keys.into(),
                 None => dirs::keys()?,
             },
-            listen: ([0, 0, 0, 0], super::foreman::PORT).into(),
+            listen: ([0, 0, 0, 0], FOREMAN_PORT).into(),
             port_file: self.state_dir.join("port"),
         })
     }
-}
-
-/// The directory of the pools that the foreman with this state directory keeps.
-pub fn pools_of(state_dir: &Path) -> PathBuf {
-    state_dir.join("pools")
 }
 
 impl PoolArgs {

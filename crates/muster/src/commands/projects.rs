@@ -8,8 +8,8 @@ use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
 use serde_json::{Map, Value as Json, json};
 
-use super::catalog::item_json;
 use crate::args::CatalogReadArgs;
+use crate::output::item_json;
 use crate::output::print;
 
 /// List the projects that are registered with the catalog

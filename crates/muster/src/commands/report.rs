@@ -9,13 +9,13 @@ use muster_client::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_lines;
 use muster_report::history::page::report_page;
-use muster_report::history::{History, figures, tables};
+use muster_report::history::{figures, tables};
 use muster_report::table::Table;
 use muster_report::timeline::Timeline;
 
-use crate::commands::events::EventSource;
-use crate::commands::sim::predict;
+use crate::args::EventSource;
 use crate::output::print;
+use crate::simulation::predict;
 
 /// Report a project or the last run: workers and tasks over time, run times, lost attempts, failures that look alike
 #[derive(Args, Debug)]
@@ -83,14 +83,6 @@ pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
     let full = tables.iter().filter(|(_, table)| !table.rows.is_empty());
     let text: Vec<String> = full.map(|(_, table)| Table::plain(table)).collect();
     print(&escape_lines(&text.join("\n")))
-}
-
-/// Writes the page of a history.
-///
-/// # Errors
-/// The file cannot be written.
-pub fn write_page(path: &Path, name: &str, history: &History) -> Result<(), FileError> {
-    write(path, &report_page(name, history, None))
 }
 
 /// Writes a timeline.

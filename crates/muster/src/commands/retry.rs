@@ -24,10 +24,10 @@ use muster_report::escape::escape_control;
 use serde_json::Value;
 
 use crate::args::{MasterAddressArgs, TaskSelector, describe_tasks, existing_tasks, format_ranges};
-use crate::commands::remembered_submits::{RememberedSubmit, RememberedSubmits};
-use crate::commands::task_list::TaskFilter;
 use crate::output::{print, shell_quote};
 use crate::submitted::LastSubmit;
+use crate::submitted::{RememberedSubmit, RememberedSubmits};
+use crate::task_list::TaskFilter;
 
 /// Submit tasks again, such as those that have failed
 ///

@@ -3,14 +3,12 @@
 mod dry_run;
 mod execution;
 mod failure_limit;
-mod host_capacity;
 mod job_log;
 mod progress;
 mod result_files;
 mod spilled_streams;
 mod streams;
 mod tally;
-mod task_rows;
 mod tasks_at_master;
 mod window;
 
@@ -41,21 +39,20 @@ use crate::args::{
     AfterArgs, BadSelector, CatalogAddressArgs, MasterAddressArgs, RECONNECT_TIMEOUT, TaskArgs,
     TaskHosts,
 };
-use crate::commands::events::{EventSource, LAST_RUN, read_history};
-use crate::commands::report::write_page;
+use crate::args::{EventSource, LAST_RUN, read_history};
+use crate::host_capacity::HostCapacity;
+use crate::output::write_page;
 use crate::output::{UnmatchedPatterns, describe_notes, describe_unplaced, run_on_done};
 use crate::runtime::{Interrupt, runtime};
 
 use dry_run::dry_run;
 use execution::{Completion, Execution, StreamFormat, WaitingHint};
 use failure_limit::{FailureLimit, HaltCondition, RunningTasks, parse_failure_limit, parse_halt};
-pub use host_capacity::HostCapacity;
 use job_log::{JobLog, Resumed};
 use progress::Progress;
 use result_files::ResultFiles;
 use streams::Streams;
 use tally::Tally;
-pub use task_rows::TaskRows;
 use tasks_at_master::TasksAtMaster;
 use window::Window;
 

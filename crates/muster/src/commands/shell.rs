@@ -14,8 +14,8 @@ use muster_executor::{find_kept_sandbox, remove_expired};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::{MasterId, TaskId};
 
-use super::KEPT_SANDBOXES;
 use crate::args::{BadSelector, MasterAddressArgs, TaskSelector};
+use crate::defaults::KEPT_SANDBOXES;
 
 /// Open a shell in the directory of a running task, or of a failed one that was kept
 ///

@@ -4,7 +4,6 @@
 
 mod chaos;
 mod compare;
-mod error;
 #[cfg(test)]
 mod fixture;
 
@@ -15,9 +14,7 @@ mod makeflow;
 mod replay;
 mod report_files;
 mod run;
-mod scenario_source;
 mod show;
-mod simulate;
 mod validate;
 
 use clap::Subcommand;
@@ -57,20 +54,4 @@ pub fn run(command: &Sim) -> Result<ExitCode, CommandError> {
         Sim::Makeflow(args) => makeflow::forecast(args),
         Sim::Chaos(args) => chaos::run(args),
     }
-}
-
-/// Simulates a scenario, given by its name or path, with the seed 0.
-///
-/// # Errors
-/// There is no such scenario, or it is invalid.
-pub fn predict(scenario: &str) -> Result<muster_sim::run::RunReport, CommandError> {
-    let source = scenario_source::ScenarioSource::find(scenario)?;
-    let scenario = source.scenario(&[])?;
-    Ok(simulate::simulate_scenario(
-        &source.name,
-        &scenario,
-        0,
-        &[],
-        false,
-    ))
 }

@@ -17,8 +17,8 @@ use muster_transport::clock::Clock;
 use tokio::time::sleep;
 
 use crate::args::MasterAddressArgs;
-use crate::commands::task_list::{ListFormat, print_tasks};
 use crate::output::print;
+use crate::task_list::{ListFormat, print_tasks};
 
 /// Show a master's status: its tasks, links and sites
 #[derive(Args, Debug)]

@@ -24,15 +24,15 @@ use muster_report::escape::escape_control;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 
-use super::run::TaskRows;
-use super::wait::{self, Selection};
 use crate::args::{
     AfterArgs, MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, TaskArgs, TaskHosts,
     format_ranges,
 };
 use crate::output::stdout_error;
+use crate::receive::{self, Selection};
 use crate::runtime::runtime;
 use crate::submitted::LastSubmit;
+use crate::submitted::TaskRows;
 use again::{pair_with_new, remember_arguments, select_again};
 
 /// Submit tasks to a running master and print their ids
@@ -116,7 +116,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
                 ..args.receive
             };
             let selection = async { Ok(Selection::submitted(master, ranges)) };
-            exit = wait::receive(&receive, &client, selection, places).await?;
+            exit = receive::receive(&receive, &client, selection, places).await?;
         }
         client.close().await;
         Ok(match (exit, unreadable) {

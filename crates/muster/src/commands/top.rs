@@ -18,8 +18,8 @@ use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use crate::args::EventSource;
 use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT};
-use crate::commands::events::EventSource;
 use crate::error::SystemError;
 use crate::runtime::runtime;
 

@@ -25,9 +25,9 @@ use muster_store::DirLock;
 use muster_transport::clock::Clock;
 use muster_transport::identity::{Credentials, IdentityError};
 
-use super::KEPT_SANDBOXES;
 use crate::args::values::{parse_cores, parse_memory, parse_name, parse_size, parse_span};
 use crate::args::{CatalogAddressArgs, DaemonArgs, LinkArgs, NoParent, PersonArgs};
+use crate::defaults::{CACHE_BYTES, KEPT_SANDBOXES};
 use crate::gpu_features::gpu_features;
 use crate::host;
 use crate::host_features::host_features;
@@ -304,8 +304,6 @@ impl Diagnostic for TooManyWorkers {
 /// The hidden first argument of the process that forks the supervisors of a worker's slots.
 pub const FORK_SERVER: &str = "__fork-server";
 
-/// The default size limit of a file cache. Files that tasks need at the moment may exceed it.
-pub const CACHE_BYTES: u64 = 50 << 30;
 /// The time that a worker with a time limit keeps for leaving, or a tenth of a shorter limit. Told to exit, it needs up to ten
 /// seconds.
 const LEAVING: Span = Span::secs(20);

@@ -185,3 +185,8 @@ const OLD_EVENTS: &str = "events.old.jsonl";
 const EVENTS_BYTES_MAX: u64 = 64 << 20;
 const JOBS: &str = "jobs";
 const TRIED: &str = "tried";
+
+/// The directory of the pools that the foreman with this state directory keeps.
+pub fn pools_of(state_dir: &Path) -> PathBuf {
+    state_dir.join("pools")
+}

@@ -16,7 +16,8 @@ pub const PURE: [&str; 10] = [
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
 /// Crates of the workspace that do IO; no pure crate may depend on them.
-const IMPURE: [&str; 10] = [
+const IMPURE: [&str; 11] = [
+    "muster-engine",
     "muster-slurm",
     "muster-capi",
     "muster-store",

@@ -6,8 +6,9 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
 use serde_json::{Map, Value as Json, json};
 
-use super::item::{ItemKind, format_value, item_filter, item_json};
+use super::item::{ItemKind, format_value, item_filter};
 use crate::args::CatalogReadArgs;
+use crate::output::item_json;
 use crate::output::print;
 
 /// List settings or registered items

@@ -9,8 +9,8 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
 use serde_json::{Map, Value as Json, json};
 
-use super::item::item_json;
 use crate::args::{CatalogClientArgs, CatalogReadArgs};
+use crate::output::item_json;
 use crate::output::{print, stdout_error};
 use crate::weight::Weight;
 

@@ -9,8 +9,9 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
 use serde_json::{Map, Value as Json, json};
 
-use super::item::{ItemKind, format_value, item_filter, item_json};
+use super::item::{ItemKind, format_value, item_filter};
 use crate::args::CatalogClientArgs;
+use crate::output::item_json;
 use crate::output::print;
 
 /// Print changes as they happen

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_client::FileError;
 use muster_client::sandbox_path::local_path;
+use muster_engine::makeflow::read_workflow;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_workflow::makeflow::view::Shape;
 
 use super::options::LanguageArgs;
-use super::source::read_workflow;
 use crate::output::print;
 
 /// Check a workflow of Makeflow, or list its files
@@ -43,7 +43,7 @@ pub struct AnalyzeArgs {
 
 /// Analyses a workflow.
 pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
-    let (makeflow, graph) = read_workflow(&args.file, &args.language)?;
+    let (makeflow, graph) = read_workflow(&args.file, &args.language.language())?;
     if args.syntax_check {
         return print(&format!("{}: the syntax is right\n", args.file.display()));
     }

@@ -1,15 +1,13 @@
 //! The options of `muster makeflow`, which are those of the original.
 
-use std::ffi::OsString;
-use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use muster_proto::diagnostic::CommandError;
-use serde_json::Value;
+use muster_engine::Unsupported;
+use muster_engine::makeflow::{CleanWhat, Language, MakeflowOptions, default_log};
+use muster_workflow::makeflow::Collection;
 
-use super::MakeflowError;
-use crate::args::{DebugArgs, PlaceArgs, Unsupported};
+use crate::args::{DebugArgs, PlaceArgs};
 
 /// Run a workflow of Makeflow, here or at workers; the same command goes on after an interruption
 #[derive(Args, Debug)]
@@ -35,7 +33,7 @@ pub struct MakeflowArgs {
     retry: bool,
     /// Remove what rules have made, and the log: all, outputs or intermediates
     #[arg(long, value_name = "WHAT", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
-    pub clean: Option<CleanWhat>,
+    pub clean: Option<CleanArg>,
     /// Remove files that no rule needs any more: ref_cnt, or none
     #[arg(short = 'g', long, value_name = "TYPE", value_parser = ["none", "ref_cnt", "on_demand", "all"])]
     pub gc: Option<String>,
@@ -130,9 +128,9 @@ pub struct LanguageArgs {
     pub jx_define: Vec<String>,
 }
 
-/// What is removed.
+/// What `--clean` removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum CleanWhat {
+pub enum CleanArg {
     /// All that rules have made.
     All,
     /// Files that no rule needs.
@@ -143,41 +141,76 @@ pub enum CleanWhat {
     Cache,
 }
 
+impl From<CleanArg> for CleanWhat {
+    fn from(what: CleanArg) -> CleanWhat {
+        match what {
+            CleanArg::All => CleanWhat::All,
+            CleanArg::Outputs => CleanWhat::Outputs,
+            CleanArg::Intermediates => CleanWhat::Intermediates,
+            CleanArg::Cache => CleanWhat::Cache,
+        }
+    }
+}
+
+impl LanguageArgs {
+    /// Returns the language that the options name.
+    pub fn language(&self) -> Language {
+        Language {
+            is_jx: self.jx || self.json,
+            jx_args: self.jx_args.clone(),
+            jx_define: self.jx_define.clone(),
+        }
+    }
+}
+
 impl MakeflowArgs {
-    /// The workflow's file.
-    pub fn file(&self) -> Result<PathBuf, MakeflowError> {
-        let file = self.file.clone();
-        Ok(file.unwrap_or_else(|| PathBuf::from("Makeflow")))
+    /// Returns the options of the engine.
+    pub fn options(&self) -> Result<MakeflowOptions, Unsupported> {
+        self.check_supported()?;
+        let file = self.file.clone().unwrap_or_else(|| "Makeflow".into());
+        Ok(MakeflowOptions {
+            log: self.log.clone().unwrap_or_else(|| default_log(&file)),
+            file,
+            language: self.language.language(),
+            place: self.place.place()?,
+            retries: self.retries(),
+            collection: self.collection(),
+            storage_limit: self.storage_limit.filter(|_| self.storage_type < 3),
+            sandbox: self.sandbox,
+            wrappers: self.wrappers(),
+        })
+    }
+
+    fn collection(&self) -> Collection {
+        match self.gc.as_deref() {
+            None | Some("none") => Collection::None,
+            Some(_) => Collection::AtCount(self.gc_count.unwrap_or(1).max(1)),
+        }
     }
 
     /// Refuses options that are known and have no function here.
-    pub fn check_supported(&self) -> Result<(), CommandError> {
+    fn check_supported(&self) -> Result<(), Unsupported> {
         if !self.refused.is_empty() {
             let given = std::env::args().find(|word| {
                 let name = word.split('=').next().unwrap_or_default();
                 REFUSED.contains(&name)
             });
             let option = given.unwrap_or_else(|| "an option".to_owned());
-            return Err(Unsupported(option).into());
+            return Err(Unsupported(option));
         }
-        Ok(self.place.check_supported()?)
+        Ok(())
     }
 
     /// The number of times that a failed rule is tried again.
-    pub fn retries(&self) -> u16 {
+    fn retries(&self) -> u16 {
         match self.retry {
             true => self.retry_count.max(5),
             false => self.retry_count,
         }
     }
 
-    /// The limit of storage, if it counts.
-    pub fn storage_limit(&self) -> Option<u64> {
-        self.storage_limit.filter(|_| self.storage_type < 3)
-    }
-
     /// Commands around each rule's own, the innermost first.
-    pub fn wrappers(&self) -> Vec<String> {
+    fn wrappers(&self) -> Vec<String> {
         let docker = self.docker.as_ref().map(|image| {
             format!("docker run --rm -v \"$PWD:$PWD\" -w \"$PWD\" {image} /bin/sh -c []")
         });
@@ -189,52 +222,6 @@ impl MakeflowArgs {
     }
 }
 
-/// Writes options as this program reads them: `-cTYPE`, and those of a file behind `--argv`.
-pub fn expand_arguments(words: Vec<OsString>) -> Vec<OsString> {
-    let mut expanded = Vec::new();
-    let mut words = words.into_iter();
-    while let Some(word) = words.next() {
-        let text = word.to_str().unwrap_or_default();
-        let file = match text.strip_prefix("--argv") {
-            Some("") => words.next(),
-            Some(value) => value.strip_prefix('=').map(OsString::from),
-            None => None,
-        };
-        match (file, text.strip_prefix("-c")) {
-            (Some(file), _) => expanded.extend(options_of_file(&PathBuf::from(file), 0)),
-            (None, Some("")) => expanded.push("--clean".into()),
-            (None, Some(what)) => expanded.push(format!("--clean={what}").into()),
-            (None, None) => expanded.push(word),
-        }
-    }
-    expanded
-}
-
-/// Returns the options that a JSON file has. One that cannot be read is an option that does not exist.
-fn options_of_file(file: &PathBuf, depth: usize) -> Vec<OsString> {
-    let unreadable = || vec![OsString::from(format!("--argv-of-{}", file.display()))];
-    let read = fs::read(file).ok().filter(|_| depth < ARGV_DEPTH_MAX);
-    let value = read.and_then(|text| serde_json::from_slice::<Value>(&text).ok());
-    let Some(Value::Object(options)) = value else {
-        return unreadable();
-    };
-    let mut words = Vec::new();
-    for (name, value) in options {
-        let text = value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned);
-        match (name.as_str(), &value) {
-            ("argv", _) => words.extend(options_of_file(&PathBuf::from(text), depth + 1)),
-            ("MAKEFLOW", _) => words.push(text.into()),
-            (name, Value::Null) => words.push(format!("--{name}").into()),
-            (name, _) => words.push(format!("--{name}={text}").into()),
-        }
-    }
-    words
-}
-
-/// Files of options that name each other.
-const ARGV_DEPTH_MAX: usize = 8;
 /// Options of the original that have no function here and whose loss would change results.
 const REFUSED: [&str; 27] = [
     "--monitor",

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use muster_engine::makeflow::read_workflow;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_workflow::makeflow::view::{to_dot, to_json};
 
 use super::options::LanguageArgs;
-use super::source::read_workflow;
 use crate::output::print;
 
 /// Print a workflow of Makeflow as a graph
@@ -28,7 +28,7 @@ pub struct VizArgs {
 
 /// Prints a workflow.
 pub fn viz(args: &VizArgs) -> Result<ExitCode, CommandError> {
-    let (makeflow, _) = read_workflow(&args.file, &args.language)?;
+    let (makeflow, _) = read_workflow(&args.file, &args.language.language())?;
     match args.display.as_str() {
         "json" => print(&format!("{:#}\n", to_json(&makeflow))),
         _ => print(&to_dot(&makeflow)),

@@ -31,12 +31,12 @@ use super::progress::Progress;
 use super::result_files::ResultFiles;
 use super::streams::{Streams, TaggedStreams};
 use super::tally::Tally;
-use super::task_rows::TaskRows;
 use super::tasks_at_master::TasksAtMaster;
 use super::window::Window;
-use crate::commands::outcome_json::outcome_json;
+use crate::output::outcome_json;
 use crate::output::{UnmatchedPatterns, shell_quote, stdout_error};
 use crate::runtime::Interrupt;
+use crate::submitted::TaskRows;
 
 /// The execution of an ensemble.
 #[derive(Debug)]

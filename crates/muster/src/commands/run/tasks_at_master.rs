@@ -17,7 +17,7 @@ use muster_proto::wire::KnownState;
 use muster_proto::{Incarnation, TaskId};
 use serde::{Deserialize, Serialize};
 
-use crate::commands::task_list::{TaskFilter, is_same_command};
+use crate::task_list::{TaskFilter, is_same_command};
 
 /// The file with the tasks of one job log at one master.
 #[derive(Debug)]

@@ -10,13 +10,13 @@ use muster_sim::run::RunReport;
 use muster_sim::scenario::{Override, Scenario, sweep};
 use serde_json::Value;
 
-use super::error::SimError;
 use super::report_files::ReportFiles;
 use super::run::seeds;
-use super::scenario_source::ScenarioSource;
-use super::simulate::simulate_scenario;
 use crate::error::JsonError;
 use crate::output::print;
+use crate::simulation::ScenarioSource;
+use crate::simulation::SimError;
+use crate::simulation::simulate_scenario;
 
 /// Compare scenarios, their variants, or saved reports, with ratios to the first
 #[derive(Args, Debug)]

@@ -8,8 +8,8 @@ use muster_report::text_table::TextTable;
 use muster_sim::scenario::SHIPPED;
 use serde_json::json;
 
-use super::scenario_source::ScenarioSource;
 use crate::output::print;
+use crate::simulation::ScenarioSource;
 
 /// List the scenarios that ship with Muster
 #[derive(Args, Debug)]

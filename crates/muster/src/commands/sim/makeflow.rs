@@ -6,6 +6,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_client::FileError;
+use muster_engine::Unsupported;
+use muster_engine::makeflow::{Language, default_log, read_workflow};
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
@@ -13,8 +15,6 @@ use muster_workflow::makeflow::log::run_times;
 use muster_workflow::makeflow::{Forecast, Makeflow};
 use serde_json::json;
 
-use crate::args::Unsupported;
-use crate::commands::makeflow::{LanguageArgs, read_workflow, with_suffix};
 use crate::host;
 use crate::output::print;
 
@@ -39,7 +39,7 @@ pub struct MakeflowArgs {
 
 /// Prints the forecast.
 pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
-    let (makeflow, graph) = read_workflow(&args.file, &LanguageArgs::default())?;
+    let (makeflow, graph) = read_workflow(&args.file, &Language::default())?;
     let times = times_of(args, &makeflow)?;
     let forecast = Forecast::new(&makeflow, &graph, &times);
     let jobs = args.jobs.unwrap_or(host::cores() as usize).max(1);
@@ -84,7 +84,7 @@ pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
 /// Returns the run time of each rule: from the log, as given, or the mean of its category.
 fn times_of(args: &MakeflowArgs, makeflow: &Makeflow) -> Result<Vec<u64>, CommandError> {
     let path = args.log.clone();
-    let path = path.unwrap_or_else(|| with_suffix(&args.file, ".makeflowlog"));
+    let path = path.unwrap_or_else(|| default_log(&args.file));
     let logged = match fs::read(&path) {
         Ok(text) => run_times(&String::from_utf8_lossy(&text)),
         Err(_) if args.log.is_none() => BTreeMap::new(),

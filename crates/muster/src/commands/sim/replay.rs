@@ -21,11 +21,11 @@ use muster_sim::scenario::{Override, sweep};
 use muster_store::journal;
 use serde_json::json;
 
-use super::error::SimError;
-use super::simulate::measured;
-use crate::commands::journal::journal_dir;
+use crate::args::journal_dir;
 use crate::error::{JsonError, RecordError};
 use crate::output::print;
+use crate::simulation::SimError;
+use crate::simulation::measured;
 
 /// Report a real run from its journal, and simulate it under other policies
 #[derive(Args, Debug)]

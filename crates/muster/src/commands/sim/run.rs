@@ -6,12 +6,12 @@ use muster_report::simulation::{self, Comparison, Side, Sweep};
 use muster_sim::run::RunReport;
 use muster_sim::scenario::{Override, Scenario, sweep};
 
-use super::error::SimError;
 use super::report_files::ReportFiles;
-use super::scenario_source::ScenarioSource;
-use super::simulate::simulate_scenario;
 use crate::error::JsonError;
 use crate::output::print;
+use crate::simulation::ScenarioSource;
+use crate::simulation::SimError;
+use crate::simulation::simulate_scenario;
 
 /// Simulate a scenario with the schedulers that production runs
 #[derive(Args, Debug)]

@@ -3,8 +3,8 @@
 use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
-use super::scenario_source::shipped_scenario;
 use crate::output::print;
+use crate::simulation::shipped_scenario;
 
 /// Print a scenario as TOML, as a start for your own
 #[derive(Args, Debug)]

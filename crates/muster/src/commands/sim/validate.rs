@@ -23,10 +23,10 @@ use muster_sim::validation::{HostParameters, Model, Workload, WorkloadKind};
 use muster_transport::clock::Clock;
 use serde_json::json;
 
-use super::error::SimError;
 use crate::error::JsonError;
 use crate::output::print;
 use crate::runtime::runtime;
+use crate::simulation::SimError;
 
 /// Measure the simulator's error: run workloads for real and simulated; exit code 1 if a makespan is off by more than
 /// 10 %

@@ -12,12 +12,12 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::wall_ms;
 use muster_transport::identity::{Authority, Invitation};
 
+use crate::args::KeysArgs;
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_name;
-use crate::commands::data::task_at;
-use crate::commands::key::KeysArgs;
 use crate::output::{print, shell_quote};
 use crate::runtime::runtime;
+use crate::site_probe::probe_site;
 
 /// Set up a foreman on another host: install this program, join, start it, and add a pool for the batch system there
 ///
@@ -123,7 +123,7 @@ fn try_task(args: &AddArgs) -> Result<ExitCode, CommandError> {
         "{} is linked. Its tasks and workers: muster status\n",
         args.site
     ))?;
-    match task_at(&args.site, &[], &args.master)? {
+    match probe_site(&args.site, &[], &args.master)? {
         Ok(worker) => print(&format!("A test task has run at {worker}.\n")),
         Err(why) => print(&format!(
             "A test task has not run there yet ({why}). On that host, `muster pool list` says more.\n"

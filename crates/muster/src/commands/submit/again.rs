@@ -12,10 +12,10 @@ use muster_proto::task_record::TaskRecord;
 use muster_proto::{TaskId, os_text};
 
 use crate::args::{MasterAddressArgs, TaskSelector, format_ranges};
-use crate::commands::remembered_submits::RememberedSubmits;
-use crate::commands::run::TaskRows;
-use crate::commands::task_list::{TaskFilter, is_same_command};
 use crate::submitted::LastSubmit;
+use crate::submitted::RememberedSubmits;
+use crate::submitted::TaskRows;
+use crate::task_list::{TaskFilter, is_same_command};
 
 /// Returns the tasks `again`, whose rows these are in order, each with its new number.
 pub fn pair_with_new(again: &[TaskId], rows: &TaskRows) -> Vec<(TaskId, Option<TaskId>)> {

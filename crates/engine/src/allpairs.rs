@@ -1,0 +1,374 @@
+//! Compares each file of one set with each of another.
+//!
+//! Pairs are computed in blocks: by threads here, or by this program at workers, which gets the numbers of its pairs. What is known is in
+//! the output file, so the same command goes on after an interruption.
+
+mod compare;
+mod sets;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_client::FileError;
+use muster_node::runtime::SystemError;
+use muster_proto::Span;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_report::escape::escape_control;
+use muster_workflow::pairs::{PairBlock, Pairs, cells};
+
+use crate::jobs::{BlockEvent, Blocks, Calls, Job, JobEnd, JobFile};
+use crate::matrix::{Matrix, MatrixFormat};
+use crate::result_file::ResultFile;
+use crate::{Place, Reporter, Unsupported};
+
+use compare::{Comparison, frames, read_block, write_block};
+use sets::Sets;
+
+/// The options of a run.
+#[derive(Debug)]
+pub struct AllPairsOptions {
+    /// The files that list the members of both sets.
+    pub sets: [PathBuf; 2],
+    /// The program that compares two files, or `BITWISE`.
+    pub function: String,
+    /// Arguments for the program, as a shell would split them.
+    pub extra_args: String,
+    /// Files that the program needs as well.
+    pub input_files: Vec<PathBuf>,
+    /// The file for the results. Without it they go to standard output.
+    pub output: Option<PathBuf>,
+    /// Whether each pair is compared in one order only.
+    pub symmetric: bool,
+    /// Whether results name members with their directories.
+    pub whole_names: bool,
+    /// The seconds that one comparison takes. Measured by default.
+    pub estimated_time: Option<f64>,
+    /// Members of the first set in a block. Chosen by time by default.
+    pub width: Option<usize>,
+    /// Members of the second set in a block. Chosen by time by default.
+    pub height: Option<usize>,
+    /// Where blocks are computed.
+    pub place: Place,
+}
+
+/// Compares the pairs in the file `block`, as a job at a worker does. Returns the encoded results
+/// and the first failure.
+///
+/// # Errors
+/// A set, the block or the program cannot be read.
+pub fn compute_block(
+    options: &AllPairsOptions,
+    block: &Path,
+) -> Result<(Vec<u8>, Option<String>), FileError> {
+    let (_, comparison) = read_sets(options)?;
+    let text = fs::read(block).map_err(|source| FileError::new(block, source))?;
+    Ok(comparison.compute(&read_block(&text), &Calls::default()))
+}
+
+/// Compares all pairs that are not in the output yet.
+///
+/// # Errors
+/// A file cannot be used, or the master cannot be reached.
+pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
+    let (sets, comparison) = read_sets(options)?;
+    let format = options.output.as_deref().and_then(MatrixFormat::of);
+    let lines = match (&options.output, format) {
+        (Some(output), Some(_)) => Some(lines_beside(output)),
+        (output, _) => output.clone(),
+    };
+    let (results, known) = ResultFile::open(lines.as_deref())?;
+    let [width, height] = sets.members.each_ref().map(Vec::len);
+    if width.saturating_mul(height) > PAIRS_MAX {
+        return Err(Unsupported(format!("a table of more than {PAIRS_MAX} pairs")).into());
+    }
+    let mut pairs = Pairs::new(
+        sets.members[0].len(),
+        sets.members[1].len(),
+        options.symmetric,
+    );
+    let all = pairs.open();
+    for (column, row, _) in sets.results(&known) {
+        pairs.take(column, row);
+    }
+    if pairs.open() < all {
+        let known = all - pairs.open();
+        let file = lines.as_deref().unwrap_or(Path::new("")).display();
+        reporter.message(&format!(
+            "{known} of {all} pairs are in {file}; without that file, they are compared again"
+        ));
+    }
+    let run = Run {
+        options,
+        reporter,
+        sets: &sets,
+        comparison: Arc::new(comparison),
+        blocks: Blocks::open(&options.place, reporter)?,
+        results,
+        open: pairs.open(),
+        pairs,
+        running: Default::default(),
+        seconds: options.estimated_time,
+        missing: 0,
+        first_failure: None,
+    };
+    let exit = run.run()?;
+    if let (ExitCode::Success, Some(output), Some(format)) = (exit, &options.output, format) {
+        let lines = lines_beside(output);
+        let text = fs::read(&lines).map_err(|source| FileError::new(&lines, source))?;
+        matrix(&sets, &text, options.symmetric).write(output, format)?;
+        fs::remove_file(&lines).map_err(|source| FileError::new(&lines, source))?;
+    }
+    Ok(exit)
+}
+
+fn read_sets(options: &AllPairsOptions) -> Result<(Sets, Comparison), FileError> {
+    let [first, second] = &options.sets;
+    let sets = Sets::read([first, second], options.whole_names)?;
+    let comparison = Comparison::new(&options.function, &options.extra_args, &sets)?;
+    Ok((sets, comparison))
+}
+
+/// Where the lines are until the table is complete.
+fn lines_beside(output: &Path) -> PathBuf {
+    let mut name = output.as_os_str().to_owned();
+    name.push(".lines");
+    name.into()
+}
+
+fn matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
+    let names = [0, 1].map(|set| {
+        sets.members[set]
+            .iter()
+            .map(|member| member.name.clone())
+            .collect()
+    });
+    let width = sets.members[1].len();
+    let mut cells = vec![None; sets.members[0].len() * width];
+    for (first, second, result) in sets.results(text) {
+        let result = String::from_utf8_lossy(result).into_owned();
+        if is_symmetric && let Some(cell) = cells.get_mut(second * width + first) {
+            *cell = Some(result.clone());
+        }
+        cells[first * width + second] = Some(result);
+    }
+    Matrix { names, cells }
+}
+
+struct Run<'a> {
+    options: &'a AllPairsOptions,
+    reporter: &'a dyn Reporter,
+    sets: &'a Sets,
+    comparison: Arc<Comparison>,
+    blocks: Blocks,
+    results: ResultFile,
+    /// The number of pairs at the start.
+    open: usize,
+    pairs: Pairs,
+    running: BTreeMap<u64, PairBlock>,
+    /// What a comparison takes.
+    seconds: Option<f64>,
+    /// Pairs without a result.
+    missing: usize,
+    first_failure: Option<String>,
+}
+
+impl Run<'_> {
+    fn run(mut self) -> Result<ExitCode, CommandError> {
+        let (mut number, mut done) = (0, 0);
+        loop {
+            while self.blocks.has_room()
+                && (self.seconds.is_some() || self.running.len() < FIRST_BLOCKS)
+            {
+                let (width, height) = self.block_size();
+                let Some(block) = self.pairs.next_block(width, height) else {
+                    break;
+                };
+                number += 1;
+                self.start(number, &block)?;
+                self.running.insert(number, block);
+            }
+            if self.blocks.running() == 0 {
+                break;
+            }
+            match self.blocks.next()? {
+                BlockEvent::Ended(end) => done += self.ended(&end)?,
+                BlockEvent::Nothing => {}
+                BlockEvent::Interrupted => {
+                    self.reporter.message(&format!(
+                        "interrupted after {done} of {} pairs; the same command goes on",
+                        self.open
+                    ));
+                    return Ok(ExitCode::Interrupted);
+                }
+            }
+            self.reporter
+                .progress(&format!("{done} of {} pairs", self.open));
+        }
+        self.reporter.clear_progress();
+        let Some(failure) = &self.first_failure else {
+            self.reporter.message(&format!("{done} pairs compared"));
+            return Ok(ExitCode::Success);
+        };
+        self.reporter.message(&format!("{done} pairs compared; {} have no result. The first: {}. The same command tries them again",
+            self.missing,
+            escape_control(failure.trim())
+        ));
+        Ok(ExitCode::Failed)
+    }
+
+    /// The size of the next block: a quarter of a second here, a minute at workers.
+    fn block_size(&self) -> (usize, usize) {
+        let (target, least) = match self.options.place.is_local() {
+            true => (0.25, 0.0),
+            false => (60.0, 1.0),
+        };
+        // The last blocks must keep all workers busy.
+        let share = self.open as f64 / SHARES;
+        let cells = self.seconds.map_or(FIRST_PAIRS, |seconds| {
+            let seconds = seconds.max(1e-6);
+            share.min(target / seconds).max(least / seconds).max(1.0)
+        });
+        let side = cells.sqrt().max(1.0);
+        let width = self.options.width.unwrap_or(side as usize);
+        let height = (cells / width.max(1) as f64).ceil() as usize;
+        (width, self.options.height.unwrap_or(height))
+    }
+
+    fn start(&mut self, number: u64, block: &PairBlock) -> Result<(), CommandError> {
+        if !self.options.place.is_local() {
+            let program = std::env::current_exe().map_err(SystemError)?;
+            let job = self.job(&program, block);
+            return self.blocks.submit(number, job);
+        }
+        let (comparison, block) = (Arc::clone(&self.comparison), block.clone());
+        let compute = move |calls: &Calls| comparison.compute(&block, calls);
+        self.blocks.compute(number, Box::new(compute));
+        Ok(())
+    }
+
+    /// The job that computes a block at a worker, by this program.
+    fn job(&self, program: &Path, block: &PairBlock) -> Job {
+        let mut inputs = vec![JobFile::path(program, "muster")];
+        // Only members of the block are sent, and numbers count these.
+        let used = members_of(block);
+        for set in [0, 1] {
+            let mut list = String::new();
+            for member in used[set]
+                .iter()
+                .map(|member| &self.sets.members[set][*member])
+            {
+                list += &format!("{}\n", member.there);
+                inputs.push(JobFile::path(&member.path, &member.there));
+            }
+            inputs.push(JobFile::bytes(list.into_bytes(), ["A.list", "B.list"][set]));
+        }
+        let number = |set: usize, member: usize| used[set].partition_point(|used| *used < member);
+        let there = |(row, columns): &(usize, Range<usize>)| {
+            let start = number(0, columns.start);
+            (number(1, *row), start..start + columns.len())
+        };
+        let block: PairBlock = block.iter().map(there).collect();
+        inputs.push(JobFile::bytes(write_block(&block), "pairs"));
+        let function = match self.comparison.program() {
+            None => self.options.function.clone(),
+            Some(program) => {
+                let name = program.file_name().unwrap_or_default().to_string_lossy();
+                inputs.push(JobFile::path(program, &name));
+                format!("./{name}")
+            }
+        };
+        for file in &self.options.input_files {
+            let name = file.file_name().unwrap_or_default().to_string_lossy();
+            inputs.push(JobFile::path(file, &name));
+        }
+        inputs.sort_by(|one, other| one.there.cmp(&other.there));
+        inputs.dedup_by(|one, other| one.there == other.there);
+        let words = [
+            "--extra-args",
+            &self.options.extra_args,
+            "--block",
+            "pairs",
+            "A.list",
+            "B.list",
+            &function,
+        ];
+        let words: Vec<String> = words
+            .iter()
+            .map(|word| muster_pool::systems::quote(word))
+            .collect();
+        let command = format!("./muster allpairs {}", words.join(" "));
+        Job::of_block(command, inputs, "allpairs")
+    }
+
+    /// Writes the results of a block. Returns their number.
+    fn ended(&mut self, end: &JobEnd) -> Result<usize, CommandError> {
+        let block = self.running.remove(&end.number).unwrap_or_default();
+        let all = cells(&block).count();
+        let used = members_of(&block);
+        let mut text = Vec::new();
+        let mut done = 0;
+        for (column, row, result) in frames(&end.stdout) {
+            let name = |set: usize, number: usize| {
+                let member = match self.options.place.is_local() {
+                    true => number,
+                    false => *used[set].get(number)?,
+                };
+                self.sets.members[set].get(member)
+            };
+            let (Some(first), Some(second)) = (name(0, column), name(1, row)) else {
+                continue;
+            };
+            done += 1;
+            text.extend(format!("{}\t{}\t", first.name, second.name).as_bytes());
+            text.extend(result);
+            if !result.ends_with(b"\n") {
+                text.push(b'\n');
+            }
+        }
+        self.results.write(&text)?;
+        self.missing += all.saturating_sub(done);
+        if let Some(failure) = &end.failure {
+            let stderr = String::from_utf8_lossy(&end.stderr).into_owned();
+            let text = if stderr.trim().is_empty() {
+                failure.clone()
+            } else {
+                stderr
+            };
+            self.first_failure.get_or_insert(text);
+        }
+        if done > 0 && end.wall > Span::ZERO && self.options.estimated_time.is_none() {
+            let seconds = end.wall.as_secs_f64() / done as f64;
+            self.seconds = Some(
+                self.seconds
+                    .map_or(seconds, |before| before.midpoint(seconds)),
+            );
+        }
+        Ok(done)
+    }
+}
+
+/// Returns the members of both sets that a block has, in their order.
+fn members_of(block: &PairBlock) -> [Vec<usize>; 2] {
+    let mut members = [Vec::new(), Vec::new()];
+    for (column, row) in cells(block) {
+        members[0].push(column);
+        members[1].push(row);
+    }
+    for members in &mut members {
+        members.sort_unstable();
+        members.dedup();
+    }
+    members
+}
+
+/// Pairs of one command; each takes a byte.
+const PAIRS_MAX: usize = 1_000_000_000;
+/// Pairs in a block before anything is measured.
+const FIRST_PAIRS: f64 = 9.0;
+/// Blocks before anything is measured.
+const FIRST_BLOCKS: usize = 8;
+/// A block has at most this share of all pairs.
+const SHARES: f64 = 200.0;

@@ -1,0 +1,119 @@
+//! Compares the pairs of a block.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use muster_client::FileError;
+use muster_workflow::pairs::{PairBlock, cells};
+
+use super::Sets;
+use crate::find_program;
+use crate::jobs::Calls;
+
+/// A function of two files.
+#[derive(Debug)]
+pub struct Comparison {
+    /// None counts different bytes.
+    program: Option<PathBuf>,
+    words: Vec<String>,
+    files: [Vec<PathBuf>; 2],
+}
+
+impl Comparison {
+    /// Finds the program.
+    pub fn new(function: &str, words: &str, sets: &Sets) -> Result<Comparison, FileError> {
+        let program = match function {
+            "BITWISE" => None,
+            function => Some(find_program(function)?),
+        };
+        Ok(Comparison {
+            program,
+            words: shlex::split(words).unwrap_or_else(|| vec![words.to_owned()]),
+            files: sets
+                .members
+                .each_ref()
+                .map(|members| members.iter().map(|member| member.path.clone()).collect()),
+        })
+    }
+
+    /// The program, if the function is none of ours.
+    pub fn program(&self) -> Option<&Path> {
+        self.program.as_deref()
+    }
+
+    /// Compares the pairs of a block. Returns their results as [`frames`] reads them, and the first failure.
+    pub fn compute(&self, block: &PairBlock, calls: &Calls) -> (Vec<u8>, Option<String>) {
+        let (mut output, mut failure) = (Vec::new(), None);
+        for (column, row) in cells(block) {
+            let (first, second) = (&self.files[0][column], &self.files[1][row]);
+            let result = match &self.program {
+                None => count_different_bytes(first, second),
+                Some(program) => {
+                    let words = self.words.iter().map(AsRef::as_ref);
+                    let files = [first.as_os_str(), second.as_os_str()];
+                    calls.call(program, words.chain(files), None)
+                }
+            };
+            if calls.is_ended() {
+                return (output, None);
+            }
+            match result {
+                Ok(result) => {
+                    output.extend(format!("{column} {row} {}\n", result.len()).as_bytes());
+                    output.extend(result);
+                }
+                Err(why) if failure.is_none() => {
+                    failure = Some(format!("{} {}: {why}", first.display(), second.display()));
+                }
+                Err(_) => {}
+            }
+        }
+        (output, failure)
+    }
+}
+
+fn count_different_bytes(first: &Path, second: &Path) -> Result<Vec<u8>, String> {
+    let read = |path: &Path| fs::read(path).map_err(|error| error.to_string());
+    let (first, second) = (read(first)?, read(second)?);
+    let different = first
+        .iter()
+        .zip(&second)
+        .filter(|(one, other)| one != other)
+        .count();
+    Ok(format!("{different}\n").into_bytes())
+}
+
+/// Reads results: a line `COLUMN ROW BYTES`, then the bytes.
+pub fn frames(mut output: &[u8]) -> impl Iterator<Item = (usize, usize, &[u8])> {
+    std::iter::from_fn(move || {
+        let end = output.iter().position(|byte| *byte == b'\n')?;
+        let mut words = str::from_utf8(&output[..end]).ok()?.split(' ');
+        let mut number = || words.next()?.parse::<usize>().ok();
+        let (column, row, bytes) = (number()?, number()?, number()?);
+        let result = output[end + 1..].get(..bytes)?;
+        output = &output[end + 1 + bytes..];
+        Some((column, row, result))
+    })
+}
+
+/// Writes the pairs of a block as lines `ROW START END`.
+pub fn write_block(block: &PairBlock) -> Vec<u8> {
+    let mut text = String::new();
+    for (row, Range { start, end }) in block {
+        // Text takes everything.
+        writeln!(text, "{row} {start} {end}").ok();
+    }
+    text.into_bytes()
+}
+
+/// Reads what [`write_block`] writes.
+pub fn read_block(text: &[u8]) -> PairBlock {
+    let text = String::from_utf8_lossy(text);
+    let range = |line: &str| {
+        let mut numbers = line.split(' ').map_while(|word| word.parse().ok());
+        Some((numbers.next()?, numbers.next()?..numbers.next()?))
+    };
+    text.lines().filter_map(range).collect()
+}

@@ -1,0 +1,18 @@
+//! Errors that all engines share.
+
+use muster_proto::diagnostic::{Diagnostic, ExitCode};
+
+/// An option of another program that this one does not have.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} is not supported; `--help` lists what is")]
+pub struct Unsupported(pub String);
+
+impl Diagnostic for Unsupported {
+    fn code(&self) -> &'static str {
+        "MU0511"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}

@@ -1,0 +1,193 @@
+//! Computes blocks of a large result: by threads of this process, or by jobs at workers.
+
+use std::fmt;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use muster_node::runtime::SystemError;
+use muster_proto::diagnostic::CommandError;
+use muster_transport::clock::Clock;
+use rustix::process::Signal;
+
+use super::{Calls, Job, JobEnd, JobEvent, JobManager, send_interrupts};
+use crate::{Place, Reporter};
+
+/// A computation on this host. What it returns is the block's output, and why some of it is missing.
+pub type Compute = Box<dyn FnOnce(&Calls) -> (Vec<u8>, Option<String>) + Send>;
+
+/// Blocks that are computed.
+pub struct Blocks {
+    compute: Sender<(u64, Compute)>,
+    calls: Arc<Calls>,
+    manager: Option<JobManager>,
+    received: Receiver<JobEvent>,
+    running: usize,
+    limit: usize,
+}
+
+/// What happened to blocks.
+#[derive(Debug)]
+pub enum BlockEvent {
+    /// One has ended.
+    Ended(JobEnd),
+    /// Nothing for a while.
+    Nothing,
+    /// The user has interrupted the command, and no block runs any more.
+    Interrupted,
+}
+
+impl fmt::Debug for Blocks {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut shown = formatter.debug_struct("Blocks");
+        shown
+            .field("running", &self.running)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Blocks {
+    /// Prepares the threads, or the queue for workers.
+    ///
+    /// # Errors
+    /// They cannot be started.
+    pub fn open(place: &Place, reporter: &dyn Reporter) -> Result<Blocks, CommandError> {
+        let (events, received) = mpsc::channel();
+        send_interrupts(events.clone())?;
+        let manager = place.open_manager(&events, reporter)?;
+        let (compute, blocks) = mpsc::channel();
+        let blocks = Arc::new(Mutex::new(blocks));
+        let calls = Arc::new(Calls::default());
+        let clock = Clock::start();
+        let threads = if manager.is_none() {
+            place.max_local
+        } else {
+            0
+        };
+        for _ in 0..threads {
+            let (blocks, events) = (Arc::clone(&blocks), events.clone());
+            let calls = Arc::clone(&calls);
+            let thread = thread::Builder::new().name("block".to_owned());
+            let work = move || compute_blocks(&blocks, &calls, clock, &events);
+            thread.spawn(work).map_err(SystemError)?;
+        }
+        let limit = match &manager {
+            // So that no thread waits for its next block.
+            None => 2 * threads,
+            Some(_) => place.max_remote.unwrap_or(REMOTE_MAX),
+        };
+        Ok(Blocks {
+            compute,
+            calls,
+            manager,
+            received,
+            running: 0,
+            limit,
+        })
+    }
+
+    /// The number of blocks that run or wait.
+    pub fn running(&self) -> usize {
+        self.running
+    }
+
+    /// Whether another block is wanted.
+    pub fn has_room(&self) -> bool {
+        self.running < self.limit && !self.calls.is_ended()
+    }
+
+    /// Computes a block here.
+    pub fn compute(&mut self, number: u64, compute: Compute) {
+        // The threads end after this.
+        self.compute.send((number, compute)).ok();
+        self.running += 1;
+    }
+
+    /// Computes a block at a worker.
+    ///
+    /// # Errors
+    /// The job cannot be submitted.
+    pub fn submit(&mut self, number: u64, job: Job) -> Result<(), CommandError> {
+        if let Some(manager) = &mut self.manager {
+            manager.submit(&Job { number, ..job })?;
+            self.running += 1;
+        }
+        Ok(())
+    }
+
+    /// Whether the user has interrupted the command.
+    pub fn is_interrupted(&self) -> bool {
+        self.calls.is_ended()
+    }
+
+    /// Waits for the next event.
+    ///
+    /// # Errors
+    /// Workers cannot be reached any more.
+    pub fn next(&mut self) -> Result<BlockEvent, CommandError> {
+        loop {
+            if self.calls.is_ended() && (self.running == 0 || self.manager.is_some()) {
+                return Ok(BlockEvent::Interrupted);
+            }
+            match self.received.recv_timeout(WAIT) {
+                Ok(JobEvent::Ended(end)) => {
+                    self.running -= 1;
+                    if let Some(manager) = &self.manager {
+                        manager.accept(end.task);
+                    }
+                    return Ok(BlockEvent::Ended(end));
+                }
+                Ok(JobEvent::Interrupted) => {
+                    let signal = match self.calls.is_ended() {
+                        false => Signal::TERM,
+                        true => Signal::KILL,
+                    };
+                    self.calls.end(signal);
+                }
+                Ok(JobEvent::ManagerFailed(why)) => {
+                    return Err(why.into());
+                }
+                Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
+                    return Ok(BlockEvent::Nothing);
+                }
+            }
+        }
+    }
+}
+
+fn compute_blocks(
+    blocks: &Mutex<Receiver<(u64, Compute)>>,
+    calls: &Calls,
+    clock: Clock,
+    events: &Sender<JobEvent>,
+) {
+    loop {
+        let next = blocks.lock().unwrap_or_else(PoisonError::into_inner).recv();
+        let Ok((number, compute)) = next else {
+            return;
+        };
+        let start = clock.now();
+        let (stdout, failure) = match calls.is_ended() {
+            false => compute(calls),
+            true => (Vec::new(), Some("interrupted".to_owned())),
+        };
+        let end = JobEnd {
+            number,
+            failure,
+            skipped: None,
+            task: None,
+            stdout,
+            stderr: Vec::new(),
+            wall: clock.now().since(start),
+        };
+        if events.send(JobEvent::Ended(end)).is_err() {
+            return;
+        }
+    }
+}
+
+/// Blocks that workers have at a time if the user says nothing.
+const REMOTE_MAX: usize = 1_000;
+/// The time after which the caller can show its progress.
+const WAIT: Duration = Duration::from_millis(500);

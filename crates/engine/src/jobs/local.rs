@@ -1,0 +1,261 @@
+//! Runs jobs by processes of this host, in the user's directory.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, Sender};
+use std::thread;
+use std::time::Duration;
+
+use muster_node::runtime::SystemError;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::{Time, os_text};
+use muster_transport::clock::Clock;
+use rustix::process::{Pid, Signal, kill_process_group};
+use tempfile::TempDir;
+
+use super::{Job, JobEnd, JobEvent, JobSource};
+
+/// Processes that run at the same time, each in a slot.
+#[derive(Debug)]
+pub struct LocalJobs {
+    slots: Vec<Slot>,
+    clock: Clock,
+}
+
+#[derive(Debug)]
+struct Slot {
+    started: Sender<Started>,
+    stdout: File,
+    stderr: File,
+    /// The job that it has, and its process.
+    running: Option<(u64, Pid)>,
+}
+
+/// A process, and what is to be done when it ends.
+#[derive(Debug)]
+struct Started {
+    child: Child,
+    job: Job,
+    /// Its own directory, if it has one.
+    directory: Option<TempDir>,
+    at: Time,
+}
+
+impl LocalJobs {
+    /// Prepares so many slots, whose jobs' ends are sent to `events`.
+    ///
+    /// # Errors
+    /// The system refuses threads or files.
+    pub fn new(slots: usize, events: &Sender<JobEvent>) -> Result<LocalJobs, CommandError> {
+        let clock = Clock::start();
+        let slot = |_| {
+            let (stdout, stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
+            let (started, receiver) = mpsc::channel::<Started>();
+            let mut streams = [stdout.try_clone()?, stderr.try_clone()?];
+            let (events, clock) = (events.clone(), clock);
+            let wait = move || {
+                for job in receiver {
+                    let end = wait(job, &clock, &mut streams);
+                    if events.send(JobEvent::Ended(end)).is_err() {
+                        return;
+                    }
+                }
+            };
+            let thread = thread::Builder::new().name("job".to_owned());
+            thread.spawn(wait)?;
+            Ok(Slot {
+                started,
+                stdout,
+                stderr,
+                running: None,
+            })
+        };
+        let slots: io::Result<Vec<Slot>> = (0..slots).map(slot).collect();
+        Ok(LocalJobs {
+            slots: slots.map_err(SystemError)?,
+            clock,
+        })
+    }
+
+    /// The number of jobs that run.
+    pub fn running(&self) -> usize {
+        let slots = self.slots.iter();
+        slots.filter(|slot| slot.running.is_some()).count()
+    }
+
+    /// Whether another job can start.
+    pub fn has_room(&self) -> bool {
+        self.running() < self.slots.len()
+    }
+
+    /// Starts a job in a free slot. Returns the number of its process.
+    ///
+    /// # Errors
+    /// It cannot be started.
+    pub fn start(&mut self, job: Job) -> io::Result<u32> {
+        let slot = self.slots.iter_mut().find(|slot| slot.running.is_none());
+        let slot = slot.ok_or_else(|| io::Error::other("all slots are taken"))?;
+        let directory = job.is_apart.then(|| own_directory(&job)).transpose()?;
+        let mut command = Command::new("/bin/sh");
+        let text = os_text::decode(&job.command);
+        command.arg("-c").arg(as_os(&text));
+        let variables = job.environment.iter();
+        command
+            .envs(variables.map(|(name, value)| (name, as_os(&os_text::decode(value)).to_owned())));
+        if let Some(directory) = &directory {
+            command.current_dir(directory.path());
+        }
+        command
+            .process_group(0)
+            .stdin(Stdio::null())
+            .stdout(slot.stdout.try_clone()?)
+            .stderr(slot.stderr.try_clone()?);
+        let child = command.spawn()?;
+        let process = child.id();
+        slot.running = Pid::from_raw(process as i32).map(|pid| (job.number, pid));
+        let at = self.clock.now();
+        let started = Started {
+            child,
+            job,
+            directory,
+            at,
+        };
+        // The thread ends only after this.
+        slot.started.send(started).ok();
+        Ok(process)
+    }
+
+    /// Frees the slot of a job that has ended.
+    pub fn free(&mut self, number: u64) {
+        for slot in &mut self.slots {
+            if slot.running.is_some_and(|(running, _)| running == number) {
+                slot.running = None;
+            }
+        }
+    }
+
+    /// Sends a signal to all jobs.
+    pub fn signal(&self, signal: Signal) {
+        for (_, process) in self.slots.iter().filter_map(|slot| slot.running) {
+            // It may have ended.
+            kill_process_group(process, signal).ok();
+        }
+    }
+}
+
+fn as_os(bytes: &[u8]) -> &std::ffi::OsStr {
+    std::os::unix::ffi::OsStrExt::from_bytes(bytes)
+}
+
+/// Makes a directory with the inputs of a job under their names there.
+fn own_directory(job: &Job) -> io::Result<TempDir> {
+    let here = std::env::current_dir()?;
+    let directory = tempfile::Builder::new()
+        .prefix(".makeflow-")
+        .tempdir_in(&here)?;
+    for input in &job.inputs {
+        let there = directory.path().join(&input.there);
+        make_parent(&there)?;
+        match &input.here {
+            JobSource::Path(path) => std::os::unix::fs::symlink(here.join(path), there)?,
+            JobSource::Bytes(bytes) => fs::write(there, bytes)?,
+            JobSource::Made(_) => return Err(io::Error::other("a file is not made yet")),
+        }
+    }
+    for output in &job.outputs {
+        make_parent(&directory.path().join(&output.there))?;
+    }
+    Ok(directory)
+}
+
+fn make_parent(path: &Path) -> io::Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)
+}
+
+/// Waits for the end of a job.
+fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd {
+    let status = match started.job.wall_max {
+        None => started.child.wait().map(Some),
+        Some(limit) => wait_until(&mut started.child, clock, started.at + limit),
+    };
+    let wall = clock.now().since(started.at);
+    let failure = match status {
+        Ok(Some(status)) if status.success() => missing_output(&started),
+        Ok(Some(status)) => Some(describe(status)),
+        Ok(None) => Some("ended because it took longer than its time limit".to_owned()),
+        Err(error) => Some(error.to_string()),
+    };
+    let [stdout, stderr] = streams
+        .each_mut()
+        .map(|file| take(file).unwrap_or_default());
+    JobEnd {
+        number: started.job.number,
+        failure,
+        skipped: None,
+        task: None,
+        stdout,
+        stderr,
+        wall,
+    }
+}
+
+/// Waits for a process, and ends it at a time. Returns none if that was necessary.
+fn wait_until(child: &mut Child, clock: &Clock, end: Time) -> io::Result<Option<ExitStatus>> {
+    while clock.now() < end {
+        if let Some(status) = child.try_wait()? {
+            return Ok(Some(status));
+        }
+        thread::park_timeout(STEP);
+    }
+    if let Some(process) = Pid::from_raw(child.id() as i32) {
+        kill_process_group(process, Signal::KILL)?;
+    }
+    child.wait().map(|_| None)
+}
+
+/// Moves the outputs to their places, and names one that is missing.
+fn missing_output(started: &Started) -> Option<String> {
+    for output in &started.job.outputs {
+        let JobSource::Path(here) = &output.here else {
+            continue;
+        };
+        if let Some(directory) = &started.directory {
+            let there = directory.path().join(&output.there);
+            let moved = make_parent(here).and_then(|()| fs::rename(&there, here));
+            if let Err(error) = moved.and_then(|()| fs::symlink_metadata(here).map(drop)) {
+                return Some(format!("did not make {}: {error}", output.there));
+            }
+        } else if fs::symlink_metadata(here).is_err() {
+            return Some(format!("did not make {}", here.display()));
+        }
+    }
+    None
+}
+
+pub fn describe(status: ExitStatus) -> String {
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("ended with code {code}"),
+        (None, Some(signal)) => format!("was ended by signal {signal}"),
+        (None, None) => status.to_string(),
+    }
+}
+
+/// Reads what was written, and empties the file for the next job.
+fn take(file: &mut File) -> io::Result<Vec<u8>> {
+    // Most jobs write nothing.
+    if file.stream_position()? == 0 && file.metadata()?.len() == 0 {
+        return Ok(Vec::new());
+    }
+    let mut bytes = Vec::new();
+    file.rewind()?;
+    file.read_to_end(&mut bytes)?;
+    file.set_len(0)?;
+    file.rewind()?;
+    Ok(bytes)
+}
+
+/// The time between two looks at a process with a time limit.
+const STEP: Duration = Duration::from_millis(10);

@@ -1,0 +1,32 @@
+//! Passes signals on as events.
+
+use std::sync::mpsc::Sender;
+use std::thread;
+
+use muster_node::runtime::SystemError;
+use muster_node::runtime::{Interrupt, runtime};
+use muster_proto::diagnostic::CommandError;
+
+use super::JobEvent;
+
+/// Sends an event for each SIGINT and SIGTERM.
+///
+/// # Errors
+/// The system refuses.
+pub fn send_interrupts(events: Sender<JobEvent>) -> Result<(), CommandError> {
+    let runtime = runtime()?;
+    let mut interrupt = runtime.block_on(async { Interrupt::listen() })?;
+    let listen = move || {
+        runtime.block_on(async {
+            loop {
+                interrupt.received().await;
+                if events.send(JobEvent::Interrupted).is_err() {
+                    return;
+                }
+            }
+        });
+    };
+    let thread = thread::Builder::new().name("signals".to_owned());
+    thread.spawn(listen).map_err(SystemError)?;
+    Ok(())
+}

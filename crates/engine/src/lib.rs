@@ -1,0 +1,28 @@
+//! Runs workflows, by processes of this host or at workers.
+//!
+//! | workflow | start at |
+//! |---|---|
+//! | the rules of a Makeflow file | [`makeflow::run`] |
+//! | each file of one set against each of another | [`allpairs::run`] |
+//! | a table whose cells depend on their neighbours | [`wavefront::run`] |
+//! | overlaps of a genome's reads | [`sand::filter::run`], [`sand::align::run`] |
+//!
+//! Each takes its options, a [`Place`] for its jobs and a [`Reporter`] for its messages. Each resumes
+//! after an interruption. The parts without IO are in `muster-workflow` and `muster-sand`.
+
+pub mod allpairs;
+mod error;
+mod find_program;
+mod jobs;
+pub mod makeflow;
+mod matrix;
+mod place;
+mod reporter;
+mod result_file;
+pub mod sand;
+pub mod wavefront;
+
+pub use error::Unsupported;
+pub use find_program::find_program;
+pub use place::{ListenOptions, Place, Workers};
+pub use reporter::Reporter;

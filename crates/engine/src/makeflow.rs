@@ -1,0 +1,194 @@
+//! Runs workflows written for Makeflow.
+//!
+//! Rules run by processes of this host in the user's directory, or at workers. What was done is in
+//! the log beside the workflow, in the format of the original, so a later run resumes from it.
+
+mod adoption;
+mod clean;
+mod engine;
+mod file_log;
+mod job;
+mod nesting;
+mod nesting_check;
+mod project;
+mod source;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+
+use muster_client::sandbox_path::local_path;
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_workflow::makeflow::{Collection, Graph, GraphError, Makeflow, Schedule, StorageError};
+
+use crate::jobs::{LocalJobs, send_interrupts};
+use crate::{Place, Reporter};
+
+pub use clean::{CleanWhat, clean};
+use engine::Engine;
+use file_log::FileLog;
+use nesting::Nesting;
+pub use source::{Language, read_workflow};
+
+/// The options of a run.
+#[derive(Debug)]
+pub struct MakeflowOptions {
+    /// The workflow's file.
+    pub file: PathBuf,
+    /// The language of that file.
+    pub language: Language,
+    /// The log of this run and earlier ones.
+    pub log: PathBuf,
+    /// Where rules run.
+    pub place: Place,
+    /// The number of times that a failed rule is tried again.
+    pub retries: u16,
+    /// When files that no rule needs any more are removed.
+    pub collection: Collection,
+    /// The bytes that the workflow's files may take at a time.
+    pub storage_limit: Option<u64>,
+    /// Whether each local rule runs in a directory of its own.
+    pub sandbox: bool,
+    /// Commands around each rule's own, the innermost first.
+    pub wrappers: Vec<String>,
+}
+
+/// A workflow that cannot run.
+#[derive(Debug, thiserror::Error)]
+pub enum MakeflowError {
+    /// The text is wrong.
+    #[error("{file}: {message}")]
+    Invalid {
+        /// The file.
+        file: String,
+        /// What is wrong, and where.
+        message: String,
+    },
+    /// Files are missing.
+    #[error("{}", missing_text(.0))]
+    Missing(Vec<(String, String)>),
+    /// The storage does not suffice.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl Diagnostic for MakeflowError {
+    fn code(&self) -> &'static str {
+        "MU0510"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
+
+fn missing_text(files: &[(String, String)]) -> String {
+    let shown = files.iter().take(MISSING_SHOWN_MAX);
+    let shown = shown.map(|(file, rule)| {
+        format!("{file} does not exist and is not made by any rule; {rule} needs it")
+    });
+    let mut lines: Vec<String> = shown.collect();
+    if files.len() > MISSING_SHOWN_MAX {
+        lines.push(format!("and {} more", files.len() - MISSING_SHOWN_MAX));
+    }
+    lines.join("\n")
+}
+
+/// Runs the rules that are not up to date.
+///
+/// # Errors
+/// The workflow is invalid, a source file is missing, or the master cannot be reached.
+pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
+    let (makeflow, graph) = read_workflow(&options.file, &options.language)?;
+    check_inputs(&makeflow, &graph)?;
+    let nesting = Nesting::of_this_process(&options.file, &options.log, &makeflow);
+    if nesting_check::is_too_deep(&makeflow, nesting.depth()) {
+        return Err(nesting.refusal().into());
+    }
+    let log = FileLog::open(&options.log, &makeflow, &graph, &nesting)?;
+    let mut schedule = Schedule::new(&makeflow, &graph, log.complete(), options.collection);
+    if let Some(limit) = options.storage_limit {
+        let limited = schedule.limit_storage(&makeflow, &graph, limit);
+        limited.map_err(MakeflowError::Storage)?;
+    }
+    let (events, received) = mpsc::channel();
+    send_interrupts(events.clone())?;
+    let slots = if nesting.is_repeated() {
+        1
+    } else {
+        options.place.max_local
+    };
+    let local = LocalJobs::new(slots, &events)?;
+    let [waiting, ..] = schedule.counts();
+    let manager = match waiting {
+        0 => None,
+        _ => options.place.open_manager(&events, reporter)?,
+    };
+    let engine = Engine {
+        options,
+        makeflow: &makeflow,
+        graph: &graph,
+        nesting,
+        schedule,
+        log,
+        local,
+        manager,
+        received,
+        tries: vec![0; makeflow.rules.len()],
+        failures: Vec::new(),
+        at_workers: 0,
+        is_at_project: vec![false; makeflow.rules.len()],
+        task_keys: BTreeMap::new(),
+        reporter,
+    };
+    engine.run()
+}
+
+/// Refuses a workflow whose source files are not there.
+fn check_inputs(makeflow: &Makeflow, graph: &Graph) -> Result<(), MakeflowError> {
+    let mut is_there = vec![false; makeflow.files.len()];
+    let mut missing = Vec::new();
+    for rule in &makeflow.rules {
+        for input in &rule.inputs {
+            let known = &mut is_there[input.file as usize];
+            if *known || graph.maker_of(makeflow, input.file).is_some() {
+                continue;
+            }
+            *known = true;
+            let name = makeflow.name(input);
+            if !local_path(name).exists() {
+                let made = rule
+                    .outputs
+                    .first()
+                    .map_or("a rule", |output| makeflow.name(output));
+                missing.push((name.to_owned(), made.to_owned()));
+            }
+        }
+    }
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(MakeflowError::Missing(missing)),
+    }
+}
+
+/// Reads the rules of a workflow and their order.
+fn graph_of(file: &Path, makeflow: &Makeflow) -> Result<Graph, MakeflowError> {
+    Graph::of(makeflow).map_err(|error: GraphError| invalid(file, &error))
+}
+
+fn invalid(file: &Path, message: &impl ToString) -> MakeflowError {
+    MakeflowError::Invalid {
+        file: file.display().to_string(),
+        message: message.to_string(),
+    }
+}
+
+/// Returns the default path of the log of the workflow in `path`.
+pub fn default_log(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".makeflowlog");
+    name.into()
+}
+
+/// Missing files that are named.
+const MISSING_SHOWN_MAX: usize = 10;

@@ -1,0 +1,245 @@
+//! Decides which tasks of an earlier run still count at a running master.
+//!
+//! A task is adopted only if a new one would be made from the same command, variables and files.
+//! The others are struck from the log before any rule starts. So a logged task never rests on a
+//! run of another rule that has been replaced since.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use muster_client::Client;
+use muster_client::find_master::CONNECT_TIMEOUT;
+use muster_client::sandbox_path::{local_path, parse_sandbox_path};
+use muster_node::runtime::runtime;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::limits::RANGES_MAX;
+use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::task::InputFile;
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::{KnownState, QueueSize};
+use muster_proto::{RelPath, TaskId};
+use muster_workflow::makeflow::log::{FORGET_TASKS, LoggedTask, fingerprint};
+use muster_workflow::makeflow::{Rule, RuleFile};
+
+use super::engine::Engine;
+use super::file_log::changed_us;
+use crate::jobs::Job;
+
+/// The task of an earlier run that a rule takes over.
+struct Adopted {
+    task: TaskIdentity,
+    key: String,
+}
+
+impl Engine<'_> {
+    /// Takes over the rules that an earlier run has submitted and whose files have not come, and
+    /// cancels the other tasks of that run. Refuses a workflow for which the master has no room.
+    pub fn adopt_rules(&mut self) -> Result<(), CommandError> {
+        let logged = self.log.take_tasks();
+        let Some(master) = self.options.place.master() else {
+            return self.replace_logged_tasks(&logged, &BTreeMap::new());
+        };
+        let adopted = runtime()?.block_on(async {
+            let client = master.connect(CONNECT_TIMEOUT).await?;
+            let adopted = self.reconcile(&client, &logged).await;
+            client.close().await;
+            adopted
+        })?;
+        let jobs = adopted.iter().map(|(number, adopted)| {
+            let outputs = &self.makeflow.rules[*number as usize].outputs;
+            (
+                u64::from(*number),
+                adopted.task.task,
+                self.job_files(outputs, false),
+            )
+        });
+        if let Some(manager) = &self.manager {
+            manager.collect_ids();
+            if !adopted.is_empty() {
+                manager.adopt(jobs.collect())?;
+            }
+        }
+        for number in adopted.keys() {
+            self.schedule.start(*number);
+            self.is_at_project[*number as usize] = true;
+        }
+        self.at_workers += adopted.len();
+        Ok(())
+    }
+
+    /// Returns a digest of what a task is made from, except the files that other rules make.
+    pub fn task_key(&self, rule: &Rule, job: &Job, inputs: &[InputFile]) -> String {
+        let (sources, made): (Vec<&RuleFile>, _) =
+            rule.inputs.iter().partition(|it| self.is_source(it));
+        let made = made.iter().map(|input| self.name_there(input));
+        let made: BTreeSet<RelPath> = made.filter_map(|it| parse_sandbox_path(it).ok()).collect();
+        let made: BTreeSet<&str> = made.iter().map(RelPath::as_str).collect();
+        let mut hasher = blake3::Hasher::new();
+        let mut add = |text: &str| {
+            hasher.update(&(text.len() as u64).to_le_bytes());
+            hasher.update(text.as_bytes());
+        };
+        add(&job.command);
+        for (name, value) in job.environment.iter() {
+            add(&format!("{name}={value}"));
+        }
+        for input in inputs {
+            let name = input.name.as_str();
+            let mut parents = name.match_indices('/').map(|(end, _)| &name[..end]);
+            if !made.contains(name) && !parents.any(|parent| made.contains(parent)) {
+                add(&format!("{name} {}", input.file.digest));
+            }
+        }
+        // Workers read these files in place.
+        let shared = sources.iter().map(|input| self.name_there(input));
+        for name in shared.filter(|name| name.starts_with('/')) {
+            let bytes = fs::metadata(local_path(name)).map_or(0, |found| found.len());
+            add(&format!("{name} {bytes} {}", changed_us(name).unwrap_or(0)));
+        }
+        hasher.finalize().to_hex()[..KEY_DIGITS].to_owned()
+    }
+
+    /// Chooses the tasks to adopt, by the numbers of their rules, and removes the others.
+    async fn reconcile(
+        &mut self,
+        client: &Client,
+        logged: &BTreeMap<u64, LoggedTask>,
+    ) -> Result<BTreeMap<u32, Adopted>, CommandError> {
+        let numbering = client.numbering().await?;
+        let own = logged
+            .values()
+            .filter_map(|task| identify(task, &numbering));
+        let own: TaskSet = own.map(|it| (it.task, it.task)).collect();
+        client.rely_on(&own);
+        let pending: TaskSet = match client.durable_states(&own).await? {
+            Some(states) => states
+                .iter()
+                .filter(|found| found.is_undelivered || found.state == KnownState::Open)
+                .map(|found| found.range)
+                .collect(),
+            None => own,
+        };
+        let adopted = self.choose(logged, &numbering, &pending)?;
+        self.replace_logged_tasks(logged, &adopted)?;
+        let kept: TaskSet = adopted
+            .values()
+            .map(|it| (it.task.task, it.task.task))
+            .collect();
+        let outdated: Vec<_> = pending.ranges().flat_map(|it| kept.absent_in(it)).collect();
+        for ranges in outdated.chunks(RANGES_MAX) {
+            client.cancel(ranges.to_vec()).await?;
+            let tasks: Vec<TaskId> = ranges.iter().copied().flat_map(tasks_of).collect();
+            client.mark_delivered(&tasks).await?;
+        }
+        let remote = (0..)
+            .zip(&self.makeflow.rules)
+            .filter(|(_, rule)| !rule.is_local);
+        let open = remote.filter(|(number, _)| self.schedule.is_waiting(*number));
+        let new = open.count().saturating_sub(adopted.len());
+        client.check_room(QueueSize::of(new as u64, 0)).await?;
+        Ok(adopted)
+    }
+
+    fn choose(
+        &self,
+        logged: &BTreeMap<u64, LoggedTask>,
+        numbering: &Numbering,
+        pending: &TaskSet,
+    ) -> Result<BTreeMap<u32, Adopted>, CommandError> {
+        let mut adopted = BTreeMap::new();
+        let last_copy_end = numbering.last_before_copy();
+        for number in self.graph.order() {
+            let rule = &self.makeflow.rules[number as usize];
+            let Some(entry) = logged.get(&fingerprint(self.makeflow, rule)) else {
+                continue;
+            };
+            let Some(task) = identify(entry, numbering).filter(|it| pending.contains(it.task))
+            else {
+                continue;
+            };
+            // A restored master may run a rule again whose files are here already.
+            let is_restored = Some(task.task) <= last_copy_end;
+            let is_same_run = |maker: &u32| {
+                adopted.contains_key(maker) || !is_restored && self.schedule.is_complete(*maker)
+            };
+            if self.schedule.is_waiting(number)
+                && !rule.is_local
+                && self.graph.needed[number as usize].iter().all(is_same_run)
+                && let Some(key) = self.unchanged_key(number, entry)?
+            {
+                adopted.insert(number, Adopted { task, key });
+            }
+        }
+        Ok(adopted)
+    }
+
+    /// Returns the key of a rule, if its logged task was made from the present files.
+    fn unchanged_key(
+        &self,
+        number: u32,
+        entry: &LoggedTask,
+    ) -> Result<Option<String>, CommandError> {
+        let (rule, Some(manager)) = (&self.makeflow.rules[number as usize], &self.manager) else {
+            return Ok(None);
+        };
+        let sources = rule.inputs.iter().filter(|input| self.is_source(input));
+        let sources: Vec<RuleFile> = sources.cloned().collect();
+        let job = Job {
+            inputs: self.job_files(&sources, false),
+            ..self.job(number, rule, false)?
+        };
+        let key = self.task_key(rule, &job, &manager.hash_inputs(&job)?);
+        let is_older =
+            |input| changed_us(self.makeflow.name(input)).is_some_and(|at| at <= entry.at_us);
+        let is_unchanged = match &entry.key {
+            Some(logged) => *logged == key,
+            None => sources.iter().all(is_older),
+        };
+        Ok(is_unchanged.then_some(key))
+    }
+
+    /// Leaves only the adopted tasks in the log.
+    fn replace_logged_tasks(
+        &mut self,
+        logged: &BTreeMap<u64, LoggedTask>,
+        adopted: &BTreeMap<u32, Adopted>,
+    ) -> Result<(), CommandError> {
+        if logged.len() == adopted.len() {
+            return Ok(());
+        }
+        let mut lines = FORGET_TASKS.to_owned();
+        for (number, Adopted { task, key }) in adopted {
+            let rule = fingerprint(self.makeflow, &self.makeflow.rules[*number as usize]);
+            lines += &logged_task(*task, key.clone()).line(rule);
+        }
+        Ok(self.log.write(&lines)?)
+    }
+
+    fn is_source(&self, input: &RuleFile) -> bool {
+        self.graph.maker_of(self.makeflow, input.file).is_none()
+    }
+
+    fn name_there<'a>(&'a self, input: &'a RuleFile) -> &'a str {
+        let renamed = input.name_there.as_deref();
+        renamed.unwrap_or_else(|| self.makeflow.name(input))
+    }
+}
+
+/// Returns a task as the log has it.
+pub fn logged_task(task: TaskIdentity, key: String) -> LoggedTask {
+    LoggedTask {
+        task: task.task.0,
+        incarnation: format!("m{}", task.incarnation.0),
+        key: Some(key),
+        at_us: 0,
+    }
+}
+
+/// Returns the identity of a logged task, if the master has this very task.
+fn identify(logged: &LoggedTask, numbering: &Numbering) -> Option<TaskIdentity> {
+    let found = numbering.identify(TaskId(logged.task))?;
+    (logged_task(found, String::new()).incarnation == logged.incarnation).then_some(found)
+}
+
+/// Hexadecimal digits of a key: 128 bits.
+const KEY_DIGITS: usize = 32;

@@ -1,0 +1,82 @@
+//! Removes what a workflow has made.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use muster_client::FileError;
+use muster_client::sandbox_path::local_path;
+use muster_workflow::makeflow::{Graph, Makeflow};
+
+/// What is removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CleanWhat {
+    /// All that rules have made.
+    All,
+    /// Files that no rule needs.
+    Outputs,
+    /// Files that other rules need.
+    Intermediates,
+    /// Nothing: there is no cache.
+    Cache,
+}
+
+/// Removes files that rules make, and the log if all of them go. Returns their number.
+///
+/// # Errors
+/// A file cannot be removed.
+pub fn clean(
+    makeflow: &Makeflow,
+    graph: &Graph,
+    log: &Path,
+    what: CleanWhat,
+) -> Result<usize, FileError> {
+    let mut is_needed = vec![false; makeflow.files.len()];
+    for input in makeflow.rules.iter().flat_map(|rule| &rule.inputs) {
+        is_needed[input.file as usize] = true;
+    }
+    for output in makeflow.outputs.iter().flatten() {
+        is_needed[*output as usize] = false;
+    }
+    let mut count = 0;
+    for (number, rule) in makeflow.rules.iter().enumerate() {
+        for output in &rule.outputs {
+            let is_intermediate = is_needed[output.file as usize];
+            let goes = match what {
+                CleanWhat::All => true,
+                CleanWhat::Outputs => !is_intermediate,
+                CleanWhat::Intermediates => is_intermediate,
+                CleanWhat::Cache => false,
+            };
+            if goes && graph.maker_of(makeflow, output.file).is_some() {
+                count += usize::from(remove(&local_path(makeflow.name(output)))?);
+            }
+        }
+        if what == CleanWhat::All {
+            remove(&failed_directory(number))?;
+        }
+    }
+    if what == CleanWhat::All {
+        remove(log)?;
+    }
+    Ok(count)
+}
+
+/// The directory with what a failed rule has written.
+pub fn failed_directory(rule: usize) -> std::path::PathBuf {
+    format!("makeflow.failed.{rule}").into()
+}
+
+/// Removes a file or directory. Returns whether it was there.
+pub fn remove(path: &Path) -> Result<bool, FileError> {
+    let removed = match fs::symlink_metadata(path) {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) => Err(error),
+    };
+    match removed {
+        Ok(()) => Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(FileError::new(path, error)),
+    }
+}

@@ -1,0 +1,126 @@
+//! Reads the file of a workflow.
+
+use std::env;
+use std::fs;
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+
+use muster_client::FileError;
+use muster_client::arguments::plain_text;
+use muster_client::sandbox_path::local_path;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text;
+use muster_workflow::makeflow::jx::{self, External, Variables};
+use muster_workflow::makeflow::{Graph, Makeflow, from_json, limits, parse};
+use serde_json::Value;
+
+use super::{graph_of, invalid};
+
+/// The language of a workflow's file.
+#[derive(Clone, Debug, Default)]
+pub struct Language {
+    /// Whether the file is JX or JSON, whatever its first character is.
+    pub is_jx: bool,
+    /// A file with variables for JX.
+    pub jx_args: Option<PathBuf>,
+    /// Variables for JX, each as `NAME=VALUE`.
+    pub jx_define: Vec<String>,
+}
+
+/// Reads a workflow in the language that is named, or that its first character shows.
+pub fn read_workflow(file: &Path, language: &Language) -> Result<(Makeflow, Graph), CommandError> {
+    let bytes = read_file(file).map_err(|source| FileError::new(file, source))?;
+    // A last line without an end is complete.
+    let text = plain_text(&bytes) + "\n";
+    let is_json = text.trim_start().starts_with('{');
+    // JX has all of JSON.
+    let makeflow = if language.is_jx || is_json {
+        let variables = variables(language)?;
+        let value = jx::evaluate(&text, &variables, &Files);
+        let value = value.map_err(|error| invalid(file, &error))?;
+        from_json(&value).map_err(|error| invalid(file, &error))?
+    } else {
+        parse(&text, &process_variable).map_err(|error| invalid(file, &error))?
+    };
+    let graph = graph_of(file, &makeflow)?;
+    Ok((makeflow, graph))
+}
+
+/// Returns an environment variable of this process.
+pub fn process_variable(name: &str) -> Option<String> {
+    Some(os_text::encode(env::var_os(name)?.as_bytes()).into_owned())
+}
+
+/// Reads a file of a workflow, up to the limit. A pipe or device may have no end.
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut file = fs::File::open(path)?;
+    let limit = limits::FILE_BYTES;
+    limit
+        .check(file.metadata()?.len())
+        .map_err(io::Error::other)?;
+    let mut bytes = Vec::new();
+    let length = file.by_ref().take(limit.max).read_to_end(&mut bytes)?;
+    let more = file.take(1).read_to_end(&mut Vec::new())?;
+    limit.check(length + more).map_err(io::Error::other)?;
+    Ok(bytes)
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    String::from_utf8(read_file(path)?).map_err(io::Error::other)
+}
+
+/// Returns the variables that the user gives.
+fn variables(language: &Language) -> Result<Variables, CommandError> {
+    let mut variables = Variables::new();
+    if let Some(file) = &language.jx_args {
+        let text = read_text(file).map_err(|source| FileError::new(file, source))?;
+        let value = jx::evaluate(&text, &Variables::new(), &Files);
+        match value.map_err(|error| invalid(file, &error))? {
+            Value::Object(fields) => variables.extend(fields),
+            Value::Null
+            | Value::Bool(_)
+            | Value::Number(_)
+            | Value::String(_)
+            | Value::Array(_) => {
+                return Err(invalid(file, &"variables are an object in braces").into());
+            }
+        }
+    }
+    for definition in &language.jx_define {
+        let place = Path::new("--jx-define");
+        let (name, value) = definition
+            .split_once('=')
+            .ok_or_else(|| invalid(place, &"write NAME=VALUE"))?;
+        // A word without quotes is a text.
+        let value = match jx::evaluate(value, &variables, &Files) {
+            Ok(value) => value,
+            Err(error) if limits::is_exceeded(&error.message) => {
+                return Err(invalid(place, &error).into());
+            }
+            Err(_) => value.into(),
+        };
+        variables.insert(name.to_owned(), value);
+    }
+    Ok(variables)
+}
+
+/// The files of this host.
+struct Files;
+
+impl External for Files {
+    fn read(&self, file: &str) -> Result<String, String> {
+        read_text(&local_path(file)).map_err(|error| error.to_string())
+    }
+
+    fn list(&self, directory: &str) -> Result<Vec<String>, String> {
+        let entries = fs::read_dir(local_path(directory)).map_err(|error| error.to_string())?;
+        let names = entries.flatten().map(|entry| {
+            let name = entry.file_name();
+            os_text::encode(name.as_bytes()).into_owned()
+        });
+        let mut names: Vec<String> = names.collect();
+        names.sort();
+        Ok(names)
+    }
+}

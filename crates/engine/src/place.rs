@@ -1,0 +1,167 @@
+//! Where the jobs of a workflow run.
+
+use std::fs;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::sync::mpsc::Sender;
+
+use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
+use muster_client::{FileError, dirs};
+use muster_node::runtime::runtime;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::task::Policy;
+
+use crate::Reporter;
+use crate::jobs::{JobEvent, JobManager, ManagerPlace, write_port};
+
+/// Where the jobs of a workflow run, and how many at a time.
+#[derive(Clone, Debug)]
+pub struct Place {
+    /// The workers that run jobs.
+    pub workers: Workers,
+    /// The number of jobs that run on this host at a time.
+    pub max_local: usize,
+    /// The number of jobs that workers have at a time. Each engine has a default.
+    pub max_remote: Option<usize>,
+    /// The address of the catalog.
+    pub catalog: Option<String>,
+    /// How the workflow's own master listens, if it has one.
+    pub listen: ListenOptions,
+    /// How the master schedules the jobs.
+    pub policy: Policy,
+}
+
+/// The workers of a workflow.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Workers {
+    /// Jobs are child processes or threads of this process.
+    None,
+    /// The workers of the running master of this project.
+    Project(String),
+    /// Workers that the user starts. They connect to a master in this process.
+    External,
+    /// External workers, and one that is started on this host.
+    Local,
+    /// External workers, and some that are started in jobs of a batch system.
+    Batch {
+        /// The name of the system, such as `slurm`.
+        system: String,
+        /// Options for its submit command.
+        options: Option<String>,
+    },
+}
+
+/// How a master in this process listens for workers.
+#[derive(Clone, Debug)]
+pub struct ListenOptions {
+    /// The port, unless there is a `port_file`.
+    pub port: u16,
+    /// Listen on any free port, and write it to this file.
+    pub port_file: Option<PathBuf>,
+    /// The project name under which workers find the master.
+    pub name: Option<String>,
+    /// A file with the password that workers need.
+    pub password: Option<PathBuf>,
+}
+
+impl Place {
+    /// Whether jobs run on this host, without workers.
+    pub(crate) fn is_local(&self) -> bool {
+        self.workers == Workers::None
+    }
+
+    /// The project at whose running master the jobs run, if one was named.
+    pub(crate) fn project(&self) -> Option<&str> {
+        if let Workers::Project(name) = &self.workers {
+            Some(name)
+        } else {
+            None
+        }
+    }
+
+    /// Returns the running master that gets the jobs, if one does.
+    pub(crate) fn master(&self) -> Option<MasterLocation> {
+        Some(MasterLocation {
+            project: Some(self.project()?.to_owned()),
+            address: None,
+            catalog: self.catalog.clone().map(|address| vec![address]),
+            keys: None,
+            includes_runs: false,
+        })
+    }
+
+    /// Opens the queue for jobs that run at workers, if they do.
+    pub(crate) fn open_manager(
+        &self,
+        events: &Sender<JobEvent>,
+        reporter: &dyn Reporter,
+    ) -> Result<Option<JobManager>, CommandError> {
+        if let Some(master) = self.master() {
+            let address = runtime()?.block_on(async {
+                // The queue would bear with an absent master for much longer.
+                let client = master.connect(CONNECT_TIMEOUT).await?;
+                let address = client.address();
+                client.close().await;
+                Ok::<_, CommandError>(address)
+            })?;
+            let place = ManagerPlace::At(address);
+            return JobManager::open(&place, dirs::keys()?, self.policy.clone(), events.clone())
+                .map(Some);
+        }
+        if self.is_local() {
+            return Ok(None);
+        }
+        let mut manager = self.start_master(events, reporter)?;
+        match &self.workers {
+            Workers::Local => {
+                manager.add_local_worker(u32::try_from(self.max_local).unwrap_or(1))?;
+            }
+            Workers::Batch { system, options } => {
+                let workers = self.max_remote.unwrap_or(BATCH_WORKERS);
+                manager.add_batch_workers(system, workers, options.as_deref())?;
+            }
+            Workers::None | Workers::Project(_) | Workers::External => {}
+        }
+        Ok(Some(manager))
+    }
+
+    /// Starts a master for workers that connect to this command.
+    fn start_master(
+        &self,
+        events: &Sender<JobEvent>,
+        reporter: &dyn Reporter,
+    ) -> Result<JobManager, CommandError> {
+        let port = match &self.listen.port_file {
+            Some(_) => 0,
+            None => self.listen.port,
+        };
+        let keys = match &self.listen.password {
+            None => dirs::keys()?,
+            Some(file) => {
+                let password = fs::read(file).map_err(|source| FileError::new(file, source))?;
+                muster_client::work_queue::keys_of_password(&password)?
+            }
+        };
+        let place = ManagerPlace::Here {
+            listen: SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port),
+            project: self
+                .listen
+                .name
+                .clone()
+                .unwrap_or_else(|| "workflow".to_owned()),
+            catalog: self.catalog.clone().into_iter().collect(),
+        };
+        let manager = JobManager::open(&place, keys, self.policy.clone(), events.clone())?;
+        let port = manager.address().port();
+        if let Some(file) = &self.listen.port_file {
+            write_port(file, port)?;
+        }
+        reporter.message(&format!(
+            "workers connect to port {port}: work_queue_worker HOST {port}"
+        ));
+        Ok(manager)
+    }
+}
+
+/// The default number of workers in a batch system.
+const BATCH_WORKERS: usize = 10;

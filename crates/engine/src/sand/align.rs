@@ -1,0 +1,215 @@
+//! Aligns pairs of reads.
+
+use std::collections::HashMap;
+use std::fs;
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+
+use muster_client::FileError;
+use muster_node::runtime::SystemError;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_sand::kernel::{self, Format, KernelOptions};
+use muster_sand::reads::{Read, read_packed, write_packed};
+
+use super::filter::file_stamp;
+use super::ordered::{Block, BlockSource, Output, run_blocks};
+use super::{open, open_or_stdin, reads_error};
+use crate::jobs::{Calls, Job, JobFile};
+use crate::{Place, Reporter};
+
+/// The options of a run.
+#[derive(Debug)]
+pub struct AlignOptions {
+    /// The pairs that the filter has found.
+    pub pairs: PathBuf,
+    /// The packed reads.
+    pub reads: PathBuf,
+    /// The file for the overlaps.
+    pub output: PathBuf,
+    /// The number of pairs in a block.
+    pub block_size: u32,
+    /// How the built-in kernel aligns.
+    pub kernel: KernelOptions,
+    /// A program that aligns instead of the built-in kernel.
+    pub program: Option<PathBuf>,
+    /// The arguments of that program, or `kernel` as arguments of `muster sand align-kernel`.
+    pub arguments: String,
+    /// Where blocks are computed.
+    pub place: Place,
+}
+
+/// Aligns the pairs of one list, which is standard input by default. Returns the overlaps.
+///
+/// # Errors
+/// The list is invalid or cannot be read.
+pub fn align_list(list: Option<&Path>, options: &KernelOptions) -> Result<Vec<u8>, FileError> {
+    let (name, mut input) = open_or_stdin(list)?;
+    let mut output = Vec::new();
+    kernel::run(&mut input, &mut output, options)
+        .map_err(|error| FileError::new(name, io::Error::other(error.to_string())))?;
+    Ok(output)
+}
+
+/// Aligns all pairs.
+///
+/// # Errors
+/// A file cannot be used, or the master cannot be reached.
+pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
+    let AlignOptions {
+        pairs,
+        reads,
+        program,
+        arguments,
+        ..
+    } = options;
+    let mut by_name = HashMap::new();
+    let mut input = open(reads)?;
+    while let Some(read) = read_packed(&mut input).map_err(|error| reads_error(reads, error))? {
+        by_name.insert(read.name.clone(), read);
+    }
+    let mut source = Lists {
+        options,
+        own: std::env::current_exe().map_err(SystemError)?,
+        reads: by_name,
+        pairs: open(pairs)?,
+        is_ended: false,
+    };
+    let output = Output {
+        path: &options.output,
+        progress: None,
+        inputs: format!(
+            "{} {} {} {program:?} {arguments}",
+            file_stamp(pairs)?,
+            file_stamp(reads)?,
+            options.block_size
+        ),
+        end: b"",
+    };
+    run_blocks(&options.place, &mut source, &output, reporter)
+}
+
+/// The pairs in lists of a limited length.
+struct Lists<'a> {
+    options: &'a AlignOptions,
+    /// This program.
+    own: PathBuf,
+    reads: HashMap<Vec<u8>, Read>,
+    pairs: BufReader<fs::File>,
+    is_ended: bool,
+}
+
+impl BlockSource for Lists<'_> {
+    fn next(&mut self) -> Result<Option<Block>, CommandError> {
+        let list = self.next_list()?;
+        if list.is_empty() {
+            return Ok(None);
+        }
+        if !self.options.place.is_local() {
+            return Ok(Some(Block::There(Box::new(self.job(list)))));
+        }
+        let options = self.options.kernel;
+        let Some(program) = self.options.program.clone() else {
+            return Ok(Some(Block::Here(Box::new(move |_: &Calls| {
+                let mut output = Vec::new();
+                let done = kernel::run(&mut &list[..], &mut output, &options);
+                (output, done.err().map(|error| error.to_string()))
+            }))));
+        };
+        let words = shlex::split(&self.options.arguments).unwrap_or_default();
+        Ok(Some(Block::Here(Box::new(
+            move |calls: &Calls| match call(&program, words, &list, calls) {
+                Ok(output) => (output, None),
+                Err(why) => (Vec::new(), Some(why)),
+            },
+        ))))
+    }
+
+    /// Takes the brackets away that are around the overlaps of a block.
+    fn result(&self, stdout: Vec<u8>) -> Result<Vec<u8>, String> {
+        if matches!(
+            self.options.kernel.format,
+            Format::Alignments | Format::Scores
+        ) && self.options.program.is_none()
+        {
+            return Ok(stdout);
+        }
+        let text = stdout
+            .trim_ascii()
+            .strip_prefix(b"[")
+            .and_then(|text| text.strip_suffix(b"]"));
+        let text = text.ok_or("has written no list of overlaps in brackets")?;
+        Ok(text.trim_ascii_start().to_vec())
+    }
+}
+
+/// Runs a program that aligns the pairs of a list.
+fn call(program: &Path, words: Vec<String>, list: &[u8], calls: &Calls) -> Result<Vec<u8>, String> {
+    let failed = |error: io::Error| error.to_string();
+    let file = tempfile::NamedTempFile::new().map_err(failed)?;
+    fs::write(file.path(), list).map_err(failed)?;
+    let words = words.into_iter().map(Into::into);
+    let file = [file.path().as_os_str().to_owned()];
+    calls.call(program, words.chain(file), None)
+}
+
+impl Lists<'_> {
+    /// Returns the next list, which is empty if there are no more pairs.
+    fn next_list(&mut self) -> Result<Vec<u8>, FileError> {
+        let (mut list, mut last, mut line) = (Vec::new(), Vec::new(), Vec::new());
+        for _ in 0..self.options.block_size {
+            if self.is_ended {
+                break;
+            }
+            line.clear();
+            let read = self.pairs.read_until(b'\n', &mut line);
+            read.map_err(|source| FileError::new(&self.options.pairs, source))?;
+            let wrong = |what: String| FileError::new(&self.options.pairs, io::Error::other(what));
+            let text = line.trim_ascii_end();
+            if text == b"EOF" {
+                self.is_ended = true;
+                break;
+            }
+            if text.is_empty() {
+                return Err(wrong(
+                    "its last line is not EOF: what writes it has not finished".to_owned(),
+                ));
+            }
+            let mut fields = text.splitn(3, u8::is_ascii_whitespace);
+            let mut read = || -> Result<&Read, FileError> {
+                let name = fields.next().unwrap_or_default();
+                let unknown = || {
+                    wrong(format!(
+                        "there is no read {}",
+                        String::from_utf8_lossy(name)
+                    ))
+                };
+                self.reads.get(name).ok_or_else(unknown)
+            };
+            let (first, second) = (read()?, read()?);
+            let common = fields.next().unwrap_or_default();
+            if last != first.name {
+                if !last.is_empty() {
+                    list.extend(b">>\n");
+                }
+                // Memory takes everything.
+                write_packed(&mut list, first, Some(b"")).ok();
+                last.clone_from(&first.name);
+            }
+            write_packed(&mut list, second, Some(common)).ok();
+        }
+        Ok(list)
+    }
+
+    fn job(&self, list: Vec<u8>) -> Job {
+        let (program, name, command) = match &self.options.program {
+            None => (&self.own, "muster", "./muster sand align-kernel"),
+            Some(program) => (program, "align", "./align"),
+        };
+        let inputs = vec![
+            JobFile::path(program, name),
+            JobFile::bytes(list, "aligndata"),
+        ];
+        let command = format!("{command} {} aligndata", self.options.arguments);
+        Job::of_block(command, inputs, "sand-align")
+    }
+}

@@ -1,0 +1,211 @@
+//! Finds pairs of reads that may overlap.
+
+use std::fs;
+use std::io::{BufWriter, Write as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_client::FileError;
+use muster_node::runtime::SystemError;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_sand::filter::{Pieces, candidates, write_candidates};
+use muster_sand::reads::{Read, read_all, read_packed, write_packed};
+
+use super::ordered::{Block, BlockSource, Output, run_blocks};
+use super::{open, reads_error};
+use crate::jobs::{Calls, Job, JobFile};
+use crate::{Place, Reporter};
+
+/// The options of a run.
+#[derive(Debug)]
+pub struct FilterOptions {
+    /// The packed reads.
+    pub reads: PathBuf,
+    /// The file for the pairs.
+    pub output: PathBuf,
+    /// The number of reads in a block.
+    pub block_size: u32,
+    /// Which k-mers are compared.
+    pub pieces: PieceOptions,
+    /// The file that records the progress. Beside the output by default.
+    pub checkpoint: Option<PathBuf>,
+    /// Where blocks are computed.
+    pub place: Place,
+}
+
+/// Which k-mers of reads are compared.
+#[derive(Debug)]
+pub struct PieceOptions {
+    /// Their length in bases.
+    pub k: u32,
+    /// The number of neighbouring k-mers of which one is compared.
+    pub window: u32,
+    /// A file with k-mers that are ignored.
+    pub repeats: Option<PathBuf>,
+}
+
+impl PieceOptions {
+    fn pieces(&self) -> Result<Pieces, FileError> {
+        let mut pieces = Pieces {
+            length: self.k,
+            window: self.window as usize,
+            repeats: Default::default(),
+        };
+        if let Some(file) = &self.repeats {
+            let added = pieces.add_repeats(open(file)?);
+            added.map_err(|source| FileError::new(file, source))?;
+        }
+        Ok(pieces)
+    }
+}
+
+/// Compares the reads of one file with each other, or with those of a second one. Returns the pairs.
+///
+/// # Errors
+/// A file cannot be read.
+pub fn compare_files(
+    first: &Path,
+    second: Option<&Path>,
+    pieces: &PieceOptions,
+) -> Result<Vec<u8>, FileError> {
+    let pieces = pieces.pieces()?;
+    let read = |path: &Path| read_all(&mut open(path)?).map_err(|error| reads_error(path, error));
+    let first = read(first)?;
+    let second = second.map(read).transpose()?.unwrap_or_default();
+    Ok(find(&first, &second, &pieces))
+}
+
+fn find(first: &[Read], second: &[Read], pieces: &Pieces) -> Vec<u8> {
+    let found = candidates(first, second, pieces);
+    let mut output = Vec::new();
+    // Memory takes everything.
+    write_candidates(&mut output, &found, [first, second], pieces).ok();
+    output
+}
+
+/// Finds the pairs among all reads.
+///
+/// # Errors
+/// A file cannot be used, or the master cannot be reached.
+pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
+    let pieces = Arc::new(options.pieces.pieces()?);
+    let mut input = open(&options.reads)?;
+    let mut reads = Vec::new();
+    while let Some(read) =
+        read_packed(&mut input).map_err(|error| reads_error(&options.reads, error))?
+    {
+        reads.push(read);
+    }
+    let groups: Vec<Arc<[Read]>> = reads
+        .chunks(options.block_size as usize)
+        .map(Arc::from)
+        .collect();
+    let packed = match options.place.is_local() {
+        true => Vec::new(),
+        false => groups.iter().map(|group| pack(group)).collect(),
+    };
+    let mut source = Groups {
+        options,
+        pieces,
+        groups,
+        packed,
+        next: (0, 0),
+        program: std::env::current_exe().map_err(SystemError)?,
+    };
+    let PieceOptions { k, window, repeats } = &options.pieces;
+    let output = Output {
+        path: &options.output,
+        progress: options.checkpoint.as_deref(),
+        // Progress files of earlier releases begin with this text.
+        inputs: format!(
+            "{} {} PieceArgs {{ k: {k}, window: {window}, repeats: {repeats:?} }}",
+            file_stamp(&options.reads)?,
+            options.block_size,
+        ),
+        end: b"EOF\n",
+    };
+    run_blocks(&options.place, &mut source, &output, reporter)
+}
+
+/// Says which file this is, and when it was changed.
+pub(super) fn file_stamp(path: &Path) -> Result<String, FileError> {
+    let found = fs::metadata(path).map_err(|source| FileError::new(path, source))?;
+    let changed = found.modified().ok();
+    let changed = changed.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    Ok(format!(
+        "{:?} {} {}",
+        path,
+        found.len(),
+        changed.unwrap_or_default().as_nanos()
+    ))
+}
+
+fn pack(reads: &[Read]) -> Arc<[u8]> {
+    let mut packed = BufWriter::new(Vec::new());
+    for read in reads {
+        // Memory takes everything.
+        write_packed(&mut packed, read, None).ok();
+    }
+    packed.flush().ok();
+    packed.into_inner().unwrap_or_default().into()
+}
+
+/// All pairs of groups of reads.
+struct Groups<'a> {
+    options: &'a FilterOptions,
+    pieces: Arc<Pieces>,
+    groups: Vec<Arc<[Read]>>,
+    /// The same, as they are sent to workers.
+    packed: Vec<Arc<[u8]>>,
+    /// A group and an earlier one, or twice the same.
+    next: (usize, usize),
+    program: PathBuf,
+}
+
+impl BlockSource for Groups<'_> {
+    fn next(&mut self) -> Result<Option<Block>, CommandError> {
+        let (later, earlier) = self.next;
+        if earlier == self.groups.len() {
+            return Ok(None);
+        }
+        self.next = match later + 1 < self.groups.len() {
+            true => (later + 1, earlier),
+            false => (earlier + 1, earlier + 1),
+        };
+        if !self.options.place.is_local() {
+            return Ok(Some(Block::There(Box::new(self.job(later, earlier)))));
+        }
+        let first = Arc::clone(&self.groups[later]);
+        let second = (later != earlier).then(|| Arc::clone(&self.groups[earlier]));
+        let pieces = Arc::clone(&self.pieces);
+        Ok(Some(Block::Here(Box::new(move |_: &Calls| {
+            let second = second.as_deref().unwrap_or_default();
+            (find(&first, second, &pieces), None)
+        }))))
+    }
+}
+
+impl Groups<'_> {
+    fn job(&self, later: usize, earlier: usize) -> Job {
+        let packed = |group: usize, there| JobFile::bytes(Arc::clone(&self.packed[group]), there);
+        let pieces = &self.options.pieces;
+        let mut command = format!(
+            "./muster sand filter-kernel -k {} -w {}",
+            pieces.k, pieces.window
+        );
+        let mut inputs = vec![
+            JobFile::path(&self.program, "muster"),
+            packed(later, "first.cfa"),
+        ];
+        if let Some(repeats) = &pieces.repeats {
+            command += " -r repeats";
+            inputs.push(JobFile::path(repeats, "repeats"));
+        }
+        command += " first.cfa";
+        if later != earlier {
+            command += " second.cfa";
+            inputs.push(packed(earlier, "second.cfa"));
+        }
+        Job::of_block(command, inputs, "sand-filter")
+    }
+}

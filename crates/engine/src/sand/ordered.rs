@@ -1,0 +1,202 @@
+//! Computes blocks, and writes their results in the order of the blocks.
+//!
+//! Beside the output is a file with the length that the output has after each block, so a later run goes on there.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{Seek as _, SeekFrom, Write as _};
+use std::path::{Path, PathBuf};
+
+use muster_client::FileError;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_report::escape::escape_control;
+
+use crate::jobs::{BlockEvent, Blocks, Compute, Job, JobEnd};
+use crate::{Place, Reporter};
+
+/// A result that is made of blocks.
+pub trait BlockSource {
+    /// Returns the next block, or none if there are no more.
+    fn next(&mut self) -> Result<Option<Block>, CommandError>;
+
+    /// Returns what a block adds to the output.
+    fn result(&self, stdout: Vec<u8>) -> Result<Vec<u8>, String> {
+        Ok(stdout)
+    }
+}
+
+/// A block.
+pub enum Block {
+    /// Computed here.
+    Here(Compute),
+    /// Computed at a worker.
+    There(Box<Job>),
+}
+
+/// Where the result goes.
+pub struct Output<'a> {
+    /// The file.
+    pub path: &'a Path,
+    /// The file beside it, if it has another name than usual.
+    pub progress: Option<&'a Path>,
+    /// What says whether an earlier run did the same.
+    pub inputs: String,
+    /// What is written after the last block.
+    pub end: &'a [u8],
+}
+
+struct Writer {
+    path: PathBuf,
+    file: File,
+    length: u64,
+    progress_path: PathBuf,
+    progress: File,
+    /// Blocks that are written.
+    written: u64,
+    /// Results that wait for earlier ones.
+    waiting: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Writer {
+    fn open(output: &Output<'_>) -> Result<Writer, FileError> {
+        let failed = |source| FileError::new(output.path, source);
+        let progress_path = output.progress.map_or_else(
+            || {
+                let mut name = output.path.as_os_str().to_owned();
+                name.push(".progress");
+                name.into()
+            },
+            Path::to_owned,
+        );
+        let before = fs::read_to_string(&progress_path).unwrap_or_default();
+        // A last line that is cut does not count.
+        let mut lines = before
+            .split_inclusive('\n')
+            .filter_map(|line| line.strip_suffix('\n'));
+        let is_same = lines.next() == Some(&output.inputs);
+        let lengths: Vec<u64> = lines.map_while(|line| line.parse().ok()).collect();
+        let file = File::options()
+            .create(true)
+            .truncate(false)
+            .write(true)
+            .open(output.path);
+        let mut file = file.map_err(failed)?;
+        let has = file.metadata().map_err(failed)?.len();
+        let done = lengths
+            .iter()
+            .take_while(|length| is_same && **length <= has)
+            .count();
+        let length = done.checked_sub(1).map_or(0, |last| lengths[last]);
+        file.set_len(length).map_err(failed)?;
+        file.seek(SeekFrom::Start(length)).map_err(failed)?;
+        let failed = |source| FileError::new(&progress_path, source);
+        let mut progress = File::create(&progress_path).map_err(failed)?;
+        let lengths: String = lengths[..done]
+            .iter()
+            .map(|length| format!("{length}\n"))
+            .collect();
+        write!(progress, "{}\n{lengths}", output.inputs).map_err(failed)?;
+        Ok(Writer {
+            path: output.path.to_owned(),
+            file,
+            length,
+            progress,
+            written: done as u64,
+            waiting: BTreeMap::new(),
+            progress_path,
+        })
+    }
+
+    fn add(&mut self, number: u64, result: Vec<u8>) -> Result<(), FileError> {
+        self.waiting.insert(number, result);
+        while let Some(result) = self.waiting.remove(&self.written) {
+            self.write(&result)?;
+            self.written += 1;
+            let noted = writeln!(self.progress, "{}", self.length);
+            noted.map_err(|source| FileError::new(&self.progress_path, source))?;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), FileError> {
+        let written = self.file.write_all(bytes);
+        written.map_err(|source| FileError::new(&self.path, source))?;
+        self.length += bytes.len() as u64;
+        Ok(())
+    }
+}
+
+/// Computes all blocks.
+pub fn run_blocks(
+    place: &Place,
+    source: &mut impl BlockSource,
+    output: &Output<'_>,
+    reporter: &dyn Reporter,
+) -> Result<ExitCode, CommandError> {
+    let mut writer = Writer::open(output)?;
+    let mut blocks = Blocks::open(place, reporter)?;
+    let (mut number, skipped, mut has_more) = (0, writer.written, true);
+    if skipped > 0 {
+        reporter.message(&format!(
+            "{skipped} blocks are known; the others are computed now"
+        ));
+    }
+    loop {
+        while has_more && blocks.has_room() {
+            match source.next()? {
+                None => has_more = false,
+                Some(_) if number < skipped => number += 1,
+                Some(block) => {
+                    match block {
+                        Block::Here(compute) => blocks.compute(number, compute),
+                        Block::There(job) => blocks.submit(number, *job)?,
+                    }
+                    number += 1;
+                }
+            }
+        }
+        if blocks.running() == 0 {
+            break;
+        }
+        match blocks.next()? {
+            BlockEvent::Ended(_) if blocks.is_interrupted() => {}
+            BlockEvent::Ended(end) => {
+                let result = result_of(source, &end, reporter);
+                let Some(result) = result else {
+                    return Ok(ExitCode::Failed);
+                };
+                writer.add(end.number, result)?;
+            }
+            BlockEvent::Nothing => {}
+            BlockEvent::Interrupted => {
+                reporter.message(&format!(
+                    "interrupted after {} blocks; the same command goes on",
+                    writer.written
+                ));
+                return Ok(ExitCode::Interrupted);
+            }
+        }
+        reporter.progress(&format!("{} blocks", writer.written));
+    }
+    reporter.clear_progress();
+    writer.write(output.end)?;
+    // It has no further use.
+    fs::remove_file(&writer.progress_path).ok();
+    reporter.message(&format!("{} blocks computed", writer.written));
+    Ok(ExitCode::Success)
+}
+
+/// Returns the result of a block. Says why there is none.
+fn result_of(source: &impl BlockSource, end: &JobEnd, reporter: &dyn Reporter) -> Option<Vec<u8>> {
+    let failure = match &end.failure {
+        None => match source.result(end.stdout.clone()) {
+            Ok(result) => return Some(result),
+            Err(why) => why,
+        },
+        Some(failure) => failure.clone(),
+    };
+    let stderr = String::from_utf8_lossy(&end.stderr);
+    let text = escape_control(stderr.trim()).clone();
+    reporter.message(&format!("block {} {failure} {text}", end.number));
+    None
+}

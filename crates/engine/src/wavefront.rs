@@ -1,0 +1,272 @@
+//! Computes a table in which each cell depends on its left, lower and diagonal neighbours.
+//!
+//! At workers, blocks of cells are computed by this program, which gets the borders of its block.
+
+mod table;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_node::runtime::SystemError;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_report::escape::escape_control;
+use muster_workflow::wavefront::{Wavefront, WavefrontBlock};
+
+use crate::jobs::{BlockEvent, Blocks, Calls, Job, JobEnd, JobFile};
+use crate::matrix::MatrixFormat;
+use crate::result_file::ResultFile;
+use crate::{Place, Reporter, Unsupported, find_program};
+
+use table::{CellFunction, Table, Values};
+
+/// The options of a run.
+#[derive(Debug)]
+pub struct WavefrontOptions {
+    /// The program that computes a cell.
+    pub function: String,
+    /// The number of columns.
+    pub width: usize,
+    /// The number of rows.
+    pub height: usize,
+    /// The number of the first column and row, as the program sees them.
+    pub start: [usize; 2],
+    /// The file with the borders. Without it, each value is in a file `R.X.Y`.
+    pub input: Option<PathBuf>,
+    /// The file for the results as lines; `-` is standard output.
+    pub results: Option<PathBuf>,
+    /// The file for the results as a table.
+    pub output: Option<PathBuf>,
+    /// The columns and rows of a block at a worker. Chosen by time by default.
+    pub block_size: Option<usize>,
+    /// Where cells are computed.
+    pub place: Place,
+}
+
+/// Computes the cells that are not known yet.
+///
+/// # Errors
+/// A file cannot be used, or the master cannot be reached.
+pub fn run(options: &WavefrontOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
+    if options.width.saturating_mul(options.height) > CELLS_MAX {
+        return Err(Unsupported(format!("a table of more than {CELLS_MAX} cells")).into());
+    }
+    let program = find_program(&options.function)?;
+    let size = [options.width, options.height];
+    let Some(input) = &options.input else {
+        if !options.place.is_local() {
+            let text =
+                "files R.X.Y with workers; name a file with the borders, and one for the results";
+            return Err(Unsupported(text.to_owned()).into());
+        }
+        let table = Table::of_files(size)?;
+        return compute(options, reporter, program, table, None);
+    };
+    let results = match (&options.results, &options.output) {
+        (Some(results), _) if results == Path::new("-") => None,
+        (Some(results), _) => Some(results.clone()),
+        (None, None) => None,
+        (None, Some(output)) => {
+            let mut name = output.clone().into_os_string();
+            name.push(".lines");
+            Some(name.into())
+        }
+    };
+    let (file, known) = ResultFile::open(results.as_deref())?;
+    let table = Table::read(input, &known, size, options.start)?;
+    compute(options, reporter, program, table, Some(file))
+}
+
+fn compute(
+    options: &WavefrontOptions,
+    reporter: &dyn Reporter,
+    program: PathBuf,
+    table: Table,
+    results: Option<ResultFile>,
+) -> Result<ExitCode, CommandError> {
+    let wavefront = Wavefront::new(options.width, options.height, |x, y| table.is_known(x, y));
+    let run = Run {
+        options,
+        reporter,
+        function: Arc::new(CellFunction::new(program, options.start)),
+        known: wavefront.known(),
+        wavefront,
+        blocks: Blocks::open(&options.place, reporter)?,
+        table,
+        results,
+        running: BTreeMap::new(),
+        seconds: None,
+        first_failure: None,
+    };
+    run.run()
+}
+
+struct Run<'a> {
+    options: &'a WavefrontOptions,
+    reporter: &'a dyn Reporter,
+    function: Arc<CellFunction>,
+    /// The number of cells that were known at the start.
+    known: usize,
+    wavefront: Wavefront,
+    blocks: Blocks,
+    table: Table,
+    results: Option<ResultFile>,
+    running: BTreeMap<u64, WavefrontBlock>,
+    /// What a cell takes.
+    seconds: Option<f64>,
+    first_failure: Option<String>,
+}
+
+impl Run<'_> {
+    fn run(mut self) -> Result<ExitCode, CommandError> {
+        let all = self.options.width * self.options.height;
+        if self.known > 0 {
+            self.reporter.message(&format!(
+                "{} of {all} cells are in the file of results; without it, they are computed again",
+                self.known
+            ));
+        }
+        let mut number = 0;
+        loop {
+            while self.blocks.has_room() {
+                let side = self.side();
+                let Some(block) = self.wavefront.next_block(side) else {
+                    break;
+                };
+                number += 1;
+                self.start(number, block)?;
+                self.running.insert(number, block);
+            }
+            if self.blocks.running() == 0 {
+                break;
+            }
+            match self.blocks.next()? {
+                BlockEvent::Ended(end) => self.ended(&end)?,
+                BlockEvent::Nothing => {}
+                BlockEvent::Interrupted => {
+                    self.reporter
+                        .message("interrupted; the same command goes on");
+                    return Ok(ExitCode::Interrupted);
+                }
+            }
+            self.reporter
+                .progress(&format!("{} of {all} cells", self.wavefront.known()));
+        }
+        self.reporter.clear_progress();
+        self.finish()
+    }
+
+    fn finish(&self) -> Result<ExitCode, CommandError> {
+        let (known, all) = (
+            self.wavefront.known(),
+            self.options.width * self.options.height,
+        );
+        if let Some(failure) = &self.first_failure {
+            let failure = escape_control(failure.trim());
+            self.reporter.message(&format!("{known} of {all} cells are known. The first failure: {failure}. The same command goes on"
+            ));
+            return Ok(ExitCode::Failed);
+        }
+        if let Some(output) = &self.options.output {
+            let format = MatrixFormat::of(output);
+            let unknown = || {
+                Unsupported(format!(
+                    "{}: a table that is neither .csv nor .npy",
+                    output.display()
+                ))
+            };
+            self.table
+                .matrix()
+                .write(output, format.ok_or_else(unknown)?)?;
+        }
+        match known == all {
+            true => self.reporter.message(&format!("all {all} cells are known")),
+            false => self.reporter.message(&format!("{known} of {all} cells are known. The others need borders that the input does not have"
+            )),
+        }
+        Ok(ExitCode::Success)
+    }
+
+    /// The columns and rows of the next block. Processes of this host take one cell each.
+    fn side(&self) -> usize {
+        if self.options.place.is_local() {
+            return 1;
+        }
+        let seconds = self.seconds.unwrap_or(BLOCK_SECONDS);
+        let side = (BLOCK_SECONDS / seconds.max(1e-6)).sqrt() as usize;
+        // Large blocks would wait for each other.
+        let max = self.options.width.min(self.options.height) / 8;
+        self.options
+            .block_size
+            .unwrap_or(side.clamp(1, max.max(1)))
+            .max(1)
+    }
+
+    fn start(&mut self, number: u64, block: WavefrontBlock) -> Result<(), CommandError> {
+        if !self.options.place.is_local() {
+            let job = self.job(block)?;
+            return self.blocks.submit(number, job);
+        }
+        let function = Arc::clone(&self.function);
+        let (x, y) = (block.x, block.y);
+        let compute: crate::jobs::Compute = match &self.table.values {
+            Values::Files => Box::new(move |calls: &Calls| function.compute_file(x, y, calls)),
+            Values::Memory(_) => {
+                let neighbours = self.table.neighbours(x, y);
+                Box::new(move |calls: &Calls| function.compute(x, y, &neighbours, calls))
+            }
+        };
+        self.blocks.compute(number, compute);
+        Ok(())
+    }
+
+    /// The job that computes a block at a worker, by this program.
+    fn job(&self, block: WavefrontBlock) -> Result<Job, CommandError> {
+        let program = std::env::current_exe().map_err(SystemError)?;
+        let function = self.function.program();
+        let name = function.file_name().unwrap_or_default().to_string_lossy();
+        let start = [0, 1].map(|axis| self.options.start[axis] + [block.x, block.y][axis] - 1);
+        let function_there = muster_pool::systems::quote(&format!("./{name}"));
+        let command = format!(
+            "./muster wavefront -j 1 --start {},{} {function_there} {} {} borders -",
+            start[0], start[1], block.width, block.height
+        );
+        let inputs = vec![
+            JobFile::path(&program, "muster"),
+            JobFile::path(function, &name),
+            JobFile::bytes(self.table.borders(block), "borders"),
+        ];
+        Ok(Job::of_block(command, inputs, "wavefront"))
+    }
+
+    fn ended(&mut self, end: &JobEnd) -> Result<(), CommandError> {
+        let Some(block) = self.running.remove(&end.number) else {
+            return Ok(());
+        };
+        if let Some(file) = &mut self.results {
+            file.write(&end.stdout)?;
+        }
+        self.table.add(&end.stdout);
+        let cells = block.width * block.height;
+        self.seconds = Some(end.wall.as_secs_f64() / cells as f64);
+        match &end.failure {
+            None => self.wavefront.complete(block),
+            Some(_) if self.blocks.is_interrupted() => {}
+            Some(failure) => {
+                let stderr = String::from_utf8_lossy(&end.stderr).into_owned();
+                let text = if stderr.trim().is_empty() {
+                    failure.clone()
+                } else {
+                    stderr
+                };
+                self.first_failure.get_or_insert(text);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Cells of one command; each takes some tens of bytes.
+const CELLS_MAX: usize = 100_000_000;
+/// What a block takes at a worker.
+const BLOCK_SECONDS: f64 = 10.0;

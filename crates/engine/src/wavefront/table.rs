@@ -1,0 +1,222 @@
+//! The values of a table, and the function that computes them.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use muster_client::FileError;
+use muster_client::arguments::plain_text;
+use muster_proto::os_text;
+use muster_workflow::wavefront::WavefrontBlock;
+
+use crate::jobs::Calls;
+use crate::matrix::Matrix;
+
+/// The values of a table. Row and column 0 are the borders.
+#[derive(Debug)]
+pub struct Table {
+    size: [usize; 2],
+    /// The numbers that the first column and row beside the borders have.
+    start: [usize; 2],
+    pub values: Values,
+}
+
+/// Where values are.
+#[derive(Debug)]
+pub enum Values {
+    /// Here, row by row.
+    Memory(Vec<Option<Box<[u8]>>>),
+    /// In files `R.X.Y`.
+    Files,
+}
+
+impl Table {
+    /// A table whose values are in files. The borders must be there.
+    pub fn of_files(size: [usize; 2]) -> Result<Table, FileError> {
+        let columns = (0..=size[0]).map(|x| (x, 0));
+        let rows = (0..=size[1]).map(|y| (0, y));
+        for (x, y) in columns.chain(rows) {
+            let path = value_file(x, y);
+            fs::metadata(&path).map_err(|source| FileError::new(path, source))?;
+        }
+        Ok(Table {
+            size,
+            start: [1, 1],
+            values: Values::Files,
+        })
+    }
+
+    /// Reads the borders, and what is known.
+    pub fn read(
+        input: &Path,
+        known: &[u8],
+        size: [usize; 2],
+        start: [usize; 2],
+    ) -> Result<Table, FileError> {
+        let borders = fs::read(input).map_err(|source| FileError::new(input, source))?;
+        let mut table = Table {
+            size,
+            start,
+            values: Values::Memory(vec![None; (size[0] + 1) * (size[1] + 1)]),
+        };
+        table.add(&os_text::decode(&plain_text(&borders)));
+        table.add(known);
+        Ok(table)
+    }
+
+    /// Whether a value is known.
+    pub fn is_known(&self, x: usize, y: usize) -> bool {
+        match &self.values {
+            Values::Memory(values) => values[self.place(x, y)].is_some(),
+            Values::Files => x == 0 || y == 0,
+        }
+    }
+
+    fn place(&self, x: usize, y: usize) -> usize {
+        y * (self.size[0] + 1) + x
+    }
+
+    /// Adds lines `X Y VALUE`.
+    pub fn add(&mut self, lines: &[u8]) {
+        for line in lines.split(|byte| *byte == b'\n') {
+            let line = line.trim_ascii_start();
+            let mut words = line.splitn(3, |byte| b" \t,;".contains(byte));
+            let mut number = |axis: usize| -> Option<usize> {
+                let number: usize = str::from_utf8(words.next()?).ok()?.parse().ok()?;
+                let number = (number + 1).checked_sub(self.start[axis])?;
+                Some(number).filter(|number| *number <= self.size[axis])
+            };
+            let (Some(x), Some(y)) = (number(0), number(1)) else {
+                continue;
+            };
+            let place = self.place(x, y);
+            if let (Values::Memory(values), Some(value)) = (&mut self.values, words.next()) {
+                values[place] = Some(value.trim_ascii_end().into());
+            }
+        }
+    }
+
+    fn value(&self, x: usize, y: usize) -> &[u8] {
+        match &self.values {
+            Values::Memory(values) => values[self.place(x, y)].as_deref().unwrap_or_default(),
+            Values::Files => &[],
+        }
+    }
+
+    /// Returns the values of the left, the lower and the diagonal neighbour.
+    pub fn neighbours(&self, x: usize, y: usize) -> [Box<[u8]>; 3] {
+        [(x - 1, y), (x, y - 1), (x - 1, y - 1)].map(|(x, y)| self.value(x, y).into())
+    }
+
+    /// Returns the borders of a block as lines.
+    pub fn borders(&self, block: WavefrontBlock) -> Vec<u8> {
+        let (left, below) = (block.x - 1, block.y - 1);
+        let row = (left..block.x + block.width).map(|x| (x, below));
+        let column = (block.y..block.y + block.height).map(|y| (left, y));
+        let lines = row.chain(column).map(|(x, y)| {
+            let [x_there, y_there] = [x + self.start[0] - 1, y + self.start[1] - 1];
+            [
+                format!("{x_there} {y_there} ").as_bytes(),
+                self.value(x, y),
+                b"\n",
+            ]
+            .concat()
+        });
+        lines.collect::<Vec<_>>().concat()
+    }
+
+    /// Returns the values beside the borders.
+    pub fn matrix(&self) -> Matrix {
+        let name = |number: usize| number.to_string();
+        let cells = (1..=self.size[0]).flat_map(|x| {
+            (1..=self.size[1]).map(move |y| {
+                let value = self.value(x, y);
+                (!value.is_empty()).then(|| String::from_utf8_lossy(value).into_owned())
+            })
+        });
+        Matrix {
+            names: self.size.map(|size| (1..=size).map(name).collect()),
+            cells: cells.collect(),
+        }
+    }
+}
+
+/// The program that computes a cell.
+#[derive(Debug)]
+pub struct CellFunction {
+    program: PathBuf,
+    start: [usize; 2],
+}
+
+impl CellFunction {
+    /// `start` has the numbers of the first column and row.
+    pub fn new(program: PathBuf, start: [usize; 2]) -> CellFunction {
+        CellFunction { program, start }
+    }
+
+    /// The program.
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
+    /// Computes a cell from its neighbours' values. Returns its line.
+    pub fn compute(
+        &self,
+        x: usize,
+        y: usize,
+        neighbours: &[Box<[u8]>; 3],
+        calls: &Calls,
+    ) -> (Vec<u8>, Option<String>) {
+        let [x, y] = [x + self.start[0] - 1, y + self.start[1] - 1];
+        match self.call(x, y, neighbours, calls) {
+            Ok(value) => (
+                [format!("{x} {y} ").as_bytes(), &value, b"\n"].concat(),
+                None,
+            ),
+            Err(why) => (Vec::new(), Some(format!("cell {x} {y}: {why}"))),
+        }
+    }
+
+    fn call(
+        &self,
+        x: usize,
+        y: usize,
+        neighbours: &[Box<[u8]>; 3],
+        calls: &Calls,
+    ) -> Result<Vec<u8>, String> {
+        let failed = |error: std::io::Error| error.to_string();
+        let directory = tempfile::tempdir().map_err(failed)?;
+        let mut words = vec![x.to_string().into(), y.to_string().into()];
+        for (name, value) in ["xfile", "yfile", "dfile"].iter().zip(neighbours) {
+            let file = directory.path().join(name);
+            fs::write(&file, [value, &b"\n"[..]].concat()).map_err(failed)?;
+            words.push(file.into_os_string());
+        }
+        let output = calls.call(&self.program, words, None)?;
+        let value = output.trim_ascii_end();
+        match value.contains(&b'\n') {
+            true => Err("it has printed more than one line".to_owned()),
+            false => Ok(value.to_vec()),
+        }
+    }
+
+    /// Computes the file of a cell from those of its neighbours.
+    pub fn compute_file(&self, x: usize, y: usize, calls: &Calls) -> (Vec<u8>, Option<String>) {
+        let files = [
+            value_file(x - 1, y),
+            value_file(x, y - 1),
+            value_file(x - 1, y - 1),
+        ];
+        let output = calls.call(&self.program, files, None);
+        let written = output.and_then(|output| {
+            fs::write(value_file(x, y), output).map_err(|error| error.to_string())
+        });
+        (
+            Vec::new(),
+            written.err().map(|why| format!("cell {x} {y}: {why}")),
+        )
+    }
+}
+
+fn value_file(x: usize, y: usize) -> PathBuf {
+    format!("R.{x}.{y}").into()
+}

@@ -1,0 +1,12 @@
+//! Finds the journal that an argument names.
+
+use std::path::{Path, PathBuf};
+
+/// Returns the journal in the state directory `path`, that of the master in a directory which `run --keep` has printed, or `path` itself.
+pub fn journal_dir(path: &Path) -> PathBuf {
+    let inner = ["journal", "federation/master/journal"];
+    let mut inner = inner.iter().map(|inner| path.join(inner));
+    inner
+        .find(|inner| inner.is_dir())
+        .unwrap_or_else(|| path.to_owned())
+}

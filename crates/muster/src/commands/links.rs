@@ -1,0 +1,54 @@
+//! `muster links`: makes links to this program under the names of other programs.
+
+use std::env;
+use std::fs;
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use clap::Args;
+use muster_client::FileError;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+
+use crate::error::SystemError;
+use crate::old_names;
+use crate::output::print;
+
+/// Make links under the names of Makeflow, Work Queue, All-Pairs, Wavefront and SAND, or of Slurm, for scripts that call these
+#[derive(Args, Debug)]
+pub struct LinksArgs {
+    /// The directory, which belongs into PATH
+    directory: PathBuf,
+    /// Make sbatch, squeue and Slurm's other commands instead, which run their jobs on Muster
+    #[arg(long)]
+    slurm: bool,
+}
+
+/// Makes the links.
+pub fn links(args: &LinksArgs) -> Result<ExitCode, CommandError> {
+    let directory = &args.directory;
+    fs::create_dir_all(directory).map_err(|source| FileError::new(directory, source))?;
+    let program = env::current_exe().map_err(SystemError)?;
+    let names: Vec<&str> = if args.slurm {
+        muster_slurm::NAMES.into()
+    } else {
+        old_names::names()
+    };
+    for name in &names {
+        let link = directory.join(name);
+        match fs::read_link(&link) {
+            Ok(before) if before == program => continue,
+            // One of an earlier release.
+            Ok(before) if before.file_name() == program.file_name() => {
+                fs::remove_file(&link).map_err(|source| FileError::new(&link, source))?;
+            }
+            Ok(_) | Err(_) if fs::symlink_metadata(&link).is_ok() => {
+                let error = io::Error::other("it is there already, and no link to muster");
+                return Err(FileError::new(link, error).into());
+            }
+            Ok(_) | Err(_) => {}
+        }
+        symlink(&program, &link).map_err(|source| FileError::new(&link, source))?;
+    }
+    print(&format!("{}: {}\n", directory.display(), names.join(" ")))
+}

@@ -1,0 +1,102 @@
+//! Names of other programs whose options this one takes: it does so if it is started under one of them.
+
+mod makeflow;
+
+use std::ffi::{OsStr, OsString};
+use std::path::Path;
+
+/// A name, the words that it stands for, and options that have other names here.
+struct OldName {
+    name: &'static str,
+    words: &'static [&'static str],
+    options: &'static [(&'static str, &'static str)],
+}
+
+const fn old(name: &'static str, words: &'static [&'static str]) -> OldName {
+    OldName {
+        name,
+        words,
+        options: &[],
+    }
+}
+
+const NAMES: [OldName; 15] = [
+    old("work_queue_worker", &["work_queue_worker"]),
+    old("work_queue_status", &["work_queue_status"]),
+    old("work_queue_factory", &["work_queue_factory"]),
+    old("makeflow", &["makeflow"]),
+    old("makeflow_analyze", &["makeflow_analyze"]),
+    old("makeflow_viz", &["makeflow_viz"]),
+    OldName {
+        options: &[("-o", "--debug-file")],
+        ..old("allpairs_master", &["allpairs", "--batch-type=wq"])
+    },
+    OldName {
+        options: &[("-c", "--max-local"), ("--cores", "--max-local")],
+        ..old("allpairs_multicore", &["allpairs", "--whole-names"])
+    },
+    OldName {
+        options: &[("-o", "--debug-file"), ("-B", "--bitmap")],
+        ..old("wavefront_master", &["wavefront", "--batch-type=wq"])
+    },
+    OldName {
+        options: &[
+            ("-n", "--max-local"),
+            ("--jobs", "--max-local"),
+            ("-o", "--debug-file"),
+            ("-l", "--log-file"),
+            ("-B", "--bitmap"),
+        ],
+        ..old("wavefront", &["wavefront"])
+    },
+    old("sand_compress_reads", &["sand", "compress"]),
+    old("sand_filter_master", &["sand", "filter", "--batch-type=wq"]),
+    old("sand_filter_kernel", &["sand", "filter-kernel"]),
+    OldName {
+        options: &[("-e", "--extra")],
+        ..old("sand_align_master", &["sand", "align", "--batch-type=wq"])
+    },
+    old("sand_align_kernel", &["sand", "align-kernel"]),
+];
+
+/// Returns the names.
+pub fn names() -> Vec<&'static str> {
+    NAMES.map(|old| old.name).into()
+}
+
+/// Returns the arguments of this process. If it was started under one of the names, its command comes first.
+pub fn arguments(mut words: Vec<OsString>) -> Vec<OsString> {
+    let name = words.first().and_then(|path| Path::new(path).file_name());
+    let known = NAMES
+        .iter()
+        .find(|known| name == Some(OsStr::new(known.name)));
+    if let Some(known) = known {
+        let rest = words.split_off(1);
+        words.extend(known.words.iter().map(OsString::from));
+        words.extend(
+            rest.into_iter()
+                .map(|word| rename_option(word, known.options)),
+        );
+    }
+    if words.get(1).is_some_and(|command| command == "makeflow") {
+        let rest = words.split_off(2);
+        words.extend(makeflow::expand_arguments(rest));
+    }
+    words
+}
+
+/// Gives an option its name here. Its value may follow at once.
+fn rename_option(word: OsString, options: &[(&str, &str)]) -> OsString {
+    let Some(text) = word.to_str() else {
+        return word;
+    };
+    for (old, new) in options {
+        match text.strip_prefix(old) {
+            Some("") => return new.into(),
+            Some(value) if !old.starts_with("--") => return format!("{new}={value}").into(),
+            Some(value) if value.starts_with('=') => return format!("{new}{value}").into(),
+            Some(_) | None => {}
+        }
+    }
+    word
+}

@@ -1,0 +1,54 @@
+//! Rewrites the options of Makeflow that clap cannot read.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+/// Writes options as this program reads them: `-cTYPE`, and those of a file behind `--argv`.
+pub fn expand_arguments(words: Vec<OsString>) -> Vec<OsString> {
+    let mut expanded = Vec::new();
+    let mut words = words.into_iter();
+    while let Some(word) = words.next() {
+        let text = word.to_str().unwrap_or_default();
+        let file = match text.strip_prefix("--argv") {
+            Some("") => words.next(),
+            Some(value) => value.strip_prefix('=').map(OsString::from),
+            None => None,
+        };
+        match (file, text.strip_prefix("-c")) {
+            (Some(file), _) => expanded.extend(options_of_file(&PathBuf::from(file), 0)),
+            (None, Some("")) => expanded.push("--clean".into()),
+            (None, Some(what)) => expanded.push(format!("--clean={what}").into()),
+            (None, None) => expanded.push(word),
+        }
+    }
+    expanded
+}
+
+/// Returns the options that a JSON file has. One that cannot be read is an option that does not exist.
+fn options_of_file(file: &PathBuf, depth: usize) -> Vec<OsString> {
+    let unreadable = || vec![OsString::from(format!("--argv-of-{}", file.display()))];
+    let read = fs::read(file).ok().filter(|_| depth < ARGV_DEPTH_MAX);
+    let value = read.and_then(|text| serde_json::from_slice::<Value>(&text).ok());
+    let Some(Value::Object(options)) = value else {
+        return unreadable();
+    };
+    let mut words = Vec::new();
+    for (name, value) in options {
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
+        match (name.as_str(), &value) {
+            ("argv", _) => words.extend(options_of_file(&PathBuf::from(text), depth + 1)),
+            ("MAKEFLOW", _) => words.push(text.into()),
+            (name, Value::Null) => words.push(format!("--{name}").into()),
+            (name, _) => words.push(format!("--{name}={text}").into()),
+        }
+    }
+    words
+}
+
+/// Files of options that name each other.
+const ARGV_DEPTH_MAX: usize = 8;

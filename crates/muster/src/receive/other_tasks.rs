@@ -1,0 +1,87 @@
+//! Finds out how tasks have ended whose results a wait does not get: those of other people, and
+//! those that were delivered before.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use muster_client::Client;
+use muster_proto::TaskId;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::KnownState;
+use tokio::time::sleep;
+
+use super::worse;
+use crate::args::{ReceiveArgs, describe_tasks};
+use crate::output::print;
+use crate::task_list::{TaskFilter, to_json};
+
+/// Waits until `tasks` have ended, reports their states, and returns the exit code for them.
+pub async fn await_ends(
+    client: &Client,
+    tasks: &TaskSet,
+    args: &ReceiveArgs,
+) -> Result<ExitCode, CommandError> {
+    let mut ended: BTreeMap<(bool, KnownState), TaskSet> = BTreeMap::new();
+    let mut open = tasks.clone();
+    let mut asked = tasks.clone();
+    while !asked.is_empty() {
+        let mut still_open = TaskSet::default();
+        for found in client.task_states(&asked).await? {
+            if found.state == KnownState::Open {
+                still_open.insert_range(found.range);
+            } else {
+                ended
+                    .entry((found.is_own, found.state))
+                    .or_default()
+                    .insert_range(found.range);
+            }
+        }
+        if !still_open.is_empty() {
+            sleep(POLL_INTERVAL).await;
+        }
+        still_open.extend(open.ranges().flat_map(|range| asked.absent_in(range)));
+        open = still_open;
+        let first = open.ranges().next().unwrap_or_default().0;
+        asked = open
+            .present_in((first, TaskId(first.0 + POLLED_MAX)))
+            .collect();
+    }
+    let mut exit = ExitCode::Success;
+    for ((is_own, state), tasks) in ended {
+        let (code, end) = match state {
+            KnownState::Done if is_own => continue,
+            KnownState::Done => (ExitCode::Success, "done"),
+            KnownState::Failed => (ExitCode::Failed, "failed"),
+            KnownState::Cancelled => (ExitCode::Cancelled, "cancelled"),
+            KnownState::Open | KnownState::Forgotten => (
+                ExitCode::Failed,
+                "ended, and the master no longer knows how",
+            ),
+        };
+        let why = if is_own {
+            "no result waits at the master"
+        } else {
+            "submitted by another person, so no result is taken"
+        };
+        eprintln!(
+            " {}: {end}; {why}",
+            describe_tasks(&Vec::from_iter(tasks.ranges()))
+        );
+        if args.json && !is_own {
+            let listed = TaskFilter::of(tasks.ranges().collect());
+            listed
+                .for_each(client, |record| {
+                    print(&format!("{}\n", to_json(record))).map(drop)
+                })
+                .await?;
+        }
+        exit = worse(exit, code);
+    }
+    Ok(exit)
+}
+
+/// The time between two requests for the states of open tasks.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Numbers that each of these requests covers.
+const POLLED_MAX: u64 = 10_000;

@@ -1,0 +1,273 @@
+//! Receives outcomes: brings their outputs, prints them, and tells the master.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_client::download::{TaskStreams, download, keep_unplaced};
+use muster_client::result_places::ResultPlaces;
+use muster_client::scratch::{Cleanup, Scratch, command_scratch};
+use muster_client::submitted_tasks::SubmittedTasks;
+use muster_client::{Client, TaskRange};
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::limits::RANGES_MAX;
+use muster_proto::outcome::Outcome;
+use muster_proto::task_record::TaskRecord;
+use muster_proto::task_set::TaskSet;
+use muster_proto::{MasterId, TaskId};
+use muster_report::escape::escape_control;
+use muster_report::outcome::describe_outcome;
+
+use super::selection::note_left_results;
+use super::{People, Selection, other_tasks, worse};
+use crate::args::{ReceiveArgs, describe_tasks};
+use crate::output::outcome_json;
+use crate::output::{
+    UnmatchedPatterns, describe_notes, describe_unplaced, shell_quote, stdout_error,
+};
+use crate::submitted::LastWait;
+use crate::task_list::TaskFilter;
+
+/// Receives outcomes from one master.
+pub struct Receiver<'a> {
+    args: &'a ReceiveArgs,
+    client: &'a Client,
+    /// The place where long streams are kept until they are printed.
+    scratch: Scratch,
+    /// The place where the outputs may go.
+    places: Arc<ResultPlaces>,
+    submitted: SubmittedTasks,
+    people: People,
+    /// The master, if the wait is for `all`.
+    all_of: Option<MasterId>,
+    /// The output patterns of each submit, by its first task.
+    patterns: BTreeMap<TaskId, UnmatchedPatterns>,
+    received: TaskSet,
+    /// The exit code for the received outcomes.
+    exit: ExitCode,
+}
+
+impl<'a> Receiver<'a> {
+    pub fn new(
+        args: &'a ReceiveArgs,
+        client: &'a Client,
+        selection: &Selection,
+        places: ResultPlaces,
+    ) -> Result<Receiver<'a>, CommandError> {
+        Ok(Receiver {
+            args,
+            client,
+            scratch: command_scratch(Cleanup::Remove)?,
+            places: Arc::new(places),
+            submitted: SubmittedTasks::read(selection.master)?,
+            people: selection.people,
+            all_of: selection.all_of.is_some().then_some(selection.master),
+            patterns: BTreeMap::new(),
+            received: TaskSet::default(),
+            exit: ExitCode::Success,
+        })
+    }
+
+    /// Returns the tasks whose outcomes were received.
+    pub fn received(&self) -> &TaskSet {
+        &self.received
+    }
+
+    /// Receives outcomes until every task has one and the master holds no undelivered one.
+    pub async fn receive_all(&mut self, ranges: &[TaskRange]) -> Result<ExitCode, CommandError> {
+        let (mut rest, mut left) = (ranges.to_vec(), TaskSet::default());
+        while !rest.is_empty() {
+            let watched: Vec<TaskRange> = rest.drain(..rest.len().min(RANGES_MAX)).collect();
+            let others = self.receive_ranges(&watched).await?;
+            if !others.is_empty() {
+                rest.splice(..0, watched.iter().flat_map(|it| others.absent_in(*it)));
+                left.extend(others.ranges());
+            }
+        }
+        note_left_results(self.client, &left);
+        Ok(self.exit)
+    }
+
+    /// Waits for tasks whose results do not come here, reports them, and returns their exit code.
+    pub async fn await_others(&self, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
+        let mut exit = other_tasks::await_ends(self.client, tasks, self.args).await?;
+        for (tasks, dir) in self.submitted.unplaced(self.client, tasks) {
+            let (tasks, dir) = (
+                describe_tasks(&Vec::from_iter(tasks.ranges())),
+                escape_control(dir),
+            );
+            eprintln!(" {tasks}: outputs could not be placed, and were kept in {dir}");
+            exit = ExitCode::Failed;
+        }
+        Ok(exit)
+    }
+
+    /// Prints the notes about the results, and remembers that the user has them.
+    pub fn finish(self) {
+        eprint!("{}", describe_notes(&self.places.notes()));
+        self.patterns.values().for_each(UnmatchedPatterns::warn);
+        self.submitted.note_received(self.client, &self.received);
+    }
+
+    /// Receives the outcomes of `ranges`. If the master sends some of other people, it stops and
+    /// returns these tasks.
+    async fn receive_ranges(&mut self, ranges: &[TaskRange]) -> Result<TaskSet, CommandError> {
+        'again: loop {
+            let mut watching = self.client.watch(ranges.to_vec()).await?;
+            let mut received = 0;
+            while let Some(outcomes) = watching.next().await? {
+                if outcomes.outcomes.is_empty() && outcomes.open == 0 && received == 0 {
+                    return Ok(TaskSet::default());
+                }
+                let others = self.find_tasks_of_others(&outcomes.outcomes).await?;
+                if !others.is_empty() {
+                    return Ok(others);
+                }
+                received += outcomes.outcomes.len();
+                self.receive(&outcomes.outcomes).await?;
+                // The master sends a limited number of outcomes, so only a new watch without any means the end.
+                if outcomes.open == 0 {
+                    continue 'again;
+                }
+            }
+        }
+    }
+
+    async fn find_tasks_of_others(&self, outcomes: &[Outcome]) -> Result<TaskSet, CommandError> {
+        if self.people == People::Everyone {
+            return Ok(TaskSet::default());
+        }
+        let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
+        Ok(self.client.find_unfiltered_tasks_of_others(&tasks).await?)
+    }
+
+    /// Brings the outputs of `outcomes`, prints them, and tells the master that they are delivered.
+    async fn receive(&mut self, outcomes: &[Outcome]) -> Result<(), CommandError> {
+        let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
+        self.submitted.await_records(self.client, &tasks).await?;
+        let dirs = self.output_dirs(&tasks)?;
+        let default = self.args.output_dir();
+        let output_dir = |task| dirs.get(&task).map_or(default, PathBuf::as_path).to_owned();
+        let places = &self.places;
+        let written = download(
+            self.client,
+            self.scratch.path(),
+            places,
+            outcomes,
+            output_dir,
+        )
+        .await?;
+        let kept = keep_unplaced(self.client, places).await?;
+        let mut unplaced = Vec::new();
+        places.note(|notes| unplaced.append(&mut notes.unplaced));
+        eprint!("{}", describe_unplaced(&kept));
+        if kept.first.is_some() {
+            let unplaced = unplaced
+                .iter()
+                .filter_map(|result| self.client.identify(result.task));
+            self.submitted.note_unplaced(unplaced.collect(), &kept.dir);
+            self.note_exit(ExitCode::Failed);
+        }
+        let commands = self.commands_of(outcomes).await?;
+        for (outcome, written) in outcomes.iter().zip(written) {
+            if outcome.is_cancelled() {
+                self.note_exit(ExitCode::Cancelled);
+            } else if !outcome.is_done() {
+                self.note_exit(ExitCode::Failed);
+            }
+            if let Some((submit, described)) = self.submitted.description(self.client, outcome.task)
+            {
+                let unmatched = self
+                    .patterns
+                    .entry(submit)
+                    .or_insert_with(|| UnmatchedPatterns::new(&described.patterns));
+                unmatched.add(outcome, &written);
+            }
+            let command = commands.get(&outcome.task).map(String::as_str);
+            self.print(outcome, written, command)
+                .map_err(stdout_error)?;
+            self.received.insert(outcome.task);
+        }
+        Ok(self.client.mark_delivered(&tasks).await?)
+    }
+
+    /// Returns the output directories that were given to `submit`, unless this command has one.
+    fn output_dirs(&mut self, tasks: &[TaskId]) -> Result<BTreeMap<TaskId, PathBuf>, CommandError> {
+        let mut dirs = BTreeMap::new();
+        if self.args.output_dir.is_none() {
+            for task in tasks {
+                let dir = self.submitted.output_dir(self.client, *task)?;
+                dirs.extend(dir.map(|dir| (*task, dir)));
+            }
+        }
+        Ok(dirs)
+    }
+
+    /// Notes an outcome that is no success. A wait for `all` leaves that for the next one before
+    /// the outcome is delivered, because it may be killed or time out.
+    fn note_exit(&mut self, exit: ExitCode) {
+        let exit = worse(self.exit, exit);
+        if std::mem::replace(&mut self.exit, exit) != exit
+            && let Some(master) = self.all_of
+        {
+            LastWait {
+                exit,
+                is_complete: false,
+            }
+            .write(master);
+        }
+    }
+
+    /// Returns the command lines of tasks, if they are printed. A master of an earlier release does not tell them.
+    async fn commands_of(
+        &self,
+        outcomes: &[Outcome],
+    ) -> Result<BTreeMap<TaskId, String>, CommandError> {
+        let mut commands = BTreeMap::new();
+        let named = outcomes.iter();
+        let named = named.filter(|outcome| self.args.json || !outcome.is_done());
+        let tasks = named.map(|outcome| outcome.task);
+        let Some((first, last)) = tasks.clone().min().zip(tasks.max()) else {
+            return Ok(commands);
+        };
+        let add = |record: &TaskRecord| {
+            commands.insert(record.task, shell_quote(&record.command));
+            Ok(())
+        };
+        let listed = TaskFilter::of(vec![(first, last)]);
+        match listed.for_each(self.client, add).await {
+            Err(error) if error.exit_code() != ExitCode::VersionMismatch => Err(error),
+            Ok(()) | Err(_) => Ok(commands),
+        }
+    }
+
+    fn print(
+        &self,
+        outcome: &Outcome,
+        written: TaskStreams,
+        command: Option<&str>,
+    ) -> io::Result<()> {
+        let mut out = io::stdout().lock();
+        if self.args.json {
+            return writeln!(out, "{}", outcome_json(outcome, &written, command)?);
+        }
+        written.stdout.write_to(&mut out)?;
+        out.flush()?;
+        let mut err = io::stderr().lock();
+        written.stderr.write_to(&mut err)?;
+        if !outcome.is_done() {
+            let site = escape_control(&outcome.site);
+            let at = if site.is_empty() { "" } else { " at " };
+            let command = command.map(|command| format!(": {}", escape_control(command)));
+            writeln!(
+                err,
+                " {} {}{at}{site}{}",
+                outcome.task,
+                describe_outcome(outcome),
+                command.unwrap_or_default()
+            )?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,167 @@
+//! Finds the tasks that a wait answers for, and those whose results it takes.
+
+use muster_client::submitted_tasks::SubmitHistory;
+use muster_client::{Client, TaskRange};
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::limits::TASK_NUMBER_MAX;
+use muster_proto::task_record::TaskRecord;
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::{KnownState, StateRange};
+use muster_proto::{MasterId, Role, TaskId};
+
+use crate::args::{BadSelector, TaskSelector, describe_tasks, existing_tasks};
+use crate::task_list::TaskFilter;
+
+/// The people whose results a wait takes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum People {
+    #[default]
+    Caller,
+    Everyone,
+}
+
+impl People {
+    /// Whether one of them has submitted these tasks.
+    pub fn include(self, tasks: &StateRange) -> bool {
+        tasks.is_own || self == People::Everyone
+    }
+}
+
+/// The tasks of a wait.
+#[derive(Debug, Default)]
+pub struct Selection {
+    pub(super) master: MasterId,
+    pub(super) people: People,
+    /// The tasks whose results it takes.
+    pub(super) watched: Vec<TaskRange>,
+    /// The tasks that must have succeeded, besides those whose results come.
+    pub(super) awaited: TaskSet,
+    /// The name of the master, if the selection is `all`.
+    pub(super) all_of: Option<String>,
+    /// Tasks with undelivered results that may belong to the selected category.
+    uncategorized: TaskSet,
+    /// Tasks of the selected category that the master has lost.
+    lost: TaskSet,
+}
+
+impl Selection {
+    /// Selects tasks that this command has submitted.
+    pub fn submitted(master: MasterId, ranges: Vec<TaskRange>) -> Selection {
+        Selection {
+            master,
+            awaited: ranges.iter().copied().collect(),
+            watched: ranges,
+            ..Selection::default()
+        }
+    }
+
+    /// Finds the tasks that `text`, parsed as `filter`, selects at the master `name`.
+    pub async fn find(
+        client: &Client,
+        (text, filter): (&str, &TaskFilter),
+        name: &str,
+        people: People,
+    ) -> Result<Selection, CommandError> {
+        let numbering = client.numbering().await?;
+        let mut selection = Selection {
+            master: numbering.master,
+            people,
+            ..Selection::default()
+        };
+        if let Some(category) = filter.category() {
+            selection.lost = SubmitHistory::read(name, &numbering)?.lost_of_category(category);
+            selection.add_category(client, category, people).await?;
+        } else if filter.is_by_state() {
+            selection.awaited.extend(filter.ranges(client).await?);
+        } else {
+            selection.awaited = existing_tasks(text, name, &numbering)?;
+        }
+        let states = client.durable_states(&selection.awaited).await?;
+        let pending = states.as_deref().map(|states| pending_of(states, people));
+        if matches!(TaskSelector::parse(text), Ok(TaskSelector::All)) {
+            note_results_of_others(client, &states.unwrap_or_default(), people);
+            let last = match people {
+                People::Caller => u64::MAX,
+                People::Everyone => TASK_NUMBER_MAX,
+            };
+            selection.watched = vec![(TaskId(1), TaskId(last))];
+            selection.awaited = pending.unwrap_or_default();
+            selection.all_of = Some(name.to_owned());
+        } else if client.user().role.may_submit() {
+            selection.watched = pending
+                .as_ref()
+                .unwrap_or(&selection.awaited)
+                .ranges()
+                .collect();
+        }
+        client.rely_on(&selection.awaited);
+        Ok(selection)
+    }
+
+    /// Reports the tasks of a category that could not be selected. Returns the exit code.
+    pub(super) fn report_missing(&self) -> ExitCode {
+        let mut exit = ExitCode::Success;
+        if !self.uncategorized.is_empty() {
+            let tasks = describe_tasks(&Vec::from_iter(self.uncategorized.ranges()));
+            eprintln!(
+                " the event log has dropped the category of {tasks}: wait for these numbers, or for all"
+            );
+            exit = ExitCode::Failed;
+        }
+        if !self.lost.is_empty() {
+            let tasks = self.lost.ranges().collect();
+            eprintln!(" {}", BadSelector::Lost { tasks });
+            exit = ExitCode::Failed;
+        }
+        exit
+    }
+
+    async fn add_category(
+        &mut self,
+        client: &Client,
+        name: &str,
+        people: People,
+    ) -> Result<(), CommandError> {
+        let mut partial = TaskSet::default();
+        let add = |record: &TaskRecord| {
+            if record.is_partial {
+                partial.insert(record.task);
+            } else if record.category == name {
+                self.awaited.insert(record.task);
+            }
+            Ok(())
+        };
+        TaskFilter::of(vec![(TaskId(1), TaskId(u64::MAX))])
+            .for_each(client, add)
+            .await?;
+        self.uncategorized = pending_of(&client.task_states(&partial).await?, people);
+        if self.awaited.is_empty() && self.uncategorized.is_empty() && self.lost.is_empty() {
+            let name = name.to_owned();
+            return Err(BadSelector::NoCategory { name }.into());
+        }
+        Ok(())
+    }
+}
+
+/// Returns the tasks of `people` whose results are still to be taken.
+fn pending_of(states: &[StateRange], people: People) -> TaskSet {
+    let theirs = states.iter().filter(|found| people.include(found));
+    let pending = theirs.filter(|found| found.is_undelivered || found.state == KnownState::Open);
+    pending.map(|found| found.range).collect()
+}
+
+/// Tells an owner which results stay at the master for other people.
+pub fn note_results_of_others(client: &Client, states: &[StateRange], people: People) {
+    let left = states
+        .iter()
+        .filter(|found| found.is_undelivered && !people.include(found));
+    note_left_results(client, &left.map(|found| found.range).collect());
+}
+
+/// Tells an owner that the results of these tasks stay at the master.
+pub(super) fn note_left_results(client: &Client, left: &TaskSet) {
+    if !left.is_empty() && client.user().role == Role::User {
+        let tasks = describe_tasks(&Vec::from_iter(left.ranges()));
+        eprintln!(" other people's results stay at the master ({tasks}); --everyone takes them");
+    }
+}

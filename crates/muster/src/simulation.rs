@@ -1,0 +1,22 @@
+//! Finds and simulates scenarios, for `sim` and `report --predicted`.
+
+mod error;
+mod scenario_source;
+mod simulate;
+
+use muster_proto::diagnostic::CommandError;
+use muster_sim::run::RunReport;
+
+pub use error::SimError;
+pub use scenario_source::{ScenarioSource, shipped_scenario};
+pub use simulate::{measured, simulate_scenario};
+
+/// Simulates a scenario, given by its name or path, with the seed 0.
+///
+/// # Errors
+/// There is no such scenario, or it is invalid.
+pub fn predict(scenario: &str) -> Result<RunReport, CommandError> {
+    let source = ScenarioSource::find(scenario)?;
+    let scenario = source.scenario(&[])?;
+    Ok(simulate_scenario(&source.name, &scenario, 0, &[], false))
+}

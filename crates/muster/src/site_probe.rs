@@ -1,0 +1,55 @@
+//! Runs an empty task at a site, to test the site or to fill its cache.
+
+use std::env;
+use std::process::Command;
+
+use muster_client::FileError;
+use muster_proto::diagnostic::CommandError;
+
+use crate::args::MasterAddressArgs;
+
+/// Runs a task at a site. Returns why it has not run there.
+pub fn probe_site(
+    site: &str,
+    inputs: &[String],
+    master: &MasterAddressArgs,
+) -> Result<Result<String, String>, CommandError> {
+    let failed = |source| FileError::new("muster submit", source);
+    let mut submit = Command::new(env::current_exe().map_err(failed)?);
+    submit.arg("submit").args(master.words()?);
+    submit.args([
+        "--algorithm",
+        "hosts",
+        "--prefer",
+        site,
+        "--wait",
+        "--timeout",
+        TIMEOUT,
+    ]);
+    submit.args(inputs.iter().map(|input| format!("--input={input}")));
+    let ran = submit
+        .args(["--json", "--", "true"])
+        .output()
+        .map_err(failed)?;
+    let text = String::from_utf8_lossy(&ran.stdout);
+    let outcome = text
+        .lines()
+        .last()
+        .and_then(|line| serde_json::from_str(line).ok());
+    let outcome: serde_json::Value = outcome.unwrap_or_default();
+    let word = |name: &str| outcome[name].as_str().unwrap_or_default().to_owned();
+    Ok(match (ran.status.success(), word("site") == site) {
+        (true, true) => Ok(word("worker")),
+        (true, false) => Err("it has no free worker".to_owned()),
+        (false, _) => {
+            let text = String::from_utf8_lossy(&ran.stderr);
+            Err(match text.lines().last() {
+                Some(line) => line.trim_start_matches("muster: ").to_owned(),
+                None => "no worker there has run the task in time".to_owned(),
+            })
+        }
+    })
+}
+
+/// How long a site has to run the task.
+const TIMEOUT: &str = "10m";

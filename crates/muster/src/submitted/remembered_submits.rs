@@ -1,0 +1,148 @@
+//! Remembers the arguments of each `muster submit`, so that `muster retry` can submit some of its tasks again.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufRead, BufReader, Write};
+use std::path::{Path, PathBuf};
+
+use muster_client::dirs;
+use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::{TaskId, os_text};
+use serde::{Deserialize, Serialize};
+
+use super::TaskRows;
+
+/// The submits to one master from here.
+pub struct RememberedSubmits(Option<PathBuf>);
+
+/// A line of the file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Line {
+    Submit(RememberedSubmit),
+    /// Tasks that were submitted again.
+    Retried(Vec<u64>),
+}
+
+/// A submit. Its texts are encoded by [`os_text`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RememberedSubmit {
+    /// The directory in which it was typed.
+    pub directory: String,
+    /// The arguments of `muster submit`.
+    pub arguments: Vec<String>,
+    /// Consecutive tasks that are consecutive rows of the ensemble: first task, first row, count.
+    runs: Vec<(u64, u64, u64)>,
+    /// Its last task; none if a release without incarnations has submitted it.
+    #[serde(default)]
+    last: Option<TaskIdentity>,
+}
+
+impl RememberedSubmit {
+    /// Returns the row of a task, counted from 0, if the submit had it.
+    pub fn row(&self, task: TaskId) -> Option<u64> {
+        let holds =
+            |(first, _, count): &&(u64, u64, u64)| (*first..first + count).contains(&task.0);
+        let (first, row, _) = self.runs.iter().find(holds)?;
+        Some(row + task.0 - first)
+    }
+}
+
+impl RememberedSubmits {
+    /// Opens those of the master `name`.
+    pub fn of_master(name: &str) -> RememberedSubmits {
+        let name = format!("{}.submits", name.replace('/', "_"));
+        let file = |state: PathBuf| state.join("submitted").join(name);
+        RememberedSubmits(dirs::state().ok().map(file))
+    }
+
+    /// Remembers a submit of the tasks `rows` with its arguments. `row_of` returns the row of the ensemble at a place of those
+    /// that were selected.
+    ///
+    /// # Errors
+    /// The disk.
+    pub fn add(
+        &self,
+        arguments: Vec<String>,
+        rows: &TaskRows,
+        last: Option<TaskIdentity>,
+        row_of: impl Fn(u64) -> u64,
+    ) -> io::Result<()> {
+        let directory = env::current_dir()?;
+        let mut runs: Vec<(u64, u64, u64)> = Vec::new();
+        for (first, at, count) in rows.runs() {
+            for n in 0..count {
+                let (task, row) = (first + n, row_of(at + n));
+                match runs.last_mut() {
+                    Some((first, from, count))
+                        if *first + *count == task && *from + *count == row =>
+                    {
+                        *count += 1;
+                    }
+                    Some(_) | None => runs.push((task, row, 1)),
+                }
+            }
+        }
+        let submit = RememberedSubmit {
+            directory: os_text::encode(directory.as_os_str().as_encoded_bytes()).into_owned(),
+            arguments,
+            runs,
+            last,
+        };
+        // A master that counts from 1 is a new one.
+        let is_first = rows
+            .ranges()
+            .first()
+            .is_some_and(|(first, _)| *first == TaskId(1));
+        if let Some(path) = self.0.as_ref().filter(|_| is_first) {
+            fs::remove_file(path).ok();
+        }
+        self.write(&Line::Submit(submit))
+    }
+
+    /// Notes that tasks were submitted again.
+    ///
+    /// # Errors
+    /// The disk.
+    pub fn add_retried(&self, tasks: impl Iterator<Item = TaskId>) -> io::Result<()> {
+        self.write(&Line::Retried(tasks.map(|task| task.0).collect()))
+    }
+
+    fn write(&self, line: &Line) -> io::Result<()> {
+        let Some(path) = &self.0 else {
+            return Ok(());
+        };
+        dirs::create_private(path.parent().unwrap_or(Path::new(".")))?;
+        let mut file = OpenOptions::new().create(true).append(true).open(path)?;
+        let line = serde_json::to_string(line).map_err(io::Error::other)?;
+        writeln!(file, "{line}")
+    }
+
+    /// Returns the submits that the master has, and the tasks that they submitted again.
+    pub fn read(&self, numbering: &Numbering) -> (Vec<RememberedSubmit>, BTreeSet<TaskId>) {
+        let (mut submits, mut retried) = (Vec::new(), BTreeSet::new());
+        let file = self.0.as_ref().and_then(|path| File::open(path).ok());
+        let lines = file
+            .into_iter()
+            .flat_map(|file| BufReader::new(file).lines());
+        // A line of retried tasks follows the submit that runs them again.
+        let mut is_kept = true;
+        for line in lines.map_while(Result::ok) {
+            match serde_json::from_str(&line) {
+                Ok(Line::Submit(submit)) => {
+                    let mut firsts = submit.runs.iter().map(|(first, ..)| TaskId(*first));
+                    is_kept = firsts.all(|first| numbering.is_issued(first))
+                        && submit.last.is_none_or(|last| numbering.contains(last));
+                    submits.extend(is_kept.then_some(submit));
+                }
+                Ok(Line::Retried(tasks)) => {
+                    retried.extend(tasks.into_iter().filter(|_| is_kept).map(TaskId));
+                }
+                // Cut by a crash, or of a later release.
+                Err(_) => {}
+            }
+        }
+        (submits, retried)
+    }
+}

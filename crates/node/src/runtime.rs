@@ -1,0 +1,55 @@
+//! The async runtime of a command, and the signals that interrupt it.
+
+use std::io;
+
+use muster_proto::diagnostic::Diagnostic;
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Creates a runtime on the calling thread.
+///
+/// # Errors
+/// The system refuses.
+pub fn runtime() -> Result<Runtime, SystemError> {
+    let mut builder = Builder::new_current_thread();
+    builder.enable_all().build().map_err(SystemError)
+}
+
+/// Receives SIGINT and SIGTERM. SIGHUP keeps its default action, so that `nohup` works.
+#[derive(Debug)]
+pub struct Interrupt {
+    interrupt: Signal,
+    terminate: Signal,
+}
+
+impl Interrupt {
+    /// Registers the handlers: from now on these signals no longer end the process.
+    ///
+    /// # Errors
+    /// The system refuses.
+    pub fn listen() -> Result<Interrupt, SystemError> {
+        Ok(Interrupt {
+            interrupt: signal(SignalKind::interrupt()).map_err(SystemError)?,
+            terminate: signal(SignalKind::terminate()).map_err(SystemError)?,
+        })
+    }
+
+    /// Waits for the next signal. Cancel safe.
+    pub async fn received(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+        }
+    }
+}
+
+/// The system does not provide what a command needs to run: threads, signals, sockets.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot start: {0}")]
+pub struct SystemError(#[source] pub io::Error);
+
+impl Diagnostic for SystemError {
+    fn code(&self) -> &'static str {
+        "MU0107"
+    }
+}

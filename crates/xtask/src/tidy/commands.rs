@@ -1,0 +1,85 @@
+//! Finds commands of the command line that are imported by anything but `main.rs`.
+
+use super::{File, Finding};
+
+const SOURCES: &str = "crates/muster/src/";
+
+/// Reports each path that leads into `commands` from outside a command's own module.
+pub fn check(file: &File) -> Vec<Finding> {
+    let path = file.path.strip_prefix(SOURCES).unwrap_or_default();
+    if !path.ends_with(".rs") || path == "main.rs" {
+        return Vec::new();
+    }
+    // This many `super::` lead from the file to the module `commands`.
+    let depth = path
+        .strip_prefix("commands/")
+        .map(|below| below.split('/').count());
+    let mut findings = Vec::new();
+    // The lines that close the open inline modules, as rustfmt indents them.
+    let mut module_ends: Vec<String> = Vec::new();
+    for (number, line) in file.lines() {
+        let code = line.trim_start();
+        if code.starts_with("//") {
+            continue;
+        }
+        if code.ends_with('{') && code.split(' ').take(2).any(|word| word == "mod") {
+            module_ends.push(line.replace(code, "}"));
+        } else if module_ends.last().is_some_and(|end| end == line) {
+            module_ends.pop();
+        }
+        let leaves_command =
+            depth.is_some_and(|depth| code.contains(&"super::".repeat(depth + module_ends.len())));
+        if leaves_command || names_commands(code) || path == "commands.rs" && code.contains("use ")
+        {
+            let what = "only main.rs imports a command: move what is shared out of commands/.";
+            findings.push(Finding::at(file, number, what));
+        }
+    }
+    findings
+}
+
+/// Returns whether a line has a path through the module `commands`.
+fn names_commands(code: &str) -> bool {
+    let is_in_path = |c: char| c.is_alphanumeric() || "_:".contains(c);
+    code.split(|c| !is_in_path(c)).any(|path| {
+        path.starts_with("commands::") || path.split("::").skip(1).any(|part| part == "commands")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_import_of_another_command_is_found() {
+        for (path, text, count) in [
+            ("commands/submit.rs", "use super::wait::receive;", 1),
+            ("commands/submit.rs", "let port = super::foreman::PORT;", 1),
+            ("commands/submit.rs", "use crate::commands::wait;", 1),
+            (
+                "commands/submit.rs",
+                "use crate::{args, commands::wait};",
+                1,
+            ),
+            ("commands/run/tally.rs", "use super::super::wait;", 1),
+            (
+                "commands/run.rs",
+                "mod tests {\n    use super::super::wait;\n}",
+                1,
+            ),
+            ("commands/run.rs", "mod tests {\n}\nuse super::wait;", 1),
+            ("output/print.rs", "pub use crate::commands::run::Tally;", 1),
+            ("commands.rs", "pub use run::Tally;", 1),
+            ("commands/run/tally.rs", "use super::progress::Progress;", 0),
+            ("commands/run.rs", "mod tests {\n    use super::*;\n}", 0),
+            ("commands/run.rs", "let commands = subcommands::all();", 0),
+            ("main.rs", "use commands::run;", 0),
+        ] {
+            let file = File {
+                path: format!("{SOURCES}{path}"),
+                text: text.to_owned(),
+            };
+            assert_eq!(check(&file).len(), count, "{path}: {text}");
+        }
+    }
+}
