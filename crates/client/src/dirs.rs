@@ -1,13 +1,12 @@
 //! The user's directories, by the XDG rules.
 
 use std::env;
-use std::fs::{self, DirBuilder};
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 
 use muster_proto::diagnostic::Diagnostic;
 use muster_store::DiskHashCache;
+pub use muster_store::create_private;
 
 /// Returns the directory of the user's personal authority: `MUSTER_KEYS`, or `muster` in the configuration directory.
 ///
@@ -29,14 +28,6 @@ pub fn state() -> Result<PathBuf, NoHome> {
         Some(state) => Ok(state),
         None => Ok(base("XDG_STATE_HOME", ".local/state")?.join("muster")),
     }
-}
-
-/// Creates a directory that only its owner can read, unless it exists. Command lines may hold secrets.
-///
-/// # Errors
-/// It cannot be created.
-pub fn create_private(dir: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Opens the cache of digests of large files. Without a state directory, nothing is cached.

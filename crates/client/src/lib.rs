@@ -18,7 +18,6 @@ pub mod download;
 pub mod embedded;
 mod embedded_master;
 pub mod ensemble;
-mod file_error;
 pub mod find_master;
 pub mod in_place;
 pub mod left_results;
@@ -43,7 +42,7 @@ pub use client::{
     TaskRange, taken_check_interval, to_ranges,
 };
 pub use embedded_master::{EmbeddedMaster, EmbeddedMasterOptions};
-pub use file_error::FileError;
 pub use master_use::MasterUse;
+pub use muster_store::FileError;
 pub use stream_contents::StreamContents;
 pub use user_credentials::{issue_user_credentials, user_credentials};

@@ -16,7 +16,7 @@ use muster_client::FileError;
 use muster_node::runtime::SystemError;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_report::escape::escape_control;
+use muster_proto::escape::escape_control;
 use muster_workflow::pairs::{PairBlock, Pairs, cells};
 
 use crate::jobs::{BlockEvent, Blocks, Calls, Job, JobEnd, JobFile};
@@ -297,7 +297,7 @@ impl Run<'_> {
         ];
         let words: Vec<String> = words
             .iter()
-            .map(|word| muster_pool::systems::quote(word))
+            .map(|word| muster_proto::shell::quote(word))
             .collect();
         let command = format!("./muster allpairs {}", words.join(" "));
         Job::of_block(command, inputs, "allpairs")

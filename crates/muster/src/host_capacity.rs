@@ -3,11 +3,10 @@
 use std::path::PathBuf;
 
 use muster_client::embedded::FederationPlan;
+use muster_node::host;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_report::amounts::counted;
-
-use crate::host;
 
 /// The resources that this host has for workers.
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use crate::systems::quote;
+use muster_proto::shell::quote;
+
 use crate::{Definition, Job};
 
 /// Names and files of a job, as its host sees them.

@@ -222,15 +222,6 @@ impl BatchSystem {
     }
 }
 
-/// Quotes a word for a shell.
-pub fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./=:,+@%".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    }
-}
-
 /// Whether a user's options have one of these.
 fn has_option(options: &[String], names: &[&str]) -> bool {
     let is_one = |option: &String| {

@@ -14,7 +14,6 @@
 pub mod amounts;
 pub mod charts;
 pub mod csv;
-pub mod escape;
 pub mod history;
 pub mod live;
 pub mod markup;
@@ -26,3 +25,5 @@ pub mod table;
 pub mod text_table;
 pub mod timeline;
 pub mod validation;
+
+pub use muster_proto::escape;

@@ -1,10 +1,14 @@
 //! What the commands need of this host: its name, its user, its local time, and names that are no UTF-8.
 
-use std::ffi::{CStr, CString, OsStr, OsString};
-use std::mem;
+use std::ffi::{CStr, OsStr, OsString};
 use std::os::unix::ffi::OsStringExt;
 
 use anyhow::{Context as _, Result};
+use jiff::civil::DateTime;
+use jiff::fmt::strtime;
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
+use muster_node::host::local_now;
 use muster_proto::os_text;
 use muster_transport::clock::wall_ms;
 
@@ -48,38 +52,36 @@ pub fn now_s() -> u64 {
 
 /// Returns a local time such as `2026-01-31T23:59:00`.
 pub fn format_date(at_s: u64) -> String {
-    let time = local_time(at_s);
-    format!(
-        "{}-{:02}-{:02}T{:02}:{:02}:{:02}",
-        time.tm_year + 1900,
-        time.tm_mon + 1,
-        time.tm_mday,
-        time.tm_hour,
-        time.tm_min,
-        time.tm_sec
-    )
+    let time = Timestamp::from_second(at_s.cast_signed()).unwrap_or(Timestamp::MAX);
+    let time = time.to_zoned_datetime(TimeZone::system());
+    time.strftime("%FT%T").to_string()
 }
 
 /// Reads a local time: a date, a time of today, both, `today`, `now`, or such as `now-2hours`.
 pub fn parse_date(text: &str) -> Result<u64> {
-    let found = match text.strip_prefix("now") {
-        Some("") => Some(now_s()),
-        Some(offset) => parse_offset(offset).map(|offset| now_s().saturating_add_signed(offset)),
-        None if matches!(text, "today" | "midnight") => parse_with("0:0", c"%H:%M"),
-        None => [
-            c"%FT%T",
-            c"%FT%R",
-            c"%F",
-            c"%T",
-            c"%R",
-            c"%m/%d/%y",
-            c"%m/%d",
-        ]
-        .iter()
-        .find_map(|format| parse_with(text, format)),
-    };
+    let found = parse_date_at(text, &local_now());
     found.context("give YYYY-MM-DD[THH:MM[:SS]], HH:MM, today, or such as now-2hours")
 }
+
+/// Returns seconds since 1970. Earlier times count as 0.
+fn parse_date_at(text: &str, now: &ZonedDateTime) -> Option<u64> {
+    let at_s = match text.strip_prefix("now") {
+        Some("") => now.timestamp().as_second(),
+        Some(offset) => now
+            .timestamp()
+            .as_second()
+            .saturating_add(parse_offset(offset)?),
+        None if matches!(text, "today" | "midnight") => parse_with("0:0", "%H:%M", now)?,
+        None => FORMATS
+            .iter()
+            .find_map(|format| parse_with(text, format, now))?,
+    };
+    Some(at_s.try_into().unwrap_or(0))
+}
+
+const FORMATS: [&str; 7] = [
+    "%FT%T", "%FT%H:%M", "%F", "%T", "%H:%M", "%m/%d/%y", "%m/%d",
+];
 
 fn parse_offset(text: &str) -> Option<i64> {
     let number = text.trim_end_matches(char::is_alphabetic);
@@ -96,29 +98,19 @@ fn parse_offset(text: &str) -> Option<i64> {
     number.parse::<i64>().ok()?.checked_mul(*unit_s)
 }
 
-fn parse_with(text: &str, format: &CStr) -> Option<u64> {
-    let text = CString::new(text).ok()?;
-    let mut time = libc::tm {
-        tm_hour: 0,
-        tm_min: 0,
-        tm_sec: 0,
-        tm_isdst: -1,
-        ..local_time(now_s())
-    };
-    // SAFETY: both texts end with NUL, and the result points into the first.
-    unsafe {
-        let rest = libc::strptime(text.as_ptr(), format.as_ptr(), &mut time).as_ref()?;
-        (*rest == 0).then(|| libc::mktime(&mut time).try_into().unwrap_or(0))
-    }
-}
-
-fn local_time(at_s: u64) -> libc::tm {
-    // SAFETY: zeros are a valid `tm`.
-    unsafe {
-        let mut time = mem::zeroed();
-        libc::localtime_r(&at_s.cast_signed(), &mut time);
-        time
-    }
+/// Reads a time in one format. The date defaults to that of `now`, the time to midnight.
+fn parse_with(text: &str, format: &str, now: &ZonedDateTime) -> Option<i64> {
+    let parts = strtime::parse(format, text).ok()?;
+    let time = DateTime::new(
+        parts.year().unwrap_or(now.year()),
+        parts.month().unwrap_or(now.month()),
+        parts.day().unwrap_or(now.day()),
+        parts.hour().unwrap_or(0),
+        parts.minute().unwrap_or(0),
+        parts.second().unwrap_or(0),
+        0,
+    );
+    Some(now.time_zone().to_timestamp(time.ok()?).ok()?.as_second())
 }
 
 #[cfg(test)]
@@ -133,10 +125,36 @@ mod tests {
         ] {
             assert_eq!(format_date(parse_date(text).unwrap()), printed);
         }
-        assert_eq!(
-            ["-2hour", "+30", "-1x"].map(parse_offset),
-            [Some(-7_200), Some(30), None]
-        );
-        assert!(parse_date("2026-01-31 or so").is_err());
+    }
+
+    #[test]
+    fn dates_are_local_times_with_daylight_saving() {
+        let utc = |text: &str| text.parse::<Timestamp>().unwrap();
+        let new_york = TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").unwrap();
+        // Noon of the day on which daylight saving begins.
+        let now = utc("2027-03-14T16:00Z").to_zoned_datetime(new_york);
+        for (text, wanted) in [
+            ("now", "2027-03-14T16:00Z"),
+            ("now-2hour", "2027-03-14T14:00Z"),
+            ("now+30", "2027-03-14T16:00:30Z"),
+            ("now-1days", "2027-03-13T16:00Z"),
+            ("today", "2027-03-14T05:00Z"),
+            ("midnight", "2027-03-14T05:00Z"),
+            ("1:05", "2027-03-14T06:05Z"),
+            ("02:30", "2027-03-14T07:30Z"),
+            ("08:00:09", "2027-03-14T12:00:09Z"),
+            ("2027-1-5", "2027-01-05T05:00Z"),
+            ("2027-07-01T08:00", "2027-07-01T12:00Z"),
+            ("2027-11-07T01:30:00", "2027-11-07T05:30Z"),
+            ("7/4", "2027-07-04T04:00Z"),
+            ("12/25/26", "2026-12-25T05:00Z"),
+            ("1969-01-01", "1970-01-01T00:00Z"),
+        ] {
+            let wanted = utc(wanted).as_second().cast_unsigned();
+            assert_eq!(parse_date_at(text, &now), Some(wanted), "{text}");
+        }
+        for text in ["", "now-1x", "2026-01-31 or so", "25:00", "13/1"] {
+            assert_eq!(parse_date_at(text, &now), None, "{text}");
+        }
     }
 }

@@ -28,20 +28,15 @@ mod srun;
 mod table;
 mod values;
 
-use std::env;
 use std::ffi::OsString;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Result, bail};
 use clap::Parser;
 use clap::error::{ContextKind, ErrorKind};
-use muster_report::escape::escape_lines;
+pub use muster_node::host::SLURM_COMMANDS as NAMES;
+use muster_proto::escape::escape_lines;
 
-/// The commands of Slurm that this program is when it is started under their names.
-pub const NAMES: [&str; 9] = [
-    "sbatch", "squeue", "scancel", "sacct", "srun", "sinfo", "scontrol", "sacctmgr", "sshare",
-];
 /// The argument behind which the program names one of these commands to itself.
 const INTERNAL: &str = "__slurm";
 
@@ -57,29 +52,6 @@ pub fn run(mut words: Vec<OsString>) -> Option<u8> {
     }
     let words: Vec<String> = words.iter().map(host::text_of).collect();
     Some(dispatch(&name, &words).unwrap_or_else(|error| report(&name, &error)))
-}
-
-/// Returns the program to start for a command of a batch system. For those of Slurm, links to Muster in the search path are skipped.
-///
-/// # Errors
-/// There is no other.
-pub fn real_program(name: &str, search_path: Option<&str>) -> io::Result<PathBuf> {
-    if !NAMES.contains(&name) {
-        return Ok(name.into());
-    }
-    let search_path = search_path
-        .map(OsString::from)
-        .or_else(|| env::var_os("PATH"))
-        .unwrap_or_default();
-    let own = env::current_exe()?;
-    let is_real = |path: &PathBuf| {
-        path.canonicalize()
-            .is_ok_and(|found| found != own && !found.ends_with("muster"))
-    };
-    let found = env::split_paths(&search_path)
-        .map(|dir| dir.join(name))
-        .find(is_real);
-    found.ok_or_else(|| io::Error::from_raw_os_error(libc::ENOENT))
 }
 
 fn dispatch(name: &str, words: &[String]) -> Result<u8> {

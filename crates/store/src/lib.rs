@@ -11,17 +11,21 @@ pub mod content;
 mod dirfd;
 mod disk;
 mod disk_hash_cache;
+mod file_error;
 mod host_share;
 pub mod journal;
 pub mod lock;
+mod private_dir;
 
 pub use content::{
     CheckoutMode, ContentError, ContentStore, FileUse, HashCache, Stamp, StoredFile, Writer,
 };
 pub use disk::forgo_durability;
 pub use disk_hash_cache::DiskHashCache;
+pub use file_error::FileError;
 pub use host_share::{FetchClaim, HostShare, ShareResult, StoreOwner};
 pub use journal::{
     CompactedRecords, Compaction, Journal, JournalError, Limits, Recovery, Report, Torn,
 };
 pub use lock::{DirLock, LockError, LockHolder};
+pub use private_dir::create_private;

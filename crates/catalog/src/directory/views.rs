@@ -99,59 +99,6 @@ fn matches(pattern: &Pattern, name: &str) -> bool {
     match pattern {
         Pattern::All => true,
         Pattern::Prefix(prefix) => name.starts_with(prefix),
-        Pattern::Glob(glob) => glob_matches(glob, name),
-    }
-}
-
-/// Returns whether `name` matches `glob` entirely. Costs at most the product of their lengths, because only the last
-/// star is extended.
-fn glob_matches(glob: &str, name: &str) -> bool {
-    let (glob, name): (Vec<char>, Vec<char>) = (glob.chars().collect(), name.chars().collect());
-    let (mut g, mut n) = (0, 0);
-    // The position of the last star, and the end of the text that it covers.
-    let mut star: Option<(usize, usize)> = None;
-    while n < name.len() {
-        match glob.get(g) {
-            Some('*') => {
-                star = Some((g, n));
-                g += 1;
-            }
-            Some(c) if *c == '?' || *c == name[n] => {
-                g += 1;
-                n += 1;
-            }
-            Some(_) | None => {
-                let Some((at, upto)) = star else {
-                    return false;
-                };
-                star = Some((at, upto + 1));
-                g = at + 1;
-                n = upto + 1;
-            }
-        }
-    }
-    glob[g..].iter().all(|c| *c == '*')
-}
-
-#[cfg(test)]
-mod tests {
-    use super::glob_matches;
-
-    #[test]
-    fn a_star_is_any_text_and_a_question_mark_is_one_character() {
-        for (glob, name, wanted) in [
-            ("*", "", true),
-            ("", "", true),
-            ("", "a", false),
-            ("a*b", "a-x-b", true),
-            ("a*b", "a-x-bc", false),
-            ("*fold*", "my-folding-2", true),
-            ("p?", "p1", true),
-            ("p?", "p", false),
-            ("*a*a*a*b", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", false),
-            ("a**", "a", true),
-        ] {
-            assert_eq!(glob_matches(glob, name), wanted, "{glob} {name}");
-        }
+        Pattern::Glob(glob) => muster_proto::glob::matches_wildcards(glob, name),
     }
 }

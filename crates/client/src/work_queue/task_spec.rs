@@ -176,9 +176,10 @@ fn command_words(
 }
 
 fn quote(word: &str) -> Result<String, CallError> {
-    let quoted =
-        shlex::try_quote(word).map_err(|why| CallError::invalid(format!("{word:?}: {why}")))?;
-    Ok(quoted.into_owned())
+    if word.contains('\0') {
+        return Err(CallError::invalid(format!("{word:?} contains a NUL byte")));
+    }
+    Ok(muster_proto::shell::quote(word))
 }
 
 fn return_when(flags: i32) -> ReturnWhen {

@@ -9,7 +9,7 @@ use muster_client::FileError;
 use muster_client::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_report::escape::escape_control;
+use muster_proto::escape::escape_control;
 use muster_workflow::makeflow::log::{RuleState, fingerprint};
 use muster_workflow::makeflow::{Graph, Makeflow, Schedule};
 use rustix::process::Signal;

@@ -2,8 +2,8 @@
 
 use muster_client::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
-use muster_pool::systems::quote;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::shell::quote;
 use muster_proto::{Resources, Span};
 use muster_workflow::makeflow::{Action, Rule, RuleFile};
 

@@ -7,12 +7,13 @@ use std::ops::ControlFlow;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
+use muster_proto::glob::matches_file_name;
 use muster_proto::limits::PATH_BYTES_MAX;
 use muster_proto::os_text;
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 
-use super::{is_pattern, is_special, matches};
+use super::{is_pattern, is_special};
 use crate::open_within::open_within;
 use crate::remove_tree::{BUFFER_BYTES, read_entries};
 
@@ -162,8 +163,8 @@ impl PathPattern {
             if part == ANY_DEPTH {
                 return (!name.starts_with(b".")).then_some(state);
             }
-            let is_match =
-                *os_text::decode(part) == *name || (is_pattern(part) && matches(part, &text));
+            let is_match = *os_text::decode(part) == *name
+                || (is_pattern(part) && matches_file_name(part, &text));
             is_match.then_some(state + 1)
         }))
     }

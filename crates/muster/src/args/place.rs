@@ -2,9 +2,9 @@
 
 use clap::Args;
 use muster_engine::{Place, Unsupported, Workers};
+use muster_node::host;
 
 use super::ManagerListenArgs;
-use crate::host;
 
 /// Where jobs run.
 #[derive(Args, Clone, Debug)]

@@ -1,12 +1,11 @@
 //! Parses option values: names, cores (`1.5`), sizes (`2GiB`) and durations (`1h30m`).
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
+use muster_node::host;
 use muster_proto::os_text;
 pub use muster_proto::quantity::{
     parse_bytes as parse_size, parse_cores, parse_memory, parse_span,
 };
-
-use crate::host;
 
 /// Parses a text that names files, programs or their arguments, which may be any bytes. See [`os_text`].
 pub fn os_text_parser() -> impl TypedValueParser<Value = String> {

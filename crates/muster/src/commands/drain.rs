@@ -1,6 +1,6 @@
 //! `muster drain` and `muster undrain`: keep a master's tasks away from hosts and sites for a time.
 
-use std::process::{Command, Stdio};
+mod date;
 
 use clap::Args;
 use muster_proto::Span;
@@ -13,6 +13,7 @@ use muster_transport::clock::wall_ms;
 use crate::args::MasterAddressArgs;
 use crate::args::values::parse_span;
 use crate::output::{format_minutes, print};
+use date::parse_date;
 
 /// Start no tasks at a host, worker or site, for a time or until undrain
 ///
@@ -101,21 +102,6 @@ fn table(windows: &[DrainWindow], now_ms: u64) -> String {
     table.to_string()
 }
 
-/// Parses a date as the `date` program does, to milliseconds since 1970.
-fn parse_date(text: &str) -> Result<u64, String> {
-    let mut date = Command::new("date");
-    date.args(["-d", text, "+%s"]).stdin(Stdio::null());
-    let output = date.output().map_err(|error| format!("date: {error}"))?;
-    let printed = String::from_utf8_lossy(&output.stdout);
-    let seconds: Option<u64> = printed.trim().parse().ok();
-    let seconds = seconds.filter(|_| output.status.success() && !text.trim().is_empty());
-    seconds
-        .map(|seconds| seconds.saturating_mul(1_000))
-        .ok_or_else(|| {
-            "a date is such as 'Fri 18:00', '2027-01-31 08:00' or 'now + 2 hours'".to_owned()
-        })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -146,12 +132,5 @@ mod tests {
                 vec!["campus", "in", "2h00m", "in", "1d06h"]
             ]
         );
-    }
-
-    #[test]
-    fn dates_are_read_as_the_date_program_does() {
-        assert_eq!(parse_date("@90"), Ok(90_000));
-        assert!(parse_date("Friyay").is_err());
-        assert!(parse_date("").is_err());
     }
 }

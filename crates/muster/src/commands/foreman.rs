@@ -3,23 +3,21 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::thread;
-use std::time::Duration;
 
 use clap::Args;
 use muster_client::address::given_address;
 use muster_client::dirs;
 use muster_node::catalog::NamePattern;
-use muster_node::daemon::{self, ForemanOptions, ForemanRules, UrlPolicy};
+use muster_node::daemon::{self, ForemanOptions, UrlPolicy};
+use muster_node::pools::{PoolParent, keep_pools, pools_of};
+use muster_node::site_rules::{Weight, follow_rules};
 use muster_proto::Role;
-use muster_proto::diagnostic::{CommandError, Diagnostic};
-use tokio::sync::watch;
+use muster_proto::diagnostic::CommandError;
 
 use crate::args::values::{parse_name, parse_size};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, NoParent};
 use crate::defaults::{CACHE_BYTES, FOREMAN_PORT};
-use crate::pools::{PoolParent, keep_pools, pools_of};
-use crate::site_rules::{RulesFile, StopOrder};
-use crate::weight::Weight;
+use crate::pool_link::ClientLink;
 
 /// Run a foreman, which schedules the workers of a site
 #[derive(Args, Debug)]
@@ -102,7 +100,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
             port_file: options.state_dir.join("port"),
         };
         // It ends with this process. Jobs and their workers stay.
-        thread::spawn(move || keep_pools(&parent, || false));
+        thread::spawn(move || keep_pools(&parent, ClientLink::default(), || false));
     }
     daemon::run_foreman(&ForemanOptions {
         keeps_task_log: !args.daemon.is_embedded(),
@@ -118,51 +116,6 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     })?;
     Ok(())
 }
-
-/// Reads the rules of the site now and then. The first reading must succeed; later, the last valid ones apply.
-fn follow_rules(
-    state_dir: PathBuf,
-    weights: Vec<(String, Weight)>,
-) -> Result<watch::Receiver<ForemanRules>, CommandError> {
-    let read = move |dir: &PathBuf| {
-        let mut rules = RulesFile::read(dir)?;
-        rules.weights.extend(weights.iter().cloned());
-        Ok(rules)
-    };
-    let first = read(&state_dir).map_err(BadRules)?;
-    let (sender, rules) = watch::channel(first.now(StopOrder::read(&state_dir).as_ref()));
-    thread::spawn(move || {
-        let mut last_error = String::new();
-        let mut known = first;
-        while !sender.is_closed() {
-            thread::park_timeout(RULES_INTERVAL);
-            match read(&state_dir) {
-                Ok(rules) => known = rules,
-                Err(error) if error != last_error => {
-                    tracing::warn!(%error, "the rules of the site cannot be read; the last ones apply");
-                    last_error = error;
-                }
-                Err(_) => {}
-            }
-            sender.send_replace(known.now(StopOrder::read(&state_dir).as_ref()));
-        }
-    });
-    Ok(rules)
-}
-
-/// The file with the rules of the site cannot be used.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct BadRules(String);
-
-impl Diagnostic for BadRules {
-    fn code(&self) -> &'static str {
-        "MU0101"
-    }
-}
-
-/// The interval at which the rules of the site are read.
-const RULES_INTERVAL: Duration = Duration::from_secs(1);
 
 fn parse_data(text: &str) -> Result<(String, PathBuf), String> {
     let (name, dir) = text.split_once('=').ok_or("write it as NAME=DIR")?;

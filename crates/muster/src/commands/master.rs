@@ -76,7 +76,7 @@ pub fn master(args: &MasterArgs) -> Result<(), CommandError> {
             // A compaction of the journal holds two more copies of the tasks.
             bytes: args
                 .max_open_memory
-                .unwrap_or_else(|| crate::host::memory_bytes() / 4),
+                .unwrap_or_else(|| muster_node::host::memory_bytes() / 4),
         },
         register,
         discovery: args.discovery.discovery(),

@@ -12,6 +12,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use muster_client::{FileError, dirs};
+use muster_node::pools::{
+    PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
+};
 use muster_pool::{Definition, Desired, Job};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::{Resources, Role};
@@ -19,9 +22,6 @@ use muster_store::DirLock;
 
 use crate::defaults::FOREMAN_PORT;
 use crate::output::print;
-use crate::pools::{
-    PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
-};
 
 /// Keep workers running on Slurm, Grid Engine, HTCondor, ssh hosts or this host, as many as waiting tasks can use
 #[derive(Subcommand, Debug)]

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use muster_client::dirs;
+use muster_node::site_rules::{RulesFile, StopOrder, rules_path};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 
 use crate::args::values::parse_name;
 use crate::output::print;
-use crate::site_rules::{RulesFile, StopOrder, rules_path};
 
 /// Add a site, or decide at the host of its foreman what it does
 #[derive(Subcommand, Debug)]

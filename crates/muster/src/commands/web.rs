@@ -1,13 +1,10 @@
 //! `muster web`: pages about a running project, for a browser, and its metrics.
 
-mod access;
-mod body;
-mod server;
-
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use clap::Args;
 use muster_client::FileError;
+use muster_monitor::web::{Access, Server, parse_token};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use tokio::net::TcpListener;
 use tokio::task::LocalSet;
@@ -15,9 +12,6 @@ use tokio::task::LocalSet;
 use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, exit_with_parent};
 use crate::output::print;
 use crate::runtime::{Interrupt, runtime};
-
-use access::Access;
-use server::Server;
 
 /// Show a running project in the browser: its workers, sites, tasks and files, and why tasks wait or failed
 ///
@@ -31,7 +25,7 @@ pub struct WebArgs {
     #[arg(long, value_name = "ADDR:PORT", default_value_t = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0))]
     listen: SocketAddr,
     /// The token, instead of a new one, so that links stay valid
-    #[arg(long, value_name = "TEXT", env = "MUSTER_WEB_TOKEN", hide_env_values = true, value_parser = access::parse_token)]
+    #[arg(long, value_name = "TEXT", env = "MUSTER_WEB_TOKEN", hide_env_values = true, value_parser = parse_token)]
     token: Option<String>,
     /// Exit with this process.
     #[arg(long, value_name = "PID", hide = true)]

@@ -17,6 +17,7 @@ use muster_client::dirs;
 use muster_client::scratch::{Cleanup, Scratch};
 use muster_node::catalog::NamePattern;
 use muster_node::daemon::{self, DaemonError, Discovery, FileSource, ParentSource, WorkerOptions};
+use muster_node::host::{self, gpu_features, host_features};
 use muster_node::task_runner::{EnvSource, Gpus};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::served_people::ServedPeople;
@@ -28,9 +29,6 @@ use muster_transport::identity::{Credentials, IdentityError};
 use crate::args::values::{parse_cores, parse_memory, parse_name, parse_size, parse_span};
 use crate::args::{CatalogAddressArgs, DaemonArgs, LinkArgs, NoParent, PersonArgs};
 use crate::defaults::{CACHE_BYTES, KEPT_SANDBOXES};
-use crate::gpu_features::gpu_features;
-use crate::host;
-use crate::host_features::host_features;
 
 /// Run a worker, which runs tasks on this host
 #[derive(Args, Debug)]

@@ -4,7 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{CommandLine, Input, Submission, quote};
+use muster_proto::shell::quote;
+
+use super::{CommandLine, Input, Submission};
 use crate::{BatchSystem, Definition, ENDED_MAX, Job, ListedJob, ListedState};
 
 /// Where files of workers are on their hosts.

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{CommandLine, Submission, quote};
+use muster_proto::shell::quote;
+
+use super::{CommandLine, Submission};
 use crate::{Definition, Job, JobNumber, ListedJob, ListedState};
 
 /// A command of the user, run by a shell.

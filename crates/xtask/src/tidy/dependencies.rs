@@ -16,8 +16,9 @@ pub const PURE: [&str; 10] = [
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
 /// Crates of the workspace that do IO; no pure crate may depend on them.
-const IMPURE: [&str; 11] = [
+const IMPURE: [&str; 12] = [
     "muster-engine",
+    "muster-monitor",
     "muster-slurm",
     "muster-capi",
     "muster-store",
@@ -35,7 +36,8 @@ const WORLDLY: [&str; 4] = ["tokio", "quinn", "mio", "socket2"];
 
 /// Asynchronous crates, and the packages that may name them.
 const ASYNC: [&str; 2] = ["tokio", "quinn"];
-const ASYNC_ALLOWED: [&str; 10] = [
+const ASYNC_ALLOWED: [&str; 11] = [
+    "muster-monitor",
     "muster-slurm",
     "muster-transport",
     "muster-transfer",
@@ -46,6 +48,14 @@ const ASYNC_ALLOWED: [&str; 10] = [
     "muster-python",
     "muster-tests",
     "muster-benches",
+];
+
+/// Packages, and what each may not link, however indirectly.
+const UNLINKED: [(&str, &str); 4] = [
+    ("muster-engine", "clap"),
+    ("muster-monitor", "clap"),
+    ("muster-node", "muster-client"),
+    ("muster-slurm", "muster-report"),
 ];
 
 /// The packages of the workspace and the resolved graph of their dependencies.
@@ -188,6 +198,12 @@ pub fn check(graph: &Graph) -> Vec<Finding> {
         }
         if short == "workflow" {
             findings.extend(workflow(member));
+        }
+        for (_, unwanted) in UNLINKED.iter().filter(|(package, _)| package == name) {
+            if let Some(chain) = graph.chain(&member.id, unwanted) {
+                let what = format!("break the chain {}; see UNLINKED.", chain.join(" -> "));
+                findings.push(Finding::of(&member.manifest, what));
+            }
         }
         if !ASYNC_ALLOWED.contains(&name.as_str()) {
             findings.extend(
@@ -347,6 +363,12 @@ mod tests {
                     "crates/sched/Cargo.toml: break the chain muster-sched -> rand -> mio: muster-sched must not be able to do IO.",
                     "crates/sim/Cargo.toml: break the chain muster-sim -> muster-sched -> rand -> mio: muster-sim must not be able to do IO.",
                 ][..],
+            ),
+            (
+                "muster-engine -> muster-slurm\nmuster-slurm -> clap\nclap ->",
+                &[
+                    "crates/engine/Cargo.toml: break the chain muster-engine -> muster-slurm -> clap",
+                ],
             ),
             // What only tests link does not make a crate impure.
             ("muster-proto -> dev:proptest\nproptest -> mio\nmio ->", &[]),

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use clap::{Args, ValueEnum};
 use muster_node::catalog::{CatalogError, Client};
+use muster_node::site_rules::Weight;
 use muster_proto::catalog::{Command, CommandReply, Key, KeyKind, Precondition, Refusal, Value};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
@@ -12,7 +13,6 @@ use serde_json::{Map, Value as Json, json};
 use crate::args::{CatalogClientArgs, CatalogReadArgs};
 use crate::output::item_json;
 use crate::output::{print, stdout_error};
-use crate::weight::Weight;
 
 /// Print a setting
 #[derive(Args, Debug)]

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use muster_client::FileError;
+use muster_node::pools::{PoolDir, describe};
 use muster_pool::{BatchSystem, Definition, Desired};
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -16,7 +17,6 @@ use super::{PoolError, Site, SiteArgs, ask_for_job, note_missing_foreman};
 use crate::args::PersonArgs;
 use crate::args::values::{parse_cores, parse_memory, parse_name, parse_span};
 use crate::output::print;
-use crate::pools::{PoolDir, describe};
 
 /// Keep workers running as long as tasks wait for them
 #[derive(Args, Debug)]

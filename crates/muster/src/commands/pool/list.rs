@@ -1,6 +1,7 @@
 //! `muster pool list` and `muster pool show`.
 
 use clap::Args;
+use muster_node::pools::PoolDir;
 use muster_pool::{Definition, Desired, Job, JobState, JobTime, Pool};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::amounts;
@@ -12,7 +13,6 @@ use serde_json::{Value, json};
 
 use super::{PoolArgs, SiteArgs, note_missing_foreman, read};
 use crate::output::print;
-use crate::pools::PoolDir;
 
 /// List the pools of this host's foremen
 #[derive(Args, Debug)]

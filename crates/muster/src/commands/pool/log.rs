@@ -3,6 +3,7 @@
 use std::fs;
 
 use clap::Args;
+use muster_node::pools::{SCRIPT, SUBMISSION, run_command};
 use muster_pool::Job;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
@@ -12,7 +13,6 @@ use muster_report::text_table::TextTable;
 use super::list::state_of;
 use super::{PoolArgs, PoolError, read};
 use crate::output::print;
-use crate::pools::{SCRIPT, SUBMISSION, run_command};
 
 /// List the last jobs of a pool, or show the script and the output of one
 #[derive(Args, Debug)]

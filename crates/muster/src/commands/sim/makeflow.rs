@@ -8,6 +8,7 @@ use clap::Args;
 use muster_client::FileError;
 use muster_engine::Unsupported;
 use muster_engine::makeflow::{Language, default_log, read_workflow};
+use muster_node::host;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
@@ -15,7 +16,6 @@ use muster_workflow::makeflow::log::run_times;
 use muster_workflow::makeflow::{Forecast, Makeflow};
 use serde_json::json;
 
-use crate::host;
 use crate::output::print;
 
 /// Tell how long a workflow of Makeflow takes, its critical path, and the best number of workers

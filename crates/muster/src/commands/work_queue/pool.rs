@@ -12,6 +12,7 @@ use std::time::Duration;
 use muster_client::scratch::{Cleanup, Scratch};
 use muster_client::{FileError, dirs};
 use muster_node::catalog::addresses::advertised_addresses;
+use muster_node::pools::{PoolDir, PoolParent, keep_pools};
 use muster_pool::{BatchSystem, Definition, Desired};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -20,7 +21,7 @@ use muster_transport::clock::wall_ms;
 
 use super::WorkQueueFactoryArgs;
 use super::factory::{FactorySizes, input_ended};
-use crate::pools::{PoolDir, PoolParent, connect, keep_pools};
+use crate::pool_link::{ClientLink, connect};
 use crate::runtime::{Interrupt, runtime};
 
 /// Keeps workers in jobs of a batch system until the command is told to end, and then cancels the jobs.
@@ -60,7 +61,11 @@ pub fn keep_pool(
     let is_over = Arc::new(AtomicBool::new(false));
     let keeper = {
         let is_over = Arc::clone(&is_over);
-        thread::spawn(move || keep_pools(&parent, || is_over.load(Ordering::Relaxed)))
+        thread::spawn(move || {
+            keep_pools(&parent, ClientLink::default(), || {
+                is_over.load(Ordering::Relaxed)
+            })
+        })
     };
     let ended = runtime()?.block_on(async {
         let mut interrupt = Interrupt::listen()?;

@@ -176,7 +176,7 @@ fn of_texts(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
             let bytes = text.len() + 3 * text.matches('\'').count();
             limits::TEXT_BYTES
                 .check(bytes)
-                .map(|()| format!("'{}'", text.replace('\'', "'\\''")).into())
+                .map(|()| muster_proto::shell::single_quote(text).into())
         }
         ("len", [Value::String(text)]) => Ok(text.chars().count().into()),
         ("ceil", [Value::Number(number)]) => {

@@ -8,8 +8,9 @@ use std::thread;
 use std::time::Duration;
 
 use muster_pool::systems::{CommandLine, Input};
+use muster_proto::shell::quote_line;
 
-use crate::output::shell_quote;
+use crate::host::real_program;
 
 /// A command that has ended, or was given up.
 #[derive(Clone, Debug)]
@@ -44,7 +45,7 @@ impl Ran {
 
 /// Runs a command with these variables. It is given up after [`TIMEOUT`].
 pub fn run_command(line: &CommandLine, environment: &BTreeMap<String, String>) -> Ran {
-    let command = shell_quote(&line.words);
+    let command = quote_line(&line.words);
     match try_run(line, environment) {
         Ok((code, stdout, stderr)) => Ran {
             command,
@@ -84,7 +85,7 @@ fn try_run(
     };
     // A command may leave processes behind that keep a pipe open.
     let (mut stdout, mut stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
-    let program = muster_slurm::real_program(program, environment.get("PATH").map(String::as_str))?;
+    let program = real_program(program, environment.get("PATH").map(String::as_str))?;
     let mut child = Command::new(program)
         .args(args)
         .envs(environment)

@@ -12,6 +12,6 @@ mod submit;
 
 pub use batch_command::{Ran, run_command};
 pub use directory::{PoolDir, pools_of};
-pub use keeper::{PoolParent, finish_removal, keep_pools};
-pub use site_state::connect;
+pub use keeper::{ParentLink, PoolParent, finish_removal, keep_pools};
+pub use site_state::SiteAnswer;
 pub use submit::{SCRIPT, SUBMISSION, Submitter, describe, excluded_nodes, trial};

@@ -1,15 +1,8 @@
 //! What the keepers of a site's pools know together: its tasks and workers, and each other's jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
-use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
-use muster_client::{Client, ClientOptions, ShareDir, user_credentials};
 use muster_pool::{Definition, Desired, Plan, Pool, WallMs, WorkerUse};
-use muster_proto::Role;
-use muster_proto::diagnostic::CommandError;
 use muster_proto::limits::POOLS_MAX;
 use muster_proto::wire::{PoolSummary, PoolTime, Pools, WaitingTasks};
 
@@ -109,49 +102,16 @@ impl SiteState {
     }
 }
 
-/// An answer of the foreman.
+/// What a foreman or master tells its pools.
 #[derive(Debug)]
 pub struct SiteAnswer {
-    workers: BTreeMap<String, WorkerUse>,
-    waiting: Vec<WaitingTasks>,
-    drained: BTreeSet<String>,
-}
-
-/// Connects to the foreman or master.
-pub async fn connect(address: SocketAddr, role: Role, keys: &Path) -> Result<Client, CommandError> {
-    let options = ClientOptions {
-        address,
-        role,
-        project: None,
-        credentials: Arc::new(user_credentials(Some(keys.to_owned()))?),
-        reconnect_timeout: CONNECT_TIMEOUT,
-        share_dir: ShareDir::PerUser,
-    };
-    Ok(Client::connect(options).await?)
-}
-
-/// Reports the pools. Asks for the workers, and then for the waiting tasks: what a worker has taken by then does not wait.
-pub async fn ask(client: &Client, room: u32, pools: Pools) -> Result<SiteAnswer, CommandError> {
-    client.report_pools(pools).await?;
-    let status = client.status().await?;
-    let links = status.links.into_iter().filter(|link| link.is_below);
-    let workers = links.map(|link| {
-        let tasks = link.leased;
-        let slots = link.slots;
-        (link.peer.name, WorkerUse { slots, tasks })
-    });
-    let workers = workers.collect();
-    // A master of an earlier release does not say.
-    let demand = client.demand(room).await?;
-    let (waiting, drained) =
-        demand.map_or_else(Default::default, |demand| (demand.tasks, demand.drained));
-    Ok(SiteAnswer {
-        workers,
-        waiting,
-        drained: drained.into_iter().collect(),
-    })
+    /// The connected workers, by name.
+    pub workers: BTreeMap<String, WorkerUse>,
+    /// The tasks that wait for a worker.
+    pub waiting: Vec<WaitingTasks>,
+    /// The hosts that are drained.
+    pub drained: BTreeSet<String>,
 }
 
 /// The time for which an answer of the foreman counts.
 const FRESH_MS: u64 = 10_000;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,15 +8,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use muster_client::{Client, FileError, dirs};
-use muster_node::catalog::addresses::advertised_addresses;
 use muster_pool::{BatchSystem, Definition, Desired, Job, Listing, Plan, Pool};
 use muster_proto::Role;
-use muster_store::DirLock;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::wire::Pools;
+use muster_store::{DirLock, FileError, create_private};
 use muster_transport::clock::wall_ms;
 
-use super::site_state::{SiteState, ask, connect};
+use super::site_state::{SiteAnswer, SiteState};
 use super::{PoolDir, Ran, Submitter, excluded_nodes, run_command, trial};
+use crate::catalog::addresses::advertised_addresses;
 use crate::runtime::runtime;
 use crate::site_rules::RulesFile;
 
@@ -72,13 +73,29 @@ impl PoolParent {
     }
 }
 
+/// The connection from the pool keeper to its foreman or master. The client library is above this
+/// crate, so the caller provides it.
+pub trait ParentLink {
+    /// Reports the pools, and asks for the workers and for up to `room` workers' waiting tasks.
+    /// Connects first if needed.
+    fn ask(
+        &mut self,
+        parent: &PoolParent,
+        room: u32,
+        pools: Pools,
+    ) -> impl Future<Output = Result<SiteAnswer, CommandError>>;
+
+    /// Closes the connection, because there is no pool.
+    fn disconnect(&mut self);
+}
+
 type SharedSite = Arc<Mutex<SiteState>>;
 
 /// Keeps all pools below a directory, those too that are defined later. Returns when `is_over`.
-pub fn keep_pools(parent: &PoolParent, is_over: impl Fn() -> bool) {
+pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl Fn() -> bool) {
     let _lock = loop {
         // `muster pool` holds it for a moment to learn whether anyone keeps the pools.
-        match dirs::create_private(&parent.pools).map(|()| DirLock::acquire(&parent.pools)) {
+        match create_private(&parent.pools).map(|()| DirLock::acquire(&parent.pools)) {
             Ok(Ok(lock)) => break lock,
             Ok(Err(error)) => tracing::debug!(%error, "the pools are kept by another process"),
             Err(error) => tracing::warn!(%error, "pools are not kept"),
@@ -93,7 +110,6 @@ pub fn keep_pools(parent: &PoolParent, is_over: impl Fn() -> bool) {
     let Ok(runtime) = runtime() else {
         return tracing::error!("pools are not kept: the system refuses a runtime");
     };
-    let mut client: Option<Client> = None;
     while !is_over() {
         keepers.retain(|_, keeper| !keeper.is_finished());
         for dir in PoolDir::all(&parent.pools) {
@@ -105,35 +121,24 @@ pub fn keep_pools(parent: &PoolParent, is_over: impl Fn() -> bool) {
             }
         }
         if keepers.is_empty() {
-            client = None;
+            link.disconnect();
         } else {
             let rules = parent.pools.parent().map(RulesFile::read);
             if let Some(Ok(rules)) = rules {
                 lock(&site_state).jobs_max = rules.jobs;
             }
-            runtime.block_on(update(parent, &site_state, &mut client));
+            runtime.block_on(update(parent, &site_state, &mut link));
         }
         thread::park_timeout(INTERVAL);
     }
 }
 
 /// Asks the foreman for its tasks and workers.
-async fn update(parent: &PoolParent, site_state: &SharedSite, client: &mut Option<Client>) {
+async fn update(parent: &PoolParent, site_state: &SharedSite, link: &mut impl ParentLink) {
     let room = lock(site_state).room(wall_ms());
     let pools = lock(site_state).summaries(&parent.site);
-    let connected = match client.take() {
-        Some(client) => Ok(client),
-        None => connect(parent.near_address(), parent.role, &parent.keys).await,
-    };
-    let answer = match &connected {
-        Ok(client) => ask(client, room, pools).await,
-        Err(error) => return tracing::debug!(%error, "pools do not reach the foreman"),
-    };
-    match answer {
-        Ok(answer) => {
-            lock(site_state).update(wall_ms(), answer);
-            *client = connected.ok();
-        }
+    match link.ask(parent, room, pools).await {
+        Ok(answer) => lock(site_state).update(wall_ms(), answer),
         Err(error) => tracing::debug!(%error, "the foreman does not answer the pools"),
     }
 }

@@ -1,5 +1,9 @@
 //! The resources that this process may use: those of its batch job, if it runs in one, else of the host.
 
+mod batch_program;
+mod features;
+mod gpu_features;
+
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,12 +12,17 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
+use jiff::tz::TimeZone;
+use jiff::{Timestamp, ZonedDateTime};
 use muster_proto::Span;
+use muster_proto::quantity::parse_span;
 use muster_transport::clock::wall_ms;
 use rustix::fs::StatVfsMountFlags;
 use rustix::process::{Resource, getrlimit};
 
-use crate::args::values::parse_span;
+pub use batch_program::{SLURM_COMMANDS, real_program};
+pub use features::host_features;
+pub use gpu_features::gpu_features;
 
 /// Returns the number of cores that this process may use.
 pub fn cores() -> u32 {
@@ -33,7 +42,7 @@ pub fn job_time_left() -> Option<Span> {
     let job = variable("SLURM_JOB_ID")?;
     let (sender, answer) = mpsc::channel();
     thread::spawn(move || {
-        let mut command = Command::new(muster_slurm::real_program("squeue", None).ok()?);
+        let mut command = Command::new(real_program("squeue", None).ok()?);
         command.args(["--noheader", "--format=%L", "--jobs", &job]);
         // If it took too long, nothing waits for this.
         command
@@ -78,6 +87,13 @@ pub fn memory_bytes() -> u64 {
         getrlimit(Resource::As).current,
     ];
     limits.into_iter().flatten().fold(host, u64::min)
+}
+
+/// Returns the present time in the time zone of this process: that of `TZ`, or else the host's.
+pub fn local_now() -> ZonedDateTime {
+    let now = Timestamp::from_millisecond(wall_ms().cast_signed());
+    now.unwrap_or(Timestamp::MAX)
+        .to_zoned_datetime(TimeZone::system())
 }
 
 fn variable(name: &str) -> Option<String> {

@@ -70,7 +70,7 @@ impl Server {
         })
     }
 
-    /// Answers requests, and asks the master for its status meanwhile.
+    /// Answers requests, and asks the master for its status meanwhile. Needs a `LocalSet`.
     pub async fn serve(self: Rc<Self>, listener: TcpListener) {
         spawn_local(Rc::clone(&self).follow());
         loop {

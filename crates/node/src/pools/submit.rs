@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use muster_client::{FileError, dirs};
 use muster_pool::systems::Submission;
 use muster_pool::{BatchSystem, Definition, Job, JobFiles, job_script};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role};
+use muster_store::{FileError, create_private};
 use muster_transport::keys::Keys;
 
 use super::{PoolDir, PoolParent, Ran, run_command};
@@ -93,7 +93,7 @@ impl Submitter<'_> {
         // The nodes may see these as another user, who knows the path.
         let made = match definition.job_dir {
             Some(_) => fs::create_dir_all(&place),
-            None => dirs::create_private(&place),
+            None => create_private(&place),
         };
         made.map_err(|source| FileError::new(&place, source))?;
         let program = self.program()?;

@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use muster_client::{FileError, dirs};
 use muster_pool::{Definition, ENDED_MAX, JobEvent, Pool};
+use muster_store::{FileError, create_private};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -47,7 +47,7 @@ impl PoolDir {
 
     /// Writes its definition.
     pub fn define(&self, definition: &Definition) -> Result<(), FileError> {
-        let made = dirs::create_private(&self.0);
+        let made = create_private(&self.0);
         made.map_err(|source| FileError::new(&self.0, source))?;
         write(&self.0.join(DEFINITION), definition)
     }

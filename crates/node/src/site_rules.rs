@@ -1,17 +1,22 @@
 //! The rules of a site: a file at its foreman, which whoever runs the cluster writes. Neither master nor catalog has a part in it.
 
+mod watch;
+mod weight;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use muster_node::catalog::NamePattern;
-use muster_node::daemon::{ForemanRules, ProjectRules, SiteRules, SiteState};
+use jiff::ZonedDateTime;
 use muster_proto::served_people::ServedPeople;
 use serde::Deserialize;
 
-use crate::weight::Weight;
+use crate::catalog::NamePattern;
+use crate::daemon::{ForemanRules, ProjectRules, SiteRules, SiteState};
+use crate::host::local_now;
+pub use watch::follow_rules;
+pub use weight::{BadWeight, Weight};
 
 /// The rules as the file has them.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -179,12 +184,7 @@ impl RulesFile {
 
     /// Returns what a foreman is to do now.
     pub fn now(&self, order: Option<&StopOrder>) -> ForemanRules {
-        let is_open = self.hours.is_empty() || {
-            let now = day_and_minute();
-            now.is_none_or(|(day, minute)| {
-                self.hours.iter().any(|hours| hours.contain(day, minute))
-            })
-        };
+        let is_open = self.is_open_at(&local_now());
         let ask = match &self.contact {
             Some(contact) => format!("; ask {contact}"),
             None => String::new(),
@@ -227,15 +227,14 @@ impl RulesFile {
             },
         }
     }
-}
 
-/// The day of the week, Monday being 0, and the minute of the day by this host's clock and time zone.
-fn day_and_minute() -> Option<(u32, u32)> {
-    let output = Command::new("date").arg("+%u %H %M").output().ok()?;
-    let text = String::from_utf8(output.stdout).ok()?;
-    let mut numbers = text.split_whitespace().map(|word| word.parse::<u32>().ok());
-    let (day, hour, minute) = (numbers.next()??, numbers.next()??, numbers.next()??);
-    Some((day.checked_sub(1)?, hour * 60 + minute))
+    /// Returns whether tasks may begin at a local time.
+    fn is_open_at(&self, time: &ZonedDateTime) -> bool {
+        let number = |value: i8| u32::from(value.unsigned_abs());
+        let day = number(time.weekday().to_monday_zero_offset());
+        let minute = number(time.hour()) * 60 + number(time.minute());
+        self.hours.is_empty() || self.hours.iter().any(|hours| hours.contain(day, minute))
+    }
 }
 
 #[cfg(test)]
@@ -265,6 +264,26 @@ mod tests {
             "08:61-09:00",
         ] {
             assert_eq!(Hours::parse(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn hours_follow_the_local_clock_through_daylight_saving() {
+        let rules: RulesFile = toml::from_str("hours = ['Fri 18:00-24:00']").unwrap();
+        let new_york = jiff::tz::TimeZone::posix("EST5EDT,M3.2.0,M11.1.0").unwrap();
+        for (utc, is_open) in [
+            ("2027-01-15T22:59Z", false),
+            ("2027-01-15T23:00Z", true),
+            ("2027-01-16T04:59Z", true),
+            ("2027-07-16T22:00Z", true),
+            ("2027-07-17T04:00Z", false),
+        ] {
+            let time: jiff::Timestamp = utc.parse().unwrap();
+            assert_eq!(
+                rules.is_open_at(&time.to_zoned_datetime(new_york.clone())),
+                is_open,
+                "{utc}"
+            );
         }
     }
 

@@ -6,8 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use hyper::HeaderMap;
 use hyper::header::{AUTHORIZATION, COOKIE, HOST, ORIGIN};
 use muster_node::daemon::host_name;
-
-use crate::error::SystemError;
+use muster_node::runtime::SystemError;
 
 /// The token and the names by which the server is called.
 #[derive(Debug)]

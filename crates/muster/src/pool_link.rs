@@ -1,0 +1,67 @@
+//! Connects the pool keeper to its foreman or master through the client library.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_client::{Client, ClientOptions, ShareDir, user_credentials};
+use muster_node::pools::{ParentLink, PoolParent, SiteAnswer};
+use muster_pool::WorkerUse;
+use muster_proto::Role;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::wire::Pools;
+
+/// A client that connects on demand, and again after an error.
+#[derive(Debug, Default)]
+pub struct ClientLink(Option<Client>);
+
+impl ParentLink for ClientLink {
+    async fn ask(
+        &mut self,
+        parent: &PoolParent,
+        room: u32,
+        pools: Pools,
+    ) -> Result<SiteAnswer, CommandError> {
+        let client = match self.0.take() {
+            Some(client) => client,
+            None => connect(parent.near_address(), parent.role, &parent.keys).await?,
+        };
+        client.report_pools(pools).await?;
+        // Workers come first: a task that one has taken by then no longer counts as waiting.
+        let links = client.status().await?.links.into_iter();
+        let workers = links.filter(|link| link.is_below).map(|link| {
+            let (slots, tasks) = (link.slots, link.leased);
+            (link.peer.name, WorkerUse { slots, tasks })
+        });
+        // A master of an earlier release does not report its demand.
+        let demand = client.demand(room).await?;
+        let (waiting, drained) =
+            demand.map_or_else(Default::default, |demand| (demand.tasks, demand.drained));
+        self.0 = Some(client);
+        Ok(SiteAnswer {
+            workers: workers.collect(),
+            waiting,
+            drained: drained.into_iter().collect(),
+        })
+    }
+
+    fn disconnect(&mut self) {
+        self.0 = None;
+    }
+}
+
+/// Connects to a foreman or master.
+pub async fn connect(address: SocketAddr, role: Role, keys: &Path) -> Result<Client, CommandError> {
+    let options = ClientOptions {
+        address,
+        role,
+        project: None,
+        credentials: Arc::new(user_credentials(Some(keys.to_owned()))?),
+        reconnect_timeout: CONNECT_TIMEOUT,
+        share_dir: ShareDir::PerUser,
+    };
+    Ok(Client::connect(options).await?)
+}
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,0 +1,36 @@
+//! Finds the programs of the batch system that this host really has.
+
+use std::env;
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+
+use rustix::io::Errno;
+
+/// The commands of Slurm that this program is when it is started under their names.
+pub const SLURM_COMMANDS: [&str; 9] = [
+    "sbatch", "squeue", "scancel", "sacct", "srun", "sinfo", "scontrol", "sacctmgr", "sshare",
+];
+
+/// Returns the program to start for a command of a batch system. For those of Slurm, links to Muster in the search path are skipped.
+///
+/// # Errors
+/// There is no other.
+pub fn real_program(name: &str, search_path: Option<&str>) -> io::Result<PathBuf> {
+    if !SLURM_COMMANDS.contains(&name) {
+        return Ok(name.into());
+    }
+    let search_path = search_path
+        .map(OsString::from)
+        .or_else(|| env::var_os("PATH"))
+        .unwrap_or_default();
+    let own = env::current_exe()?;
+    let is_real = |path: &PathBuf| {
+        path.canonicalize()
+            .is_ok_and(|found| found != own && !found.ends_with("muster"))
+    };
+    let found = env::split_paths(&search_path)
+        .map(|dir| dir.join(name))
+        .find(is_real);
+    found.ok_or_else(|| Errno::NOENT.into())
+}

@@ -1,0 +1,153 @@
+//! Matches names against glob patterns. A match costs at most the product of the two lengths.
+
+/// Returns whether `name` matches `pattern` by the rules of a shell: `*` matches any characters, `?` one, `[a-z]` and
+/// `[!a-z]` one of a set. Only a leading dot matches a leading dot. A `[` that is never closed matches itself.
+pub fn matches_file_name(pattern: &str, name: &str) -> bool {
+    let is_hidden = name.starts_with('.') && !pattern.starts_with('.');
+    !is_hidden && matches(pattern, name, match_one)
+}
+
+/// Returns whether `name` matches `pattern`, in which only `*` and `?` are special.
+pub fn matches_wildcards(pattern: &str, name: &str) -> bool {
+    matches(pattern, name, |pattern, at, c| {
+        let element = *pattern.get(at)?;
+        (element == '?' || element == c).then_some(at + 1)
+    })
+}
+
+/// Matches the stars of a pattern, and its other elements by `match_one`.
+fn matches(
+    pattern: &str,
+    name: &str,
+    match_one: impl Fn(&[char], usize, char) -> Option<usize>,
+) -> bool {
+    let pattern: Vec<char> = pattern.chars().collect();
+    let name: Vec<char> = name.chars().collect();
+    let (mut p, mut n) = (0, 0);
+    // Where to resume when the text behind the last star does not match: after that star, one character further on.
+    let mut resume = None;
+    while n < name.len() {
+        if pattern.get(p) == Some(&'*') {
+            p += 1;
+            resume = Some((p, n));
+        } else if let Some(after) = match_one(&pattern, p, name[n]) {
+            p = after;
+            n += 1;
+        } else if let Some((star, from)) = resume {
+            p = star;
+            n = from + 1;
+            resume = Some((star, n));
+        } else {
+            return false;
+        }
+    }
+    pattern[p..].iter().all(|&c| c == '*')
+}
+
+/// Matches `c` against the pattern element at `at`, which is no star. Returns the index behind that element.
+fn match_one(pattern: &[char], at: usize, c: char) -> Option<usize> {
+    match *pattern.get(at)? {
+        '?' => Some(at + 1),
+        '[' => match find_set_end(pattern, at) {
+            Some(end) => set_has(&pattern[at + 1..end], unescaped(c)).then_some(end + 1),
+            None => (unescaped(c) == '[').then_some(at + 1),
+        },
+        literal => (literal == c).then_some(at + 1),
+    }
+}
+
+/// Returns the index of the `]` that closes the set at `open`. A `]` in first place is a member of the set.
+fn find_set_end(pattern: &[char], open: usize) -> Option<usize> {
+    let negated = matches!(pattern.get(open + 1), Some('!' | '^'));
+    let first = open + 2 + usize::from(negated);
+    (first..pattern.len()).find(|&i| pattern[i] == ']')
+}
+
+/// Returns the character of a name for which an escape of [`crate::os_text`] stands, if it is one of ASCII.
+fn unescaped(character: char) -> char {
+    let code = u32::from(character).wrapping_sub(0xef00);
+    let ascii = u8::try_from(code).ok().filter(u8::is_ascii);
+    ascii.map_or(character, char::from)
+}
+
+fn set_has(set: &[char], c: char) -> bool {
+    let (members, wanted) = match set {
+        ['!' | '^', rest @ ..] => (rest, false),
+        _ => (set, true),
+    };
+    let mut found = false;
+    let mut i = 0;
+    while i < members.len() {
+        if i + 2 < members.len() && members[i + 1] == '-' {
+            found |= (members[i]..=members[i + 2]).contains(&c);
+            i += 3;
+        } else {
+            found |= members[i] == c;
+            i += 1;
+        }
+    }
+    found == wanted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_mean_what_they_mean_to_a_shell() {
+        for (pattern, yes, no) in [
+            (
+                "*.dat",
+                &["a.dat", "a.b.dat"][..],
+                &["a.dat2", ".dat", ".x.dat", "dat"][..],
+            ),
+            (".*", &[".x"], &["x"]),
+            ("a?c", &["abc", "aéc"], &["ac", "abbc"]),
+            ("run[0-9]*", &["run1", "run12x"], &["run", "runx"]),
+            ("[!a-c]x", &["dx"], &["ax", "cx", "x"]),
+            ("[]x]", &["]", "x"], &["[", "y"]),
+            ("[a-]", &["a", "-"], &["b"]),
+            ("a[b", &["a[b"], &["ab"]),
+            ("*a*b*c", &["abc", "xaxbxc", "aabbcc"], &["acb", "abcx"]),
+            ("*", &["", "x"], &[".x"]),
+            ("a\u{ef2a}[[]", &["a\u{ef2a}\u{ef5b}"], &["ab\u{ef5b}"]),
+        ] {
+            for name in yes {
+                assert!(matches_file_name(pattern, name), "{pattern} takes {name}");
+            }
+            for name in no {
+                assert!(
+                    !matches_file_name(pattern, name),
+                    "{pattern} refuses {name}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_hostile_pattern_costs_no_more_than_the_product() {
+        let pattern = "a*".repeat(500) + "b";
+        assert!(!matches_file_name(&pattern, &"a".repeat(2_000)));
+    }
+
+    #[test]
+    fn a_star_is_any_text_and_a_question_mark_is_one_character() {
+        for (glob, name, wanted) in [
+            ("*", "", true),
+            ("", "", true),
+            ("", "a", false),
+            ("a*b", "a-x-b", true),
+            ("a*b", "a-x-bc", false),
+            ("*fold*", "my-folding-2", true),
+            ("p?", "p1", true),
+            ("p?", "p", false),
+            ("*a*a*a*b", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", false),
+            ("a**", "a", true),
+            ("*", ".hidden", true),
+            ("[a]", "[a]", true),
+            ("[a]", "a", false),
+        ] {
+            assert_eq!(matches_wildcards(glob, name), wanted, "{glob} {name}");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Quotes arguments for a shell.
+//!
+//! The exact text is part of stored data: job logs and the keys of Makeflow's tasks contain it.
+
+/// Quotes an argument for any POSIX shell, unless it needs no quotes.
+pub fn quote(word: &str) -> String {
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        single_quote(word)
+    }
+}
+
+/// Puts an argument in single quotes, whether it needs them or not.
+pub fn single_quote(word: &str) -> String {
+    format!("'{}'", word.replace('\'', "'\\''"))
+}
+
+/// Quotes a command as a single line, for people and logs. Control characters are written as
+/// escapes in `$'...'`, which Bash and Zsh read.
+pub fn quote_line(words: &[String]) -> String {
+    let quoted: Vec<String> = words.iter().map(|word| quote_printable(word)).collect();
+    quoted.join(" ")
+}
+
+fn quote_printable(word: &str) -> String {
+    // A caret is special only to historic shells.
+    if word.contains('^') && word.chars().all(|c| is_plain(c) || c == '^') {
+        return word.to_owned();
+    }
+    if !word.chars().any(char::is_control) {
+        return quote(word);
+    }
+    let mut text = "$'".to_owned();
+    for c in word.chars() {
+        match c {
+            '\'' | '\\' => text.extend(['\\', c]),
+            c if c.is_control() => text += &format!("\\u{:04x}", u32::from(c)),
+            c => text.push(c),
+        }
+    }
+    text + "'"
+}
+
+fn is_plain(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "_-./=:,+@%".contains(c)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shell_would_read_the_same_words() {
+        for (word, for_scripts, for_people) in [
+            ("plain-1.x", "plain-1.x", "plain-1.x"),
+            ("", "''", "''"),
+            ("two words", "'two words'", "'two words'"),
+            ("it's", "'it'\\''s'", "'it'\\''s'"),
+            ("$HOME", "'$HOME'", "'$HOME'"),
+            ("2^8", "'2^8'", "2^8"),
+            ("a\n'b", "'a\n'\\''b'", "$'a\\u000a\\'b'"),
+        ] {
+            assert_eq!(quote(word), for_scripts);
+            assert_eq!(quote_line(&[word.to_owned()]), for_people);
+        }
+    }
+}
