@@ -86,8 +86,8 @@ fn body() -> Result<TaskBody> {
     };
     Ok(TaskBody {
         argv: Argv::new(&["convert", "photos/p0001.jpg", "p0001.png"])?,
-        inputs: Box::new([input]),
-        outputs: Box::default(),
+        inputs: [input].into(),
+        ..TaskBody::default()
     })
 }
 

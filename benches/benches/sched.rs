@@ -43,7 +43,8 @@ fn filled(children: u32, workers: u32) -> Scheduler {
         leased_max: None,
         submitter: String::new(),
         needs_permits: false,
-        group: 0,
+        group: None,
+        needs: muster_proto::Capabilities::NONE,
     });
     for child in (1..=children).map(ChildId) {
         sched.add_child(child, ChildKind::Foreman, "site", "host");

@@ -22,13 +22,9 @@ fn write_journal(dir: &Path, role: &str, records: &[&str]) {
     let (mut journal, _) = Journal::open(dir, limits, |_, _| {}).expect("a new journal");
     let golden = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("../crates/{role}/tests"));
     for name in records {
-        let text = fs::read_to_string(golden.join(format!("golden/{name}.hex"))).expect("a record");
-        let digits = text.trim().as_bytes();
-        let byte = |pair: &[u8]| {
-            let pair = std::str::from_utf8(pair).expect("digits");
-            u8::from_str_radix(pair, 16).expect("digits")
-        };
-        journal.append(&digits.chunks(2).map(byte).collect::<Vec<u8>>());
+        journal.append(&golden::read_hex(
+            &golden.join(format!("golden/{name}.hex")),
+        ));
     }
     journal.commit().expect("the records are durable");
 }

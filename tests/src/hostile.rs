@@ -357,12 +357,14 @@ fn submit(output: &str) -> Submit {
         resources: Resources::cores(1),
         policy: Policy::default(),
         category: "hostile".to_owned(),
+        ..Template::default()
     };
     Submit {
         session: 1,
         sequence: 1,
         template: Arc::new(template),
         tasks: vec![TaskBody::default()],
+        ..Submit::default()
     }
 }
 

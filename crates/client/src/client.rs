@@ -198,6 +198,7 @@ impl Client {
             sequence,
             template: Arc::clone(template),
             tasks,
+            ..Submit::default()
         });
         self.request(frame, |reply| ReplySender::Submitted(sequence, reply))
             .await

@@ -24,11 +24,10 @@ use std::sync::{Mutex, PoisonError};
 use muster_executor::glob::declared_need;
 use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::task::{
-    Argv, Command, Dependency, DependencyKind, ExtendedProgram, FileRef, GRACE_DEFAULT, InPlace,
-    InputFile, OutputFile, OutputLocation, OutputNeed, Policy, ProgramOption, ProgramSettings,
-    ReturnWhen, TaskBody, Template,
+    Argv, Command, Dependency, DependencyKind, FileRef, InPlace, InputFile, OutputFile,
+    OutputLocation, OutputNeed, ReturnWhen, TaskBody, Template,
 };
-use muster_proto::{Digest, RelPath, Resources, SourceUrl, Span, TaskId, os_text};
+use muster_proto::{Digest, Resources, SourceUrl, TaskId, os_text};
 
 use rustix::fs::Access;
 
@@ -61,28 +60,20 @@ pub struct Ensemble {
     shared_inputs: Mutex<Vec<InputFile>>,
     inputs: Vec<InputOption>,
     outputs: Vec<OutputOption>,
-    environment: Vec<(String, String)>,
+    /// The template, without its command and its files.
+    settings: Template,
     /// Variables whose values have placeholders. Tasks get them through `env`.
     own_environment: Vec<(String, PlaceholderText)>,
-    resources: Resources,
-    policy: Policy,
-    category: String,
-    grace: Option<Span>,
-    running_max: Option<u32>,
-    start_interval: Option<Span>,
-    saves_checkpoints: bool,
     /// Tasks that a master has, behind the others.
     submitted_count: u64,
-    streams: Vec<String>,
-    in_place: Option<InPlace>,
     dependencies: Vec<TaskDependency>,
 }
 
 /// What the tasks of an ensemble wait for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskDependency {
-    /// All of them wait for these tasks. For an output, its name is that of the input.
-    Common(RelPath, Dependency),
+    /// All of them wait for these tasks.
+    Common(Dependency),
     /// Each waits for the task with the same place in these ranges.
     Each(Vec<TaskRange>),
 }
@@ -125,7 +116,7 @@ impl Ensemble {
     pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
         let (words, sources) = parse_arguments(spec)?;
         check_placeholders(spec, &words, &sources)?;
-        let entries = match spec.in_place {
+        let entries = match spec.settings.in_place {
             Some(_) => LocalEntries::none(),
             None => LocalEntries::of_current_dir(),
         };
@@ -175,24 +166,20 @@ impl Ensemble {
             shared_inputs: Mutex::default(),
             inputs: input_options(spec, &sources),
             outputs: output_options(spec, &sources),
-            environment: own_variables(spec, &sources, false)
-                .map(|(name, value)| (name, value.fill(&Row::empty())))
-                .collect(),
             own_environment: own_variables(spec, &sources, true).collect(),
-            resources: spec.resources,
-            policy: spec.policy.clone(),
-            category: spec
-                .category
-                .clone()
-                .unwrap_or_else(|| name_category(&program)),
-            grace: spec.grace,
-            running_max: spec.running_max,
-            start_interval: spec.start_interval,
-            saves_checkpoints: !spec.checkpoint.is_empty(),
+            settings: Template {
+                environment: own_variables(spec, &sources, false)
+                    .map(|(name, value)| (name, value.fill(&Row::empty())))
+                    .collect(),
+                category: spec
+                    .category
+                    .clone()
+                    .unwrap_or_else(|| name_category(&program)),
+                checkpoint: !spec.checkpoint.is_empty(),
+                ..spec.settings.clone()
+            },
             dependencies: Vec::new(),
             submitted_count: 0,
-            streams: spec.streams.clone(),
-            in_place: spec.in_place.clone(),
             sources,
         })
     }
@@ -203,20 +190,17 @@ impl Ensemble {
     }
 
     /// What a task waits for.
-    fn dependencies_of(&self, number: u64) -> impl Iterator<Item = InputFile> {
+    fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
         let dependency = move |dependency: &TaskDependency| match dependency {
-            TaskDependency::Common(name, dependency) => {
-                Some(InputFile::after(name.clone(), *dependency))
-            }
+            TaskDependency::Common(dependency) => Some(dependency.clone()),
             TaskDependency::Each(ranges) => {
                 let mut all = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
                 let task = TaskId(all.nth(usize::try_from(number.checked_sub(1)?).ok()?)?);
-                let dependency = Dependency {
+                Some(Dependency {
                     first: task,
                     last: task,
                     kind: DependencyKind::Succeeded,
-                };
-                Some(InputFile::after(RelPath::new(".after").ok()?, dependency))
+                })
             }
         };
         self.dependencies.iter().filter_map(dependency)
@@ -234,7 +218,7 @@ impl Ensemble {
 
     /// Returns the category of its tasks.
     pub fn category(&self) -> &str {
-        &self.category
+        &self.settings.category
     }
 
     /// Returns the place, counted from 0, of the task with this number.
@@ -294,7 +278,7 @@ impl Ensemble {
 
     /// Returns the resources of each task.
     pub fn resources(&self) -> &Resources {
-        &self.resources
+        &self.settings.resources
     }
 
     /// Parses a text whose placeholders each task fills with its arguments.
@@ -307,7 +291,7 @@ impl Ensemble {
     /// # Errors
     /// Names the first such output.
     pub fn check_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
-        if self.task_count() <= 1 || self.in_place.is_some() {
+        if self.task_count() <= 1 || self.settings.in_place.is_some() {
             return Ok(());
         }
         let returned = self.outputs.iter();
@@ -360,7 +344,7 @@ impl Ensemble {
         let mut seen = HashSet::new();
         let returned = self.outputs.iter();
         let returned = returned.filter(|output| output.location == OutputLocation::Master);
-        for output in returned.filter(|_| self.in_place.is_none()) {
+        for output in returned.filter(|_| self.settings.in_place.is_none()) {
             for (at, row) in
                 (0..PLACES_CHECKED_MAX).map_while(|at| Some((at, self.sandbox_row(at)?)))
             {
@@ -378,7 +362,7 @@ impl Ensemble {
 
     /// Returns the user's directory in which the tasks run, if they do not run in sandboxes.
     pub fn in_place(&self) -> Option<&InPlace> {
-        self.in_place.as_ref()
+        self.settings.in_place.as_ref()
     }
 
     /// Returns the template of all tasks, with its files hashed.
@@ -406,45 +390,20 @@ impl Ensemble {
         };
         let argv = Argv::new(&words);
         let argv = argv.map_err(|source| EnsembleError::Argv { number: 0, source })?;
-        let command = self.settings_of(argv);
+        let software = sandbox_files.software.take();
         let inputs = sandbox_files.into_inputs(input_files)?;
         let shared = self.shared_inputs.lock();
         shared
             .unwrap_or_else(PoisonError::into_inner)
             .clone_from(&inputs);
         let template = Template {
-            command,
-            environment: self.environment.clone(),
+            command: Command::Exec(argv),
             inputs,
             outputs,
-            resources: self.resources,
-            policy: self.policy.clone(),
-            category: self.category.clone(),
+            software,
+            ..self.settings.clone()
         };
         Ok(Prepared::new(template, input_files))
-    }
-
-    /// Returns the command of the template, with as many settings as are needed.
-    fn settings_of(&self, argv: Argv) -> Command {
-        let is_default = self.grace.is_none()
-            && self.in_place.is_none()
-            && self.streams.is_empty()
-            && self.running_max.is_none();
-        let settings = ProgramSettings {
-            argv,
-            grace: self.grace.unwrap_or(GRACE_DEFAULT),
-            streams: self.streams.clone(),
-            in_place: self.in_place.clone(),
-            running_max: self.running_max,
-        };
-        let interval = self.start_interval.map(ProgramOption::StartInterval);
-        let checkpoint = self.saves_checkpoints.then_some(ProgramOption::Checkpoint);
-        let options: Vec<ProgramOption> = interval.into_iter().chain(checkpoint).collect();
-        match (options.is_empty(), is_default) {
-            (false, _) => Command::Extended(Box::new(ExtendedProgram { settings, options })),
-            (true, true) => Command::Exec(settings.argv),
-            (true, false) => Command::Program(Box::new(settings)),
-        }
     }
 
     /// Returns the tasks of `range`, counted from 0, with their files hashed. Blocks while files are read.
@@ -524,6 +483,7 @@ impl Ensemble {
                 source,
             })?
         };
+        let software = sandbox_files.software.take();
         let mut inputs = sandbox_files.into_inputs(input_files)?;
         // An argument may be a file that all tasks have.
         let shared = self
@@ -532,11 +492,13 @@ impl Ensemble {
             .unwrap_or_else(PoisonError::into_inner);
         inputs.retain(|input| !shared.contains(input));
         drop(shared);
-        inputs.extend(self.dependencies_of(row.number));
         Ok(TaskBody {
             argv,
             inputs: inputs.into(),
             outputs: outputs.into(),
+            dependencies: self.dependencies_of(row.number).collect(),
+            software,
+            output_dir: None,
         })
     }
 
@@ -561,7 +523,7 @@ impl Ensemble {
         input_files: &mut InputFiles,
         outputs: &[OutputFile],
     ) -> Result<(), EnsembleError> {
-        for output in outputs.iter().filter(|_| self.in_place.is_none()) {
+        for output in outputs.iter().filter(|_| self.settings.in_place.is_none()) {
             let path = local_path(output.name.as_str());
             if path.is_dir() {
                 sandbox_files.add_directory(input_files, &output.name, &path)?;
@@ -610,7 +572,7 @@ impl Ensemble {
         let outputs = self.outputs.iter();
         outputs
             .filter(|output| output.name.has_placeholders() == has_placeholders)
-            .map(|output| output.to_output_file(row, self.in_place.is_some()))
+            .map(|output| output.to_output_file(row, self.settings.in_place.is_some()))
             .collect()
     }
 }

@@ -44,13 +44,13 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
             "delivered": tasks.delivered,
             "undelivered": tasks.undelivered,
             "attempts": tasks.attempts,
-            "failed": status.details.failed,
+            "failed": status.failed,
         },
         "losses": losses,
         "links": links,
         "cache": cache_json(&status.cache),
         "sites": status.sites.iter().map(site_json).collect::<Vec<_>>(),
-        "pools": status.details.pools,
+        "pools": status.pools,
         "notes": status.notes,
     })
 }

@@ -77,7 +77,11 @@ impl OutputPatterns {
         OutputPatterns {
             on_success: patterns(&[&spec.outputs, &spec.output_on_success, &spec.output_at_site]),
             on_failure: patterns(&[&spec.output_on_failure]),
-            in_place: spec.in_place.as_ref().map(|place| place.directory.clone()),
+            in_place: spec
+                .settings
+                .in_place
+                .as_ref()
+                .map(|place| place.directory.clone()),
         }
     }
 }

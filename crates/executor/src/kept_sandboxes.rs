@@ -10,19 +10,14 @@ use muster_transport::clock::wall_ms;
 
 use super::message::RunSpec;
 
-/// The variable that says for how many seconds the sandbox of a failed task is kept.
-pub const KEEP_FAILED: &str = "MUSTER_KEEP_FAILED";
-
 /// Copies the working directory `work` of a failed run below `dir`, if the run asks for it.
 pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
-    let seconds = run.user_variables().find(|(name, _)| name == KEEP_FAILED);
-    let seconds = seconds.and_then(|(_, text)| text.parse().ok());
     let task = run.variables().find(|(name, _)| name == "MUSTER_TASK_ID");
     let task = task.map(|(_, task)| task);
-    let (Some(seconds), Some(task), false) = (seconds, task, dir.is_empty()) else {
+    let (Some(time), Some(task), false) = (run.shared.keep_failed, task, dir.is_empty()) else {
         return;
     };
-    let expires_ms = wall_ms().saturating_add(1_000_u64.saturating_mul(seconds));
+    let expires_ms = wall_ms().saturating_add(time.0.div_ceil(1_000));
     let dir = Path::new(dir);
     remove_expired(dir);
     let copy = dir.join(format!("{task}-{expires_ms}"));

@@ -58,7 +58,7 @@ mod tests;
 
 pub use fork_server::{ForkServer, ForkServerConfig, SupervisorLink};
 pub use fork_server_main::run_fork_server;
-pub use kept_sandboxes::{KEEP_FAILED, find_kept_sandbox, remove_expired};
+pub use kept_sandboxes::{find_kept_sandbox, remove_expired};
 pub use message::{
     Confinement, Decoder, ExitReason, FRAME_BYTES_MAX, FinishedRun, FromSupervisor, MalformedFrame,
     MissingOutput, MissingReason, RUNS_QUEUED_MAX, RunInPlace, RunSpec, SharedSpec, ToSupervisor,

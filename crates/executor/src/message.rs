@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use muster_proto::limits::{OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, STREAM_BYTES_MAX, TAIL_BYTES_MAX};
-use muster_proto::outcome::{ArchiveFault, CapturedStream, MoreMeasured, Resource, ReturnedFile};
-use muster_proto::task::{Argv, InPlace, InputFile, InputKind, OutputFile};
+use muster_proto::outcome::{ArchiveFault, CapturedStream, Resource, ReturnedFile};
+use muster_proto::task::{Argv, InPlace, InputFile, OutputFile};
 use muster_proto::{Digest, RelPath, Span};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -90,9 +90,8 @@ pub struct RunSpec {
     pub environment: Vec<(String, String)>,
     /// The user's own variables besides the shared ones, which replace all others.
     pub user_environment: Vec<(String, String)>,
-    /// The software in which it runs. The supervisor takes it from the inputs.
-    #[serde(skip)]
-    pub(super) software: Option<InputFile>,
+    /// The packed environment or image in which the program runs.
+    pub software: Option<InputFile>,
     /// Files placed from the content store before the program starts.
     pub inputs: Vec<InputFile>,
     /// Files collected into the content store after the program has exited.
@@ -129,6 +128,8 @@ pub struct SharedSpec {
     pub environment: Vec<(String, String)>,
     /// The beginning of the user's own variables.
     pub user_environment: Vec<(String, String)>,
+    /// The time for which the sandbox of a failed run is kept.
+    pub keep_failed: Option<Span>,
     /// Cores that they ask for, in thousandths.
     pub cores_milli: u32,
     /// The numbers of the processors that they may use; all if there are none.
@@ -173,15 +174,6 @@ impl RunSpec {
 }
 
 impl RunSpec {
-    /// Separates the software from the inputs.
-    pub(super) fn take_software(&mut self) {
-        let position = self
-            .inputs
-            .iter()
-            .position(|input| input.kind == InputKind::Software);
-        self.software = position.map(|at| self.inputs.remove(at));
-    }
-
     /// The program and its arguments.
     pub(super) fn program(&self) -> &Argv {
         match self.argv.is_empty() {
@@ -218,8 +210,12 @@ pub struct FinishedRun {
     /// The most memory that its processes had together, as far as it was measured, in bytes; at least the supervisor's own, some
     /// 3 MiB.
     pub rss_bytes_max: u64,
-    /// What else was measured.
-    pub more: MoreMeasured,
+    /// Bytes that its processes have read, from files, pipes and sockets.
+    pub read_bytes: u64,
+    /// Bytes that they have written.
+    pub written_bytes: u64,
+    /// The most disk space that it had, without its inputs; 0 if it was not measured.
+    pub disk_bytes: u64,
     /// Standard output.
     pub stdout: CapturedStream,
     /// Standard error.
@@ -252,7 +248,9 @@ impl FinishedRun {
             user: Span::ZERO,
             system: Span::ZERO,
             rss_bytes_max: 0,
-            more: MoreMeasured::default(),
+            read_bytes: 0,
+            written_bytes: 0,
+            disk_bytes: 0,
             stdout: CapturedStream::default(),
             stderr: CapturedStream::default(),
             outputs: Vec::new(),

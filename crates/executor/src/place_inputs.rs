@@ -198,11 +198,9 @@ impl Sandbox {
             }
             InputKind::File(_) => self.place_private_copy(store, input),
             // A task with a dependency is never sent.
-            InputKind::Data
-            | InputKind::Program
-            | InputKind::Archive
-            | InputKind::Software
-            | InputKind::After(_) => self.place_link(store, input),
+            InputKind::Data | InputKind::Program | InputKind::Archive => {
+                self.place_link(store, input)
+            }
         };
         if let Err(ContentError::WrongDigest { .. }) = &placed {
             // It is corrupt. Verifying removes it, so that it is fetched again.
@@ -322,11 +320,7 @@ fn set_attributes(name: &std::path::Path, attributes: FileAttributes) -> io::Res
 pub(super) fn usage_of(kind: InputKind) -> FileUse {
     match kind {
         InputKind::Program => FileUse::Program,
-        InputKind::Data
-        | InputKind::Archive
-        | InputKind::File(_)
-        | InputKind::Software
-        | InputKind::After(_) => FileUse::Data,
+        InputKind::Data | InputKind::Archive | InputKind::File(_) => FileUse::Data,
     }
 }
 

@@ -43,11 +43,7 @@ impl CopyKey {
     fn of(input: &InputFile) -> Self {
         let attributes = match input.kind {
             InputKind::File(attributes) => Some(attributes),
-            InputKind::Data
-            | InputKind::Program
-            | InputKind::Archive
-            | InputKind::Software
-            | InputKind::After(_) => None,
+            InputKind::Data | InputKind::Program | InputKind::Archive => None,
         };
         Self {
             digest: input.file.digest,

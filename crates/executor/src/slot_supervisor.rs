@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::limits::LINGER;
-use muster_proto::outcome::{MoreMeasured, Resource};
+use muster_proto::outcome::Resource;
 use muster_proto::{Span, Time};
 use muster_store::content::ContentStore;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -252,7 +252,7 @@ impl<'a> SlotSupervisor<'a> {
                             self.sandbox.find_corrupted_inputs(&self.store, staged_ms);
                         let mut finished = self.build_result(run, program)?;
                         if let Upkeep::Quota(quota) = &upkeep {
-                            finished.more.disk_bytes = quota.peak;
+                            finished.disk_bytes = quota.peak;
                         }
                         if finished.has_failed() {
                             keep_sandbox(self.kept_dir, run, self.sandbox.dir());
@@ -481,12 +481,7 @@ impl<'a> SlotSupervisor<'a> {
             // The kernel has seen more than the last check.
             finished.rss_bytes_max = finished.rss_bytes_max.max(measured);
         }
-        let [read_bytes, written_bytes] = self.io.take();
-        finished.more = MoreMeasured {
-            read_bytes,
-            written_bytes,
-            ..MoreMeasured::default()
-        };
+        [finished.read_bytes, finished.written_bytes] = self.io.take();
         match self.streams.collect(&self.store, run)? {
             Ok((stdout, stderr)) => {
                 if stdout.bytes.max(stderr.bytes) > run.stream_bytes_max {
@@ -548,7 +543,6 @@ impl<'a> SlotSupervisor<'a> {
                 (ToSupervisor::Shared(shared), _) => self.shared = shared,
                 (ToSupervisor::Run(mut run), _) => {
                     run.shared = Arc::clone(&self.shared);
-                    run.take_software();
                     self.queue.push_back(run);
                     if self.queue.len() > RUNS_QUEUED_MAX {
                         return Err(io::Error::other("the worker sends more runs than it may"));

@@ -5,10 +5,8 @@
 use std::sync::Arc;
 
 use muster_proto::machine::{InvalidRecord, Record};
-use muster_proto::more_measured::MayHaveResult;
 use muster_proto::outcome::RunResult;
-use muster_proto::record::{read, read_results, write, write_results};
-use muster_proto::schema::{self, Reduce as _};
+use muster_proto::record::{PLAIN, TAGGED, read, write};
 use muster_proto::task::FileRef;
 use muster_proto::{AttemptId, Digest, Epoch, MasterId, Peer};
 use serde::{Deserialize, Serialize};
@@ -50,32 +48,18 @@ impl SpooledResult {
     }
 }
 
-impl MayHaveResult for SpooledResult {
-    fn result(&self) -> Option<&RunResult> {
-        Some(&self.ran)
-    }
-
-    fn result_mut(&mut self) -> Option<&mut Arc<RunResult>> {
-        Some(&mut self.ran)
-    }
-}
-
 impl Record for SpoolEvent {
     fn encode(&self, buffer: &mut Vec<u8>) {
         match self {
-            SpoolEvent::Met(master, parent) => write(buffer, (1, SCHEMA), &(master, parent)),
-            SpoolEvent::Spooled(results) => {
-                let schemas = results.iter().map(|result| result.ran.schema());
-                let schema = schemas.max().unwrap_or(schema::FIRST) as u8;
-                write_results(buffer, (2, schema), results);
-            }
-            SpoolEvent::Released(attempts) => write(buffer, (3, SCHEMA), attempts),
-            SpoolEvent::Leased(peer) => write(buffer, (4, SCHEMA), peer),
-            SpoolEvent::Cleared(peer) => write(buffer, (5, SCHEMA), peer),
-            SpoolEvent::Kept(master, files) => write(buffer, (6, SCHEMA), &(master, files)),
-            SpoolEvent::Freed(master, files) => write(buffer, (7, SCHEMA), &(master, files)),
+            SpoolEvent::Met(master, parent) => write(buffer, (1, PLAIN), &(master, parent)),
+            SpoolEvent::Spooled(results) => write(buffer, (2, TAGGED), results),
+            SpoolEvent::Released(attempts) => write(buffer, (3, PLAIN), attempts),
+            SpoolEvent::Leased(peer) => write(buffer, (4, PLAIN), peer),
+            SpoolEvent::Cleared(peer) => write(buffer, (5, PLAIN), peer),
+            SpoolEvent::Kept(master, files) => write(buffer, (6, PLAIN), &(master, files)),
+            SpoolEvent::Freed(master, files) => write(buffer, (7, PLAIN), &(master, files)),
             SpoolEvent::Process(master, epoch, process) => {
-                write(buffer, (8, SCHEMA), &(master, epoch, process));
+                write(buffer, (8, PLAIN), &(master, epoch, process));
             }
         }
     }
@@ -86,7 +70,7 @@ impl Record for SpoolEvent {
         };
         match (*kind, *schema) {
             (1, 1) => read(payload).map(|(master, parent)| SpoolEvent::Met(master, parent)),
-            (2, SCHEMA..=NEWEST_SCHEMA) => read_results(*schema, payload).map(SpoolEvent::Spooled),
+            (2, TAGGED) => read(payload).map(SpoolEvent::Spooled),
             (3, 1) => read(payload).map(SpoolEvent::Released),
             (4, 1) => read(payload).map(SpoolEvent::Leased),
             (5, 1) => read(payload).map(SpoolEvent::Cleared),
@@ -94,12 +78,7 @@ impl Record for SpoolEvent {
             (7, 1) => read(payload).map(|(master, files)| SpoolEvent::Freed(master, files)),
             (8, 1) => read(payload)
                 .map(|(master, epoch, process)| SpoolEvent::Process(master, epoch, process)),
-            (kind, schema) => Err(InvalidRecord::Newer { kind, schema }),
+            (kind, schema) => crate::legacy::decode(kind, schema, payload),
         }
     }
 }
-
-/// The schema of records that hold nothing new.
-const SCHEMA: u8 = schema::FIRST as u8;
-/// The newest schema of records with tasks or results.
-const NEWEST_SCHEMA: u8 = schema::SEVENTH as u8;

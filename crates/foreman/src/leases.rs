@@ -229,7 +229,8 @@ impl Foreman {
             leased_max: None,
             submitter: String::new(),
             needs_permits: false,
-            group: 0,
+            group: None,
+            needs: muster_proto::Capabilities::NONE,
         });
         self.sched.adopt(key, class, child);
         self.sched.release_class(class);
@@ -366,7 +367,7 @@ struct LeasedInputs<'a>(&'a LeaseMap);
 impl TaskInputs for LeasedInputs<'_> {
     fn for_each_input(&self, key: TaskKey, visit: &mut dyn FnMut(FileRef)) {
         if let Some(task) = self.0.get(&key).and_then(Lease::assigned) {
-            let inputs = task.template.inputs.iter().chain(&task.body.inputs);
+            let inputs = task.template.files().chain(task.body.files());
             inputs.for_each(|input| visit(input.file));
         }
     }

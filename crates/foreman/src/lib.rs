@@ -23,6 +23,7 @@ mod demand;
 mod event;
 mod inputs;
 mod leases;
+mod legacy;
 mod master_copies;
 mod offers;
 mod parents;
@@ -310,6 +311,8 @@ impl Foreman {
             | Frame::DescribeQueue(_)
             | Frame::QueueInfo(_)
             | Frame::QueryStates(_)
+            | Frame::QuerySubmit(_)
+            | Frame::SubmitInfo(_)
             | Frame::TaskStates(_)
             | Frame::Submit(_)
             | Frame::Submitted(_)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_proto::limits::{SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Offer, Pools};
-use muster_proto::{Resources, Time};
+use muster_proto::{Capabilities, Resources, Time};
 use muster_sched::{ChildId, send_now};
 
 use crate::{Effect, Foreman};
@@ -24,6 +24,7 @@ pub(crate) struct ChildOffers {
 struct ChildOffer {
     shapes: Vec<(Resources, u32)>,
     processor_level: u8,
+    capabilities: Capabilities,
     is_connected: bool,
     is_quarantined: bool,
 }
@@ -33,6 +34,7 @@ impl ChildOffers {
     pub fn set_offer(&mut self, child: ChildId, offered: Offer) {
         self.change(child, |offer| {
             (offer.shapes, offer.processor_level) = (offered.shapes, offered.processor_level);
+            offer.capabilities = offered.capabilities;
         });
     }
 
@@ -41,6 +43,16 @@ impl ChildOffers {
         let connected = self.children.values().filter(|child| child.is_connected);
         let levels = connected.map(|child| child.processor_level);
         levels.max().unwrap_or(0)
+    }
+
+    /// What this release and at least one connected child can do with tasks.
+    fn capabilities(&self) -> Capabilities {
+        let offering = self
+            .children
+            .values()
+            .filter(|child| child.is_connected && !child.shapes.is_empty());
+        let of_children = offering.map(|child| child.capabilities);
+        Capabilities::ALL.within(of_children.collect())
     }
 
     /// Notes that a child's link was made or lost.
@@ -156,12 +168,14 @@ impl Foreman {
             false => Vec::new(),
         };
         let processor_level = self.offers.processor_level();
+        let capabilities = self.offers.capabilities();
         for parent in self.parents.values_mut() {
             let Some(link) = parent.link else { continue };
             let offer = Offer {
                 host: self.name.clone(),
                 shapes: shapes.clone(),
                 processor_level,
+                capabilities,
             };
             if parent.offered.as_ref() != Some(&offer) {
                 parent.offered = Some(offer.clone());

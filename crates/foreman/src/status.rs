@@ -1,9 +1,7 @@
 //! Reports the site's status, and passes on requests for the live output of tasks.
 
 use muster_proto::outcome::Loss;
-use muster_proto::wire::{
-    Frame, OutputUnavailable, Pools, ReadOutput, StatusDetails, StatusReply, TaskCounts,
-};
+use muster_proto::wire::{Frame, OutputUnavailable, Pools, ReadOutput, StatusReply, TaskCounts};
 use muster_proto::{LinkId, TaskKey, Time};
 use muster_sched::{SiteReplies, UserAnswer, parent_link_status};
 
@@ -121,14 +119,12 @@ impl Foreman {
             notes: notes.collect(),
             cache: Box::new(self.cache.status()),
             sites: below.sites,
-            details: Box::new(StatusDetails {
-                pools: self
-                    .pools
-                    .iter()
-                    .flat_map(|pools| pools.summaries())
-                    .collect(),
-                ..StatusDetails::default()
-            }),
+            pools: self
+                .pools
+                .iter()
+                .flat_map(|pools| pools.summaries())
+                .collect(),
+            ..StatusReply::default()
         }
         .cut()
     }

@@ -3,7 +3,7 @@
 use muster_proto::TaskId;
 use muster_proto::machine::Output;
 use muster_proto::outcome::RunResult;
-use muster_proto::served_people::{OWNER, submitter};
+use muster_proto::served_people::OWNER;
 use muster_proto::site_task::SiteTask;
 use muster_proto::task::Argv;
 use muster_proto::task_record::TaskRecord;
@@ -36,7 +36,12 @@ impl Foreman {
         out.push(Output::Local(LocalRequest::Log(Box::new(SiteTask {
             ended_ms: 0,
             site: String::new(),
-            person: submitter(&task.template).unwrap_or(OWNER).to_owned(),
+            person: task
+                .template
+                .submitter
+                .as_deref()
+                .unwrap_or(OWNER)
+                .to_owned(),
             project: project.map_or_else(String::new, |peer: &Peer| peer.name.clone()),
             task: attempt.key.task,
             host: ran.worker.clone(),

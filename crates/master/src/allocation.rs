@@ -29,7 +29,7 @@ impl CategoryUsage {
     pub fn add(&mut self, measured: &ResourceUsage) -> bool {
         let wall_ms = measured.wall.0 / 1_000;
         self.memory.add(measured.rss_bytes_max, wall_ms);
-        self.disk.add(measured.more.disk_bytes, wall_ms);
+        self.disk.add(measured.disk_bytes, wall_ms);
         if wall_ms >= MEASURABLE_MS {
             self.cores.add(measured.cpu.0 / wall_ms, wall_ms);
         }

@@ -107,6 +107,7 @@ impl Master {
                 kind: OutcomeKind::Cancelled,
                 attempts,
                 site: Arc::default(),
+                output_dir: None,
             });
         }
         self.account(now, outcomes, out);
@@ -127,7 +128,7 @@ impl Master {
         let (Some(link), Some(shared)) = (link, shared) else {
             return false;
         };
-        let grace = shared.template.command.grace();
+        let grace = shared.template.grace_time();
         if self.stopping.contains_key(&task) {
             return false;
         }

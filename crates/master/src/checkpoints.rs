@@ -15,7 +15,7 @@ impl Master {
     pub(crate) fn is_interruption(&self, task: TaskId, ran: &RunResult) -> bool {
         let open = self.state.open.get(&task);
         let shared = open.and_then(|open| self.state.templates.get(&open.template));
-        let saves = shared.is_some_and(|shared| shared.template.command.saves_checkpoints());
+        let saves = shared.is_some_and(|shared| shared.template.checkpoint);
         // A user who cancels the task wants what it has saved.
         saves
             && !self.stopping.contains_key(&task)

@@ -1,6 +1,6 @@
 //! Tasks that wait for others.
 //!
-//! What a task waits for stands among its inputs. When all of it has happened, files take the place, and the task goes into its queue. If
+//! When all dependencies of a task are met, the outputs that it waited for become inputs, and it goes into its queue. If
 //! it cannot happen any more, the task fails, and what waits for it fails as well.
 //!
 //! Tasks that were submitted again count in the place of those that failed.
@@ -14,7 +14,7 @@ use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Dependency, DependencyKind, InputFile, InputKind, OutputLocation};
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::KnownState;
-use muster_proto::{Digest, TaskId, Time};
+use muster_proto::{Digest, RelPath, TaskId, Time};
 use muster_sched::QueueEnd;
 
 use crate::snapshot::ITEM_BYTES;
@@ -49,23 +49,24 @@ impl Dependents {
     pub fn of(state: &DurableState) -> Dependents {
         let mut dependents = Dependents::default();
         for (task, open) in state.open.iter() {
-            dependents.add(task, &open.body.inputs);
+            dependents.add(task, &open.body.dependencies);
         }
         dependents
     }
 
     /// Adds what a task waits for. Returns whether it waits.
-    fn add(&mut self, task: TaskId, inputs: &[InputFile]) -> bool {
-        let mut count = 0;
-        for dependency in inputs.iter().filter_map(InputFile::dependency) {
-            self.waiting.entry(dependency).or_default().push(task);
-            self.due.insert(dependency);
-            count += 1;
+    fn add(&mut self, task: TaskId, dependencies: &[Dependency]) -> bool {
+        for dependency in dependencies {
+            self.waiting
+                .entry(dependency.clone())
+                .or_default()
+                .push(task);
+            self.due.insert(dependency.clone());
         }
-        if count > 0 {
-            self.unmet.insert(task, count);
+        if !dependencies.is_empty() {
+            self.unmet.insert(task, dependencies.len());
         }
-        count > 0
+        !dependencies.is_empty()
     }
 
     /// Whether an output was made for other tasks. It is taken from the list.
@@ -84,9 +85,14 @@ impl Dependents {
 impl DurableState {
     /// Whether a task waits for others.
     pub(crate) fn is_dependent(&self, task: TaskId) -> bool {
-        let open = self.open.get(&task);
-        let mut inputs = open.into_iter().flat_map(|open| &open.body.inputs);
-        inputs.any(|input| input.dependency().is_some())
+        !self.dependencies(task).is_empty()
+    }
+
+    /// Returns what an open task waits for.
+    fn dependencies(&self, task: TaskId) -> &[Dependency] {
+        self.open
+            .get(&task)
+            .map_or(&[], |open| &open.body.dependencies)
     }
 
     /// The last number under which a task was submitted.
@@ -97,8 +103,12 @@ impl DurableState {
         task
     }
 
-    fn progress(&self, dependency: Dependency) -> Progress {
-        let Dependency { first, last, kind } = dependency;
+    fn progress(&self, dependency: &Dependency) -> Progress {
+        let &Dependency {
+            first,
+            last,
+            ref kind,
+        } = dependency;
         if let Some((task, _)) = self.open.range(first..=last).next() {
             return Progress::Waiting(task);
         }
@@ -116,7 +126,7 @@ impl DurableState {
             .map(IssuedRange::range);
         let preventing = match kind {
             DependencyKind::Ended => None,
-            DependencyKind::Succeeded | DependencyKind::Output => {
+            DependencyKind::Succeeded | DependencyKind::Output(_) => {
                 let parts = issued.flat_map(|range| self.unsuccessful.parts_of(range));
                 let own = parts.flat_map(|(range, _)| tasks_of(range));
                 let own = own.filter(|task| self.newest(*task) == *task);
@@ -136,16 +146,13 @@ impl DurableState {
         preventing.map_or(Progress::Met, Progress::Impossible)
     }
 
-    /// Returns the output for which an input stands, if it was returned.
-    fn output_for(&self, input: &InputFile) -> Option<InputFile> {
-        let task = self.newest(input.dependency()?.last);
+    /// Returns an output of a task as an input, if it was returned.
+    fn output_for(&self, task: TaskId, name: &RelPath) -> Option<InputFile> {
+        let task = self.newest(task);
         let OutcomeKind::Ran { ran, .. } = &self.undelivered.get(&task)?.kind else {
             return None;
         };
-        let output = ran
-            .outputs
-            .iter()
-            .find(|output| output.name == input.name)?;
+        let output = ran.outputs.iter().find(|output| output.name == *name)?;
         let kind = match output.location {
             OutputLocation::Master | OutputLocation::Site => match output.executable {
                 true => InputKind::Program,
@@ -158,7 +165,7 @@ impl DurableState {
             }
         };
         Some(InputFile {
-            name: input.name.clone(),
+            name: name.clone(),
             file: output.file,
             kind,
         })
@@ -169,15 +176,14 @@ impl Master {
     /// Makes a task wait if it has dependencies. Returns whether it has.
     pub(crate) fn await_dependencies(&mut self, task: TaskId) -> bool {
         let open = self.state.open.get(&task);
-        let waits = open.is_some_and(|open| self.dependents.add(task, &open.body.inputs));
+        let waits = open.is_some_and(|open| self.dependents.add(task, &open.body.dependencies));
         self.needs_tick |= waits;
         waits
     }
 
     /// The task for which another waits, if it does.
     pub(crate) fn awaited_task(&self, task: TaskId) -> Option<TaskId> {
-        let inputs = &self.state.open.get(&task)?.body.inputs;
-        let dependencies = inputs.iter().filter_map(InputFile::dependency);
+        let dependencies = self.state.dependencies(task).iter();
         let mut awaited = dependencies.filter_map(|it| match self.state.progress(it) {
             Progress::Waiting(task) => Some(task),
             Progress::Met | Progress::Impossible(_) => None,
@@ -190,7 +196,7 @@ impl Master {
         let (mut ready, mut failed) = (Vec::new(), BTreeMap::new());
         let mut made: BTreeMap<TaskId, Vec<Dependency>> = BTreeMap::new();
         for dependency in std::mem::take(&mut self.dependents.due) {
-            let preventing = match self.state.progress(dependency) {
+            let preventing = match self.state.progress(&dependency) {
                 Progress::Waiting(task) => {
                     let watched = self.dependents.watched.entry(task).or_default();
                     watched.push(dependency);
@@ -209,8 +215,8 @@ impl Master {
                     failed.insert(task, Failure::Dependency(preventing));
                 } else if *unmet == 0 {
                     ready.push(task);
-                } else if dependency.kind == DependencyKind::Output {
-                    made.entry(task).or_default().push(dependency);
+                } else if dependency.output().is_some() {
+                    made.entry(task).or_default().push(dependency.clone());
                 }
             }
         }
@@ -232,6 +238,7 @@ impl Master {
             kind: OutcomeKind::GivenUp(failure),
             attempts: 0,
             site: Arc::default(),
+            output_dir: None,
         };
         if !failed.is_empty() {
             self.account(now, failed.into_iter().map(given_up).collect(), out);
@@ -251,7 +258,7 @@ impl Master {
             if failed.contains_key(&task) {
                 continue;
             }
-            match self.inputs_found(task, |dependency| dependencies.contains(&dependency)) {
+            match self.inputs_found(task, |dependency| dependencies.contains(dependency)) {
                 Ok(inputs) => {
                     self.note_outputs_at_sites(task, &inputs);
                     self.record(MasterEvent::Continued(task, inputs), out);
@@ -265,17 +272,13 @@ impl Master {
     fn inputs_found(
         &self,
         task: TaskId,
-        wanted: impl Fn(Dependency) -> bool,
+        wanted: impl Fn(&Dependency) -> bool,
     ) -> Result<Vec<InputFile>, Failure> {
-        let open = self.state.open.get(&task);
-        let inputs = open.into_iter().flat_map(|open| &open.body.inputs);
-        let is_output = |input: &&InputFile| {
-            let dependency = input.dependency();
-            dependency.is_some_and(|it| it.kind == DependencyKind::Output && wanted(it))
-        };
-        let found = inputs.filter(is_output).map(|input| {
-            let missing = || Failure::InputMissing(input.name.clone());
-            self.state.output_for(input).ok_or_else(missing)
+        let dependencies = self.state.dependencies(task).iter().filter(|it| wanted(it));
+        let outputs = dependencies.filter_map(|it| Some((it.last, it.output()?)));
+        let found = outputs.map(|(maker, name)| {
+            let missing = || Failure::InputMissing(name.clone());
+            self.state.output_for(maker, name).ok_or_else(missing)
         });
         found.collect()
     }
@@ -323,7 +326,7 @@ impl Master {
         let mut followers = Vec::new();
         // Their numbers are greater than those for which they waited.
         for (task, failed) in self.state.failed.iter() {
-            let mut dependencies = failed.body.inputs.iter().filter_map(InputFile::dependency);
+            let mut dependencies = failed.body.dependencies.iter();
             let follows = dependencies.any(|it| known.range(it.first..=it.last).next().is_some());
             if follows && known.insert(task) {
                 followers.push(task);

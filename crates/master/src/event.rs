@@ -1,21 +1,21 @@
 //! The events of a master's journal.
 //!
-//! A record is `kind u8 | schema u8 | payload in postcard`. Kinds and schemas are numbers written by hand; a released
-//! payload is frozen and followed by the next schema. Golden bytes of each are in the tests.
+//! A record is `kind u8 | schema u8 | payload in postcard`. Kinds and schemas are numbers written by hand. Records with
+//! tasks or results gain tagged fields, and `legacy` reads their earlier forms. Golden bytes of each are in the tests.
 
 use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::outcome::Outcome;
-use muster_proto::record::{read, read_results, write, write_results};
-use muster_proto::schema::{self, Reduce};
+use muster_proto::record::{PLAIN, TAGGED, read, write};
 use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
 use muster_proto::wire::DrainWindow;
-use muster_proto::{Digest, Epoch, MasterId, Peer, TaskId, TemplateId};
+use muster_proto::{Digest, Epoch, MasterId, Peer, TaskId, TemplateId, tagged_fields};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::identity::NewIncarnation;
 use crate::snapshot::StatePart;
+use crate::submits::SubmitPart;
 
 /// A fact that a restarted master could not learn again, or only at great cost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ pub struct Opened {
 }
 
 /// Accepted tasks.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submitted {
     /// The session: one submitting command.
     pub session: u64,
@@ -85,52 +85,42 @@ pub struct Submitted {
     pub first: TaskId,
     /// The tasks.
     pub tasks: Vec<TaskBody>,
+    /// What they add to the submit that their template names.
+    pub part: Option<SubmitPart>,
 }
 
-impl Submitted {
-    /// The oldest schema that holds it.
-    fn schema(&self) -> u16 {
-        let contents = self.contents.as_ref().map_or(schema::FIRST, Reduce::schema);
-        contents.max(self.tasks.schema())
-    }
-}
+tagged_fields!(Submitted {
+    fixed: [session, sequence, template, contents, first, tasks],
+    required: [],
+    ignorable: [part],
+});
 
 impl Record for MasterEvent {
     fn encode(&self, buffer: &mut Vec<u8>) {
         match self {
-            MasterEvent::Opened(opened) => write(buffer, (1, SCHEMA), opened),
-            MasterEvent::Submitted(submitted) => {
-                write(buffer, (2, submitted.schema() as u8), submitted);
-            }
-            MasterEvent::Accounted(outcomes) => {
-                write_results(buffer, (3, outcomes.schema() as u8), outcomes);
-            }
-            MasterEvent::Delivered(tasks) => write(buffer, (4, SCHEMA), tasks),
-            MasterEvent::Leased(peer) => write(buffer, (5, SCHEMA), peer),
-            MasterEvent::Cleared(peer) => write(buffer, (6, SCHEMA), peer),
-            MasterEvent::Kept(peer, files) => write(buffer, (7, SCHEMA), &(peer, files)),
-            MasterEvent::Freed(files) => write(buffer, (8, SCHEMA), files),
-            MasterEvent::Retried(tasks) => write(buffer, (9, SCHEMA), tasks),
-            MasterEvent::Dropped(tasks) => write(buffer, (10, SCHEMA), tasks),
-            MasterEvent::Drained(windows) => write(buffer, (12, SCHEMA), windows),
+            MasterEvent::Opened(opened) => write(buffer, (1, PLAIN), opened),
+            MasterEvent::Submitted(submitted) => write(buffer, (2, TAGGED), submitted),
+            MasterEvent::Accounted(outcomes) => write(buffer, (3, TAGGED), outcomes),
+            MasterEvent::Delivered(tasks) => write(buffer, (4, PLAIN), tasks),
+            MasterEvent::Leased(peer) => write(buffer, (5, PLAIN), peer),
+            MasterEvent::Cleared(peer) => write(buffer, (6, PLAIN), peer),
+            MasterEvent::Kept(peer, files) => write(buffer, (7, PLAIN), &(peer, files)),
+            MasterEvent::Freed(files) => write(buffer, (8, PLAIN), files),
+            MasterEvent::Retried(tasks) => write(buffer, (9, PLAIN), tasks),
+            MasterEvent::Dropped(tasks) => write(buffer, (10, PLAIN), tasks),
+            MasterEvent::Drained(windows) => write(buffer, (12, PLAIN), windows),
             MasterEvent::Continued(task, saved) => {
-                write(buffer, (13, saved.schema() as u8), &(task, saved));
+                write(buffer, (13, TAGGED), &(task, saved));
             }
-            MasterEvent::Ready(tasks) => {
-                let schemas = tasks.iter().map(|(_, inputs)| inputs.schema());
-                let schema = schemas.max().unwrap_or(schema::FIRST);
-                write(buffer, (14, schema as u8), tasks);
-            }
+            MasterEvent::Ready(tasks) => write(buffer, (14, TAGGED), tasks),
             MasterEvent::SubmittedBy(first, last, name) => {
-                write(buffer, (15, SCHEMA), &(first, last, name));
+                write(buffer, (15, PLAIN), &(first, last, name));
             }
-            MasterEvent::NewIncarnation(new) => write(buffer, (16, SCHEMA), new),
-            MasterEvent::TemplatesNumbered(count) => write(buffer, (17, SCHEMA), count),
-            MasterEvent::SessionsEnded(sessions) => write(buffer, (18, SCHEMA), sessions),
-            MasterEvent::EpochRaised(epoch) => write(buffer, (19, SCHEMA), epoch),
-            MasterEvent::Restored(part) => {
-                write_results(buffer, (11, part.schema() as u8), part);
-            }
+            MasterEvent::NewIncarnation(new) => write(buffer, (16, PLAIN), new),
+            MasterEvent::TemplatesNumbered(count) => write(buffer, (17, PLAIN), count),
+            MasterEvent::SessionsEnded(sessions) => write(buffer, (18, PLAIN), sessions),
+            MasterEvent::EpochRaised(epoch) => write(buffer, (19, PLAIN), epoch),
+            MasterEvent::Restored(part) => write(buffer, (11, TAGGED), part),
         }
     }
 
@@ -140,10 +130,8 @@ impl Record for MasterEvent {
         };
         match (*kind, *schema) {
             (1, 1) => read(payload).map(MasterEvent::Opened),
-            (2, SCHEMA..=TASK_SCHEMA) => read(payload).map(MasterEvent::Submitted),
-            (3, SCHEMA..=RESULT_SCHEMA) => {
-                read_results(*schema, payload).map(MasterEvent::Accounted)
-            }
+            (2, TAGGED) => read(payload).map(MasterEvent::Submitted),
+            (3, TAGGED) => read(payload).map(MasterEvent::Accounted),
             (4, 1) => read(payload).map(MasterEvent::Delivered),
             (5, 1) => read(payload).map(MasterEvent::Leased),
             (6, 1) => read(payload).map(MasterEvent::Cleared),
@@ -152,10 +140,8 @@ impl Record for MasterEvent {
             (9, 1) => read(payload).map(MasterEvent::Retried),
             (10, 1) => read(payload).map(MasterEvent::Dropped),
             (12, 1) => read(payload).map(MasterEvent::Drained),
-            (13, SCHEMA..=TASK_SCHEMA) => {
-                read(payload).map(|(task, saved)| MasterEvent::Continued(task, saved))
-            }
-            (14, SCHEMA..=TASK_SCHEMA) => read(payload).map(MasterEvent::Ready),
+            (13, TAGGED) => read(payload).map(|(task, saved)| MasterEvent::Continued(task, saved)),
+            (14, TAGGED) => read(payload).map(MasterEvent::Ready),
             (15, 1) => {
                 read(payload).map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name))
             }
@@ -163,19 +149,8 @@ impl Record for MasterEvent {
             (17, 1) => read(payload).map(MasterEvent::TemplatesNumbered),
             (18, 1) => read(payload).map(MasterEvent::SessionsEnded),
             (19, 1) => read(payload).map(MasterEvent::EpochRaised),
-            (11, SCHEMA..=RESULT_SCHEMA | STATE_SCHEMA) => {
-                read_results(*schema, payload).map(MasterEvent::Restored)
-            }
-            (kind, schema) => Err(InvalidRecord::Newer { kind, schema }),
+            (11, TAGGED) => read(payload).map(MasterEvent::Restored),
+            (kind, schema) => crate::legacy::decode(kind, schema, payload),
         }
     }
 }
-
-/// The schema of records that hold nothing new.
-const SCHEMA: u8 = schema::FIRST as u8;
-/// The newest schema of records with tasks.
-const TASK_SCHEMA: u8 = schema::FOURTH as u8;
-/// The newest schema of records with results.
-const RESULT_SCHEMA: u8 = schema::SEVENTH as u8;
-/// The newest schema of parts of the state.
-const STATE_SCHEMA: u8 = schema::NINTH as u8;

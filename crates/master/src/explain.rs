@@ -1,6 +1,5 @@
 //! Explains the state and history of a task or file, for `muster explain`.
 
-use muster_proto::features::needed;
 use muster_proto::limits::EXPLAINED_MAX;
 use muster_proto::task::InputFile;
 use muster_proto::wire::ExplainReply;
@@ -19,7 +18,7 @@ impl Master {
             format!("{} ago: {event}", now.since(entry.at))
         };
         let entries: Vec<&HistoryEntry> = self.history.of(task).collect();
-        let skipped = entries.len().saturating_sub(EXPLAINED_MAX - 2);
+        let skipped = entries.len().saturating_sub(EXPLAINED_MAX - 5);
         let shown = entries.iter().skip(skipped).copied();
         let mut lines: Vec<String> = shown.map(describe).collect();
         if let Some(name) = self.state.submitters.of(task) {
@@ -28,6 +27,7 @@ impl Master {
         if skipped > 0 {
             lines.insert(0, format!("{skipped} earlier event(s)"));
         }
+        lines.extend(self.describe_submit(now, task));
         lines.extend(self.describe_allocation(task));
         lines.push(self.describe_state(now, task));
         ExplainReply { lines }
@@ -124,6 +124,11 @@ impl Master {
                 "{task} waits: workers have ended while they ran it, and such tasks run one at a time"
             );
         }
+        self.explain_placement(now, task)
+    }
+
+    /// Says why the scheduler does not place a task.
+    fn explain_placement(&self, now: Time, task: TaskId) -> String {
         match self.sched.explain_wait(self.key(task)) {
             Some(WaitReason::NoChild) => format!("{task} waits: no worker or foreman is connected"),
             Some(WaitReason::NothingFits {
@@ -134,13 +139,16 @@ impl Master {
             Some(WaitReason::NothingFits { nearest: None }) => {
                 format!("{task} waits: no worker offers resources")
             }
+            Some(WaitReason::EarlierRelease { missing }) => format!(
+                "{task} waits: workers or foremen that it fits are of an earlier release, which cannot run tasks with {missing}; upgrade them"
+            ),
             Some(WaitReason::NoDirectory) => {
                 format!("{task} waits: no worker sees the directory in which it runs")
             }
             Some(WaitReason::NoFeatures) => {
                 let open = self.state.open.get(&task);
                 let shared = open.and_then(|open| self.state.templates.get(&open.template));
-                let features = shared.map_or("", |shared| needed(&shared.template));
+                let features = shared.map_or_else(String::new, |it| it.template.features.join(" "));
                 format!(
                     "{task} waits: no worker that it fits has all features that it needs: {features}"
                 )

@@ -69,12 +69,14 @@ impl Master {
     ) -> Assigned {
         let variant = match self.variants.is_empty() {
             true => None,
-            false => self.sched.group_of(self.key(task)).map(TemplateId),
+            false => self.sched.template_of(self.key(task)),
         };
         Assigned {
             task,
             attempt_no,
-            template: variant.unwrap_or(open.template),
+            template: variant
+                .filter(|it| self.variants.origin(*it) == open.template)
+                .unwrap_or(open.template),
             body: open.body.clone(),
         }
     }
@@ -210,6 +212,7 @@ impl Master {
                 kind: OutcomeKind::GivenUp(Failure::LostTooOften),
                 attempts,
                 site: Arc::default(),
+                output_dir: None,
             };
             self.account(now, vec![outcome], out);
         } else {

@@ -33,6 +33,7 @@ mod files;
 mod history;
 mod identity;
 mod leases;
+mod legacy;
 mod lineage;
 mod pacing;
 mod recall;
@@ -48,6 +49,7 @@ mod state;
 mod status;
 mod stragglers;
 mod submit;
+mod submits;
 mod submitters;
 mod suspects;
 mod task_list;
@@ -63,10 +65,12 @@ pub use lineage::{Lineage, MadeOutputs, Maker};
 pub use recompute::RECOMPUTE_SESSION;
 pub use snapshot::{Counters, StatePart};
 pub use state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
+pub use submits::{SavedSubmit, SubmitPart};
 pub use task_list::{EndedTask, LISTED_MAX, ListedTasks, LogEntry, LogEvent, LogRequest};
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use muster_proto::allocation::AllocationMode;
 use muster_proto::machine::{Deadline, Input, Machine, Output, Relation};
 use muster_proto::outcome::Loss;
 use muster_proto::task::{Algorithm, FileRef, InputFile};
@@ -79,7 +83,7 @@ use muster_proto::{
     Time, WallStart,
 };
 use muster_sched::{
-    ChildId, ChildRegistry, ClassId, ClassSpec, DemandShares, Gates, Outbox, PoolTable,
+    ChildId, ChildRegistry, ClassId, ClassSpec, DemandShares, Gates, LimitGroup, Outbox, PoolTable,
     RecallTimer, ResultFetches, Scheduler, SeqMap, TaskInputs, UserQueries, send_now,
 };
 
@@ -345,6 +349,7 @@ impl Master {
             Frame::Watch(watch) => self.watch(link, watch, out),
             Frame::DescribeQueue(_) => self.describe_queue(link, out),
             Frame::QueryStates(query) => self.send_states(link, query.range, out),
+            Frame::QuerySubmit(query) => self.send_submit(link, query, out),
             Frame::RaiseEpoch(raise) => self.raise_epoch(link, raise, out),
             Frame::Delivered(delivered) => self.record_delivered(link, delivered, out),
             Frame::CancelTasks(CancelTasks { ranges }) => self
@@ -383,6 +388,7 @@ impl Master {
             | Frame::CopyStarted(_)
             | Frame::QueueInfo(_)
             | Frame::TaskStates(_)
+            | Frame::SubmitInfo(_)
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)
@@ -408,6 +414,13 @@ impl Master {
                     .ask_about_file(now, link, (digest, own), &self.children, out);
             }
         }
+    }
+
+    /// Returns the time in milliseconds since 1970.
+    fn wall_ms(&self, now: Time) -> u64 {
+        self.wall
+            .ms
+            .saturating_add(now.since(self.wall.at).0 / 1_000)
     }
 
     fn attempt(&self, task: TaskId, attempt_no: AttemptNo) -> AttemptId {
@@ -440,10 +453,14 @@ impl Master {
         {
             spec.policy.algorithm = Algorithm::CachedFiles;
         }
-        let interval = contents.command.start_interval();
+        let interval = contents.start_interval;
         spec.needs_permits = interval.is_some();
-        if interval.is_some() || spec.leased_max.is_some() || origin != template {
-            spec.group = template.0;
+        let is_limited = interval.is_some() || spec.leased_max.is_some();
+        if let Some(key) = contents.submit.filter(|_| is_limited && origin == template) {
+            spec.group = Some(LimitGroup::Submit(key));
+        } else if is_limited || origin != template || contents.allocation != AllocationMode::Fixed {
+            // A new allocation moves all waiting tasks of the class to a variant of this template.
+            spec.group = Some(LimitGroup::Template(template));
         }
         let class = self.sched.acquire_class(spec);
         if let Some(interval) = interval {

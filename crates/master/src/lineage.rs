@@ -270,7 +270,7 @@ impl Lineage {
 
 impl Maker {
     fn inputs(&self) -> impl Iterator<Item = Digest> {
-        let inputs = self.template.inputs.iter().chain(&self.body.inputs);
+        let inputs = self.template.files().chain(self.body.files());
         inputs.map(|input| input.file.digest)
     }
 }

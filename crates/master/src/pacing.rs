@@ -15,18 +15,29 @@ struct PacedClass {
     interval: Span,
     /// The time at which the next task may start.
     next_at: Time,
+    /// The number of templates whose tasks are in the class.
+    templates: u32,
 }
 
 impl StartPacing {
     /// Lets the tasks of a class start `interval` after each other.
     pub fn add(&mut self, class: ClassId, interval: Span) {
-        let next_at = Time(0);
-        self.0.insert(class, PacedClass { interval, next_at });
+        let new = PacedClass {
+            interval,
+            next_at: Time(0),
+            templates: 0,
+        };
+        self.0.entry(class).or_insert(new).templates += 1;
     }
 
-    /// Forgets a class.
+    /// Takes back one call of [`StartPacing::add`].
     pub fn remove(&mut self, class: ClassId) {
-        self.0.remove(&class);
+        if let Some(paced) = self.0.get_mut(&class) {
+            paced.templates -= 1;
+            if paced.templates == 0 {
+                self.0.remove(&class);
+            }
+        }
     }
 
     /// Permits the starts that are due.

@@ -42,6 +42,7 @@ impl Master {
             contents,
             first,
             tasks: vec![body],
+            part: None,
         };
         // The tasks that need the output have waited already.
         self.accept(now, submitted, QueueEnd::Front, out);

@@ -306,6 +306,7 @@ impl Master {
             kind: OutcomeKind::Ran { attempt_no, ran },
             attempts,
             site: peer.map_or_else(Arc::default, |peer| Arc::from(peer.site.as_str())),
+            output_dir: None,
         })
     }
 

@@ -32,9 +32,9 @@ impl FailedTaskTimers {
             let shared = state.templates.get(&failed.template);
             let shared = shared
                 .into_iter()
-                .flat_map(|shared| &shared.template.inputs);
-            let mut inputs = shared.chain(&failed.body.inputs);
-            match inputs.all(|input| input.dependency().is_some() || is_kept(input.file.digest)) {
+                .flat_map(|shared| shared.template.files());
+            let mut inputs = shared.chain(failed.body.files());
+            match inputs.all(|input| is_kept(input.file.digest)) {
                 true => timers.due.push_back((now + FAILED_TASK_AGE_MAX, task)),
                 false => timers.incomplete.push(task),
             }

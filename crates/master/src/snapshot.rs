@@ -6,10 +6,8 @@ use std::sync::Arc;
 
 use muster_proto::batch::cut;
 use muster_proto::machine::RecordedState;
-use muster_proto::more_measured::Results;
 use muster_proto::numbering::Numbering;
-use muster_proto::outcome::{Outcome, RunResult};
-use muster_proto::schema::{self, Reduce};
+use muster_proto::outcome::Outcome;
 use muster_proto::task::Template;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::KnownState;
@@ -17,6 +15,7 @@ use muster_proto::{Digest, Epoch, MasterId, Peer, TaskId, TemplateId};
 use serde::{Deserialize, Serialize};
 
 use crate::lineage::MadeOutputs;
+use crate::submits::SavedSubmit;
 use crate::{DurableState, MasterEvent, OpenTask, Session, SiteOutput, StartHistory};
 
 /// A part of a durable state. The parts of one state are applied to an empty one, in order.
@@ -52,6 +51,8 @@ pub enum StatePart {
     DependentInCopy(Vec<TaskRange>),
     /// Ended tasks that are not known to have succeeded.
     Ends(Vec<(TaskRange, KnownState)>),
+    /// A submit, or further tasks of it.
+    Submit(SavedSubmit),
 }
 
 /// The counters of a durable state.
@@ -67,55 +68,6 @@ pub struct Counters {
     pub delivered: u64,
     /// Templates numbered.
     pub template_count: u32,
-}
-
-impl StatePart {
-    /// The oldest schema that holds it.
-    pub(crate) fn schema(&self) -> u16 {
-        let of_tasks = |tasks: &[(TaskId, OpenTask)]| {
-            let schemas = tasks.iter().map(|(_, task)| task.body.schema());
-            schemas.max().unwrap_or(schema::FIRST)
-        };
-        match self {
-            StatePart::Templates(templates) => {
-                let schemas = templates.iter().map(|(_, template)| template.schema());
-                schemas.max().unwrap_or(schema::FIRST)
-            }
-            StatePart::Open(tasks) | StatePart::Failed(tasks) => of_tasks(tasks),
-            StatePart::Undelivered(outcomes) => outcomes.schema(),
-            StatePart::Makers(template, makers) => {
-                let schemas = makers.iter().map(|(_, made)| made.body.schema());
-                schemas
-                    .max()
-                    .unwrap_or(schema::FIRST)
-                    .max(template.schema())
-            }
-            StatePart::Unsuccessful(_) => schema::FOURTH,
-            StatePart::Identity(..) | StatePart::DependentInCopy(_) | StatePart::Ends(_) => {
-                schema::NINTH
-            }
-            StatePart::Counters(_)
-            | StatePart::Retried(_)
-            | StatePart::Sessions(_)
-            | StatePart::SiteOutputs(_)
-            | StatePart::SurplusCopies(_)
-            | StatePart::Recomputing(_) => schema::FIRST,
-        }
-    }
-}
-
-impl Results for StatePart {
-    fn visit<'a>(&'a self, visit: &mut dyn FnMut(&'a RunResult)) {
-        if let StatePart::Undelivered(outcomes) = self {
-            outcomes.visit(visit);
-        }
-    }
-
-    fn visit_mut(&mut self, visit: &mut dyn FnMut(&mut Arc<RunResult>)) {
-        if let StatePart::Undelivered(outcomes) = self {
-            outcomes.visit_mut(visit);
-        }
-    }
 }
 
 impl RecordedState for DurableState {
@@ -166,6 +118,7 @@ impl RecordedState for DurableState {
         let batches = cut(self.surplus_copies.iter().cloned(), |_| OUTPUT_BYTES).into_iter();
         parts.extend(batches.map(StatePart::SurplusCopies));
         self.lineage.add_parts(&mut parts);
+        parts.extend(self.submits.save().map(StatePart::Submit));
         let submitters = { self.submitters.iter() }
             .map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name));
         let drained = (!self.drains.is_empty()).then(|| MasterEvent::Drained(self.drains.clone()));
@@ -189,6 +142,7 @@ impl DurableState {
             StatePart::Identity(numbering, starts) => {
                 (self.numbering, self.starts) = (numbering.clone(), starts.clone());
             }
+            StatePart::Submit(saved) => self.submits.restore(saved),
             StatePart::DependentInCopy(tasks) => self.dependent_in_copy.extend(tasks.clone()),
             StatePart::Ends(ends) => {
                 for (range, state) in ends {
@@ -214,7 +168,7 @@ impl DurableState {
             StatePart::Undelivered(outcomes) => {
                 outcomes
                     .iter()
-                    .for_each(|outcome| self.keep_outcome(outcome));
+                    .for_each(|outcome| self.keep_outcome(outcome.clone()));
             }
             StatePart::Retried(tasks) => {
                 for (task, new) in tasks {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use muster_proto::limits::SESSIONS_MAX;
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Outcome, OutcomeKind};
-use muster_proto::task::{InputFile, InputKind, TaskBody, Template};
+use muster_proto::task::{InputFile, InputKind, TaskBody, Template, ThinVec};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{DrainWindow, KnownState, QueueSize};
 use muster_proto::{Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId};
@@ -21,6 +21,7 @@ use crate::failed_tasks::FailedTasks;
 use crate::identity::StartHistory;
 use crate::lineage::Lineage;
 use crate::recompute::RECOMPUTE_SESSION;
+use crate::submits::Submits;
 use crate::submitters::Submitters;
 use crate::task_states::state_of;
 use crate::unsuccessful_tasks::UnsuccessfulTasks;
@@ -60,6 +61,8 @@ pub struct DurableState {
     pub failed: FailedTasks,
     /// Tasks of invited people.
     pub submitters: Submitters,
+    /// Which tasks were submitted together.
+    pub(crate) submits: Submits,
     /// Times in which tasks are kept away from hosts.
     pub drains: Vec<DrainWindow>,
     /// Tasks accepted since the journal began.
@@ -204,8 +207,8 @@ impl DurableState {
         let shared = open.and_then(|open| self.templates.get(&open.template));
         let shared = shared
             .into_iter()
-            .flat_map(|shared| &shared.template.inputs);
-        shared.chain(open.into_iter().flat_map(|open| &open.body.inputs))
+            .flat_map(|shared| shared.template.files());
+        shared.chain(open.into_iter().flat_map(|open| open.body.files()))
     }
 
     /// Whether an open or failed task, a template, an undelivered outcome or a task that may run again refers to a file.
@@ -264,6 +267,7 @@ impl DurableState {
             contents,
             first,
             tasks,
+            part,
         } = submitted;
         if let Some(contents) = contents {
             self.template_count = template.0;
@@ -274,6 +278,9 @@ impl DurableState {
             self.add_task(task, OpenTask { template, body });
         }
         self.count_new_tasks(tasks.len() as u64);
+        if let Some(part) = part {
+            self.add_to_submit(*template, (*first, tasks.len() as u64), part);
+        }
         if *session == RECOMPUTE_SESSION {
             self.add_users(*template, tasks.len() as u64);
             return self.lineage.begin(*first, TaskId(*sequence));
@@ -316,7 +323,7 @@ impl DurableState {
 
     /// Adds a template without users.
     pub(crate) fn add_template(&mut self, id: TemplateId, template: &Arc<Template>) {
-        self.add_references(&template.inputs);
+        self.add_references(template.files());
         self.open_weight += template.weight();
         let template = Arc::clone(template);
         self.templates
@@ -325,7 +332,7 @@ impl DurableState {
 
     /// Adds an open task. Its template has one more user.
     pub(crate) fn add_task(&mut self, task: TaskId, open: OpenTask) {
-        self.add_references(&open.body.inputs);
+        self.add_references(open.body.files());
         self.open_weight += open.body.weight();
         self.open.insert(task, open);
     }
@@ -351,15 +358,24 @@ impl DurableState {
             template: task.template,
             body: task.body.clone(),
         });
-        self.remove_references(&task.body.inputs);
+        self.remove_references(task.body.files());
         let shared = &self.templates[&task.template];
+        let output_dir = task
+            .body
+            .output_dir
+            .as_ref()
+            .or(shared.template.output_dir.as_ref())
+            .cloned();
         let made_by = (Arc::clone(&shared.template), task.body);
         let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
         if self.lineage.end(outcome, made_by, is_kept) {
             // The master submitted this task itself: there is no user to deliver the outcome to.
             self.delivered += 1;
         } else {
-            self.keep_outcome(outcome);
+            self.keep_outcome(Outcome {
+                output_dir,
+                ..outcome.clone()
+            });
             if let Some(kept) = kept {
                 self.keep_failed(outcome.task, kept);
             }
@@ -368,16 +384,16 @@ impl DurableState {
     }
 
     /// Keeps an outcome and its files until it is delivered.
-    pub(crate) fn keep_outcome(&mut self, outcome: &Outcome) {
-        for_each_file(outcome, |digest| self.add_reference(digest));
+    pub(crate) fn keep_outcome(&mut self, outcome: Outcome) {
+        for_each_file(&outcome, |digest| self.add_reference(digest));
         self.unsuccessful
-            .add((outcome.task, outcome.task), state_of(outcome));
-        self.undelivered.insert(outcome.task, outcome.clone());
+            .add((outcome.task, outcome.task), state_of(&outcome));
+        self.undelivered.insert(outcome.task, outcome);
     }
 
     /// Keeps a failed task and its inputs, so that it can run again.
     pub(crate) fn keep_failed(&mut self, task: TaskId, failed: OpenTask) {
-        self.add_references(&failed.body.inputs);
+        self.add_references(failed.body.files());
         self.add_users(failed.template, 1);
         self.unsuccessful.add((task, task), KnownState::Failed);
         let dropped = self.failed.add(task, failed);
@@ -392,6 +408,7 @@ impl DurableState {
                     self.submitters.add(new, new, &name);
                 }
                 self.count_new_tasks(1);
+                self.submits.add_retry(task, new);
                 self.open_weight += failed.body.weight();
                 self.open.insert(new, failed);
             }
@@ -409,6 +426,8 @@ impl DurableState {
         let is_replaced =
             |input: &InputFile| input.kind != InputKind::Archive && names.contains(&input.name);
         self.open_weight -= open.body.weight();
+        let dependencies = &mut open.body.dependencies;
+        dependencies.retain(|it| it.output().is_none_or(|name| !names.contains(name)));
         let before = std::mem::take(&mut open.body.inputs).into_iter();
         let (replaced, mut inputs): (Vec<InputFile>, Vec<InputFile>) =
             before.partition(is_replaced);
@@ -423,10 +442,8 @@ impl DurableState {
     fn make_ready(&mut self, task: TaskId, found: &[InputFile]) {
         if let Some(open) = self.open.get_mut(&task) {
             self.open_weight -= open.body.weight();
-            let mut inputs = std::mem::take(&mut open.body.inputs).into_vec();
-            inputs.retain(|input| input.dependency().is_none());
-            inputs.extend_from_slice(found);
-            open.body.inputs = inputs.into();
+            open.body.dependencies = ThinVec::new();
+            open.body.inputs.extend_from_slice(found);
             self.open_weight += open.body.weight();
             self.add_references(found);
         }
@@ -434,7 +451,7 @@ impl DurableState {
 
     /// Releases the template and the inputs of a task that was kept.
     fn release(&mut self, task: &OpenTask) {
-        self.remove_references(&task.body.inputs);
+        self.remove_references(task.body.files());
         self.remove_user(task.template);
     }
 
@@ -459,20 +476,20 @@ impl DurableState {
         if shared.users == 0
             && let Some(shared) = self.templates.remove(&template)
         {
-            self.remove_references(&shared.template.inputs);
+            self.remove_references(shared.template.files());
             self.open_weight -= shared.template.weight();
             self.unused_templates.push(template);
         }
     }
 
-    fn add_references(&mut self, inputs: &[InputFile]) {
-        for input in inputs.iter().filter(|input| input.dependency().is_none()) {
+    fn add_references<'a>(&mut self, inputs: impl IntoIterator<Item = &'a InputFile>) {
+        for input in inputs {
             self.add_reference(input.file.digest);
         }
     }
 
-    fn remove_references(&mut self, inputs: &[InputFile]) {
-        for input in inputs.iter().filter(|input| input.dependency().is_none()) {
+    fn remove_references<'a>(&mut self, inputs: impl IntoIterator<Item = &'a InputFile>) {
+        for input in inputs {
             self.remove_reference(input.file.digest);
         }
     }

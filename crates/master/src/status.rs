@@ -1,9 +1,7 @@
 //! Reports the master's status, and passes on requests for the live output of tasks.
 
 use muster_proto::outcome::Loss;
-use muster_proto::wire::{
-    Frame, OutputUnavailable, Pools, ReadOutput, StatusDetails, StatusReply, TaskCounts,
-};
+use muster_proto::wire::{Frame, OutputUnavailable, Pools, ReadOutput, StatusReply, TaskCounts};
 use muster_proto::{LinkId, TaskId, Time};
 use muster_sched::{SiteReplies, UserAnswer};
 
@@ -105,15 +103,13 @@ impl Master {
             notes,
             cache: Box::default(),
             sites: below.sites,
-            details: Box::new(StatusDetails {
-                failed: self.state.failed.len() as u64,
-                master: self.state.master,
-                pools: self
-                    .pools
-                    .iter()
-                    .flat_map(|pools| pools.summaries())
-                    .collect(),
-            }),
+            failed: self.state.failed.len() as u64,
+            master: self.state.master,
+            pools: self
+                .pools
+                .iter()
+                .flat_map(|pools| pools.summaries())
+                .collect(),
         }
         .cut()
     }

@@ -1,15 +1,16 @@
 //! Accepts users' tasks.
 
+use std::sync::Arc;
+
 use muster_proto::machine::Output;
-use muster_proto::served_people::set_submitter;
-use muster_proto::task::{Dependency, InputFile, TaskBody};
+use muster_proto::task::{Dependency, TaskBody, Template};
 use muster_proto::wire::{self, CloseCode, QueueSize, Submit, SubmitRefusal};
-use muster_proto::{LinkId, TaskId, Time};
+use muster_proto::{Capabilities, LinkId, TaskId, Time};
 use muster_sched::{QueueEnd, send_after, send_now};
 
 use crate::history::TaskEvent;
 use crate::recompute::RECOMPUTE_SESSION;
-use crate::{Effect, Master, MasterEvent, Submitted};
+use crate::{Effect, Master, MasterEvent, SubmitPart, Submitted};
 
 impl Master {
     /// Accepts the tasks of a submit, or repeats the answer if the session has sent it before.
@@ -25,6 +26,8 @@ impl Master {
             sequence,
             mut template,
             tasks,
+            begins,
+            rows,
         } = submit;
         if let Some(watcher) = self.watchers.get_mut(&link) {
             watcher.session = Some(session);
@@ -44,15 +47,20 @@ impl Master {
         }
         for input in tasks
             .iter()
-            .flat_map(|task| &task.inputs)
-            .chain(&template.inputs)
+            .flat_map(TaskBody::files)
+            .chain(template.files())
         {
             self.announced.remove(input.file.digest);
         }
         let first = self.state.numbering.next_task();
         let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
         let person = { self.watchers.get(&link) }.and_then(|watcher| watcher.person.name.clone());
-        set_submitter(&mut template, person.as_deref());
+        complete_template(&mut template, person.as_deref(), &tasks);
+        let part = template.submit.map(|_| SubmitPart {
+            at_ms: self.wall_ms(now),
+            begins,
+            rows,
+        });
         let known = before.map(|before| before.template).filter(|known| {
             let shared = self.state.templates.get(known);
             shared.is_some_and(|shared| shared.template == template)
@@ -68,6 +76,7 @@ impl Master {
             contents,
             first,
             tasks,
+            part,
         };
         if let Some(name) = person.filter(|_| count > 0) {
             let last = TaskId(first.0 + u64::from(count) - 1);
@@ -84,11 +93,10 @@ impl Master {
             return Err(SubmitRefusal::Leaving);
         }
         let numbering = &self.state.numbering;
-        let exists = |Dependency { first, last, .. }| {
+        let exists = |&Dependency { first, last, .. }| {
             first <= last && numbering.is_issued(first) && numbering.is_issued(last)
         };
-        let inputs = tasks.iter().flat_map(|task| &task.inputs);
-        if !inputs.filter_map(InputFile::dependency).all(exists) {
+        if !tasks.iter().flat_map(|task| &task.dependencies).all(exists) {
             return Err(SubmitRefusal::MissingFile);
         }
         let weight = tasks.iter().map(|task| task.weight() as u64).sum();
@@ -116,10 +124,12 @@ impl Master {
         out: &mut Vec<Effect>,
     ) {
         let (template, first, count) = (submitted.template, submitted.first, submitted.tasks.len());
-        let own = submitted.tasks.iter().flat_map(|task| &task.inputs);
+        let own = submitted.tasks.iter().flat_map(TaskBody::files);
         let shared = submitted.contents.iter();
-        let mut inputs = own.chain(shared.flat_map(|contents| &contents.inputs));
-        if inputs.any(|input| self.state.site_outputs.contains_key(&input.file.digest)) {
+        if own
+            .chain(shared.flat_map(|contents| contents.files()))
+            .any(|input| self.state.site_outputs.contains_key(&input.file.digest))
+        {
             self.templates_near_outputs.insert(template);
         }
         self.assign_after = self.record(MasterEvent::Submitted(submitted), out);
@@ -132,5 +142,15 @@ impl Master {
                 self.sched.enqueue(self.key(task), class, end, None);
             }
         }
+    }
+}
+
+/// Sets the fields of a submitted template that are the master's to set.
+fn complete_template(template: &mut Arc<Template>, person: Option<&str>, tasks: &[TaskBody]) {
+    let needs: Capabilities = tasks.iter().map(TaskBody::needs).collect();
+    let needs = needs.without(Capabilities::OF_MASTERS);
+    if (template.submitter.as_deref(), template.body_needs) != (person, needs) {
+        let template = Arc::make_mut(template);
+        (template.submitter, template.body_needs) = (person.map(str::to_owned), needs);
     }
 }

@@ -118,14 +118,14 @@ impl EndedTask {
         let open = state.open.get(&outcome.task)?;
         let inputs = match outcome.is_done() {
             true => Box::default(),
-            false => open.body.inputs.clone(),
+            false => open.body.files().cloned().collect(),
         };
         Some(EndedTask {
             outcome: outcome.clone(),
             argv: state.argv(open),
             template: Arc::clone(&state.templates.get(&open.template)?.template),
             inputs,
-            input_bytes: bytes_of(&open.body.inputs),
+            input_bytes: bytes_of(open.body.files()),
         })
     }
 
@@ -133,18 +133,18 @@ impl EndedTask {
     pub fn record(&self, ended_ms: Option<u64>) -> TaskRecord {
         let mut record = TaskRecord::ended(&self.outcome, &self.argv, ended_ms);
         record.category.clone_from(&self.template.category);
-        record.batch_job = self.template.batch_job().map(str::to_owned);
+        record.batch_job.clone_from(&self.template.batch_job);
         record.cores_milli = self.template.resources.cores_milli;
         record.fast_abort_percent = self.template.policy.fast_abort_percent;
         if let OutcomeKind::Ran { ran, .. } = &self.outcome.kind {
-            record.input_bytes = bytes_of(&self.template.inputs).saturating_add(self.input_bytes);
+            record.input_bytes = bytes_of(self.template.files()).saturating_add(self.input_bytes);
             record.output_bytes = ran
                 .files()
                 .map(|file| file.bytes)
                 .fold(0, u64::saturating_add);
         }
         if record.state == TaskState::Failed {
-            let inputs = self.template.inputs.iter().chain(&self.inputs);
+            let inputs = self.template.files().chain(&self.inputs);
             let names = inputs.map(|input| input.name.to_string());
             record.inputs = names.take(INPUTS_NAMED_MAX).collect();
         }
@@ -251,7 +251,8 @@ impl DurableState {
         self.templates
             .get(&self.open.get(&task)?.template)?
             .template
-            .batch_job()
+            .batch_job
+            .as_deref()
     }
 
     /// Returns the record of a task that is undelivered, or else has failed.
@@ -269,7 +270,7 @@ impl DurableState {
         record.is_partial = kept.is_none();
         if let Some(shared) = kept.and_then(|kept| self.templates.get(&kept.template)) {
             record.category.clone_from(&shared.template.category);
-            record.batch_job = shared.template.batch_job().map(str::to_owned);
+            record.batch_job.clone_from(&shared.template.batch_job);
         }
         record
     }
@@ -336,8 +337,8 @@ impl Master {
     }
 }
 
-fn bytes_of(inputs: &[InputFile]) -> u64 {
-    let bytes = inputs.iter().map(|input| input.file.bytes);
+fn bytes_of<'a>(inputs: impl Iterator<Item = &'a InputFile>) -> u64 {
+    let bytes = inputs.map(|input| input.file.bytes);
     bytes.fold(0, u64::saturating_add)
 }
 

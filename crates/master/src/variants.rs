@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_proto::allocation::AllocationMode;
-use muster_proto::features::{self, PROCESSOR};
+use muster_proto::features::PROCESSOR;
 use muster_proto::outcome::{Failure, Resource, RunResult};
 use muster_proto::task::Template;
 use muster_proto::{AttemptNo, Resources, TaskId, TemplateId};
@@ -78,13 +78,9 @@ impl Variants {
         let mut template = template.clone();
         template.resources = difference.resources;
         if difference.processor_level > 0 {
-            let needed = features::needed(&template);
-            let needed = format!("{needed} {PROCESSOR}{}", difference.processor_level);
             template
-                .environment
-                .retain(|(name, _)| name != features::VARIABLE);
-            let variable = (features::VARIABLE.to_owned(), needed.trim().to_owned());
-            template.environment.push(variable);
+                .features
+                .push(format!("{PROCESSOR}{}", difference.processor_level));
         }
         let template = Arc::new(template);
         self.variants.insert(number, Variant { origin, template });
@@ -141,7 +137,7 @@ impl Master {
             *amount = self.more_than(before, &submitted, *resource)?;
             TaskEvent::NeedsMore(attempt_no, *resource)
         } else if let Failure::Signal(SIGILL) | Failure::Exit(SIGILL_OF_SHELL) = failure {
-            let level = ran.measured.more.processor_level;
+            let level = ran.measured.processor_level;
             let is_known = level > 0 && level >= difference.processor_level;
             if !is_known || self.children.processor_level() <= level {
                 return None;
@@ -197,7 +193,7 @@ impl Master {
         let Some(shared) = self.state.templates.get(&template) else {
             return;
         };
-        if AllocationMode::of(&shared.template) == AllocationMode::Fixed || ran.result.is_err() {
+        if shared.template.allocation == AllocationMode::Fixed || ran.result.is_err() {
             return;
         }
         let category = shared.template.category.clone();
@@ -220,10 +216,9 @@ impl Master {
             .map(|(number, shared)| (*number, Arc::clone(&shared.template)))
             .collect();
         for (origin, template) in alike {
-            let mode = AllocationMode::of(&template);
+            let mode = template.allocation;
             // Tasks that are limited in number or paced stay together.
-            let is_limited = template.command.running_max().is_some()
-                || template.command.start_interval().is_some();
+            let is_limited = template.running_max.is_some() || template.start_interval.is_some();
             let Some(usage) = self.variants.usage.get(category) else {
                 return;
             };
@@ -277,7 +272,7 @@ fn extensible(resources: &mut Resources, resource: Resource) -> Option<&mut u64>
 
 /// The level that the processor of a template's tasks needs at least; 0 for any.
 fn needed_level(template: &Template) -> u8 {
-    let needed = features::needed(template).split(' ');
+    let needed = template.features.iter();
     let levels = needed.filter_map(|feature| feature.strip_prefix(PROCESSOR)?.parse().ok());
     levels.max().unwrap_or(0)
 }

@@ -1,12 +1,9 @@
 //! How much of a worker tasks get when they begin: what their submit says, or what others of their category have used.
 
-use crate::task::Template;
-
-/// The variable that names the mode of a template's tasks, in their environment.
-pub const VARIABLE: &str = "MUSTER_ALLOCATION";
+use serde::{Deserialize, Serialize};
 
 /// The way in which the resources of a task's first attempt are chosen. One that exceeds them is followed by another with more.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AllocationMode {
     /// Those that its submit says.
     #[default]
@@ -38,11 +35,5 @@ impl AllocationMode {
     /// Its name at the command line.
     pub fn name(self) -> &'static str {
         AllocationMode::ALL[self as usize].1
-    }
-
-    /// Returns the mode of a template's tasks.
-    pub fn of(template: &Template) -> AllocationMode {
-        let named = template.variable(VARIABLE).and_then(AllocationMode::named);
-        named.unwrap_or_default()
     }
 }

@@ -4,18 +4,10 @@ use std::collections::BTreeSet;
 
 use crate::task::Template;
 
-/// The variable that lists the features a task needs, with spaces between them, in its environment.
-pub const VARIABLE: &str = "MUSTER_FEATURES";
-
 /// What the names of the features begin with that say the level of the processor. Workers find them out by themselves.
 pub const PROCESSOR: &str = "x86-64-v";
 /// What the names of the features begin with that say the version of the C library. Workers find them out by themselves.
 pub const LIBRARY: &str = "glibc-2.";
-
-/// Returns the features that the tasks of a template need, as they are written.
-pub fn needed(template: &Template) -> &str {
-    template.variable(VARIABLE).unwrap_or_default()
-}
 
 /// Returns the level of a worker's processor, by its features; 0 if it has none or is not known.
 pub fn processor_level(offered: &BTreeSet<String>) -> u8 {
@@ -27,6 +19,8 @@ pub fn processor_level(offered: &BTreeSet<String>) -> u8 {
 
 /// Whether a worker with these features can run the tasks of a template.
 pub fn suffice(offered: &BTreeSet<String>, template: &Template) -> bool {
-    let mut needed = needed(template).split_ascii_whitespace();
-    needed.all(|feature| offered.contains(feature))
+    template
+        .features
+        .iter()
+        .all(|feature| offered.contains(feature))
 }

@@ -5,9 +5,11 @@
 //! every other crate may depend on this one.
 //!
 //! Start with [`task`] and [`outcome`], then [`wire`] (messages), then [`machine`] (state machines).
+//! [`tagged`] is how types gain fields, and [`legacy`] has the formats of earlier releases.
 
 pub mod allocation;
 pub mod batch;
+mod capabilities;
 pub mod catalog;
 pub mod certificates;
 pub mod diagnostic;
@@ -16,9 +18,9 @@ pub mod escape;
 pub mod features;
 pub mod glob;
 mod ids;
+pub mod legacy;
 pub mod limits;
 pub mod machine;
-pub mod more_measured;
 pub mod numbering;
 mod origin;
 pub mod os_text;
@@ -29,16 +31,18 @@ pub mod quantity;
 pub mod record;
 mod resources;
 pub mod rng;
-pub mod schema;
 pub mod served_people;
 pub mod shell;
 pub mod site_task;
+pub mod submit;
+pub mod tagged;
 pub mod task;
 pub mod task_record;
 pub mod task_set;
 mod time;
 pub mod wire;
 
+pub use capabilities::Capabilities;
 pub use digest::{Digest, InvalidDigest};
 pub use ids::{
     AttemptId, AttemptNo, Epoch, Incarnation, LinkId, Lsn, MasterId, TaskId, TaskKey, TemplateId,

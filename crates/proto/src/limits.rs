@@ -231,3 +231,9 @@ const _: () = assert!(
     WORDS_BYTES_MAX + 2 * TAIL_BYTES_MAX < FRAME_BYTES_MAX,
     "one task or report always fits a frame"
 );
+
+/// Bytes that a client may keep with a submit at the master, such as its command line.
+pub const SUBMIT_NOTE_BYTES_MAX: usize = 128 << 10;
+/// Memory for the submits that a master remembers, beyond those with tasks that it still has. It
+/// holds at least 20 000 submits of ordinary command lines.
+pub const SUBMITS_BYTES_MAX: usize = 32 << 20;

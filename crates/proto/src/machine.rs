@@ -228,7 +228,7 @@ pub trait RecordedState: Default + 'static {
 }
 
 /// Why bytes are not a record of a state machine's journal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRecord {
     /// A release after this one wrote it.
     #[error("a record of kind {kind}, schema {schema}: written by a newer release")]
@@ -238,6 +238,9 @@ pub enum InvalidRecord {
         /// Its schema.
         schema: u8,
     },
+    /// A release after this one wrote it, with a required field of this name.
+    #[error("a record with the field `{0}`: written by a newer release")]
+    UnknownField(String),
     /// Its checksum is right, but the bytes are no record.
     #[error("a malformed record")]
     Malformed,

@@ -37,6 +37,11 @@ pub fn encode_except(bytes: &[u8], special: impl Fn(char) -> bool) -> Cow<'_, st
     Cow::Owned(text)
 }
 
+/// Whether a text has escaped bytes, or the mark of a slot.
+pub fn has_escapes(text: &str) -> bool {
+    !text.is_ascii() && text.contains(|it| ESCAPES.contains(&it) || it == SLOT_MARK)
+}
+
 /// Returns the bytes of a text that [`encode`] made.
 pub fn decode(text: &str) -> Cow<'_, [u8]> {
     // Every escape begins with this byte.

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::digest::Digest;
 use crate::ids::{AttemptNo, TaskId};
 use crate::path::RelPath;
+use crate::submit::OutputDir;
+use crate::tagged_fields;
 use crate::task::{FileRef, OutputLocation};
 use crate::time::Span;
 
@@ -34,7 +36,7 @@ pub enum AttemptEnd {
 }
 
 /// The measurements of an attempt at its worker.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunResult {
     /// Success, or what failed.
     pub result: Result<(), Failure>,
@@ -49,6 +51,12 @@ pub struct RunResult {
     /// The returned outputs.
     pub outputs: Vec<ReturnedFile>,
 }
+
+tagged_fields!(RunResult {
+    fixed: [result, worker, measured, stdout, stderr, outputs],
+    required: [],
+    ignorable: [],
+});
 
 impl RunResult {
     /// Returns the result of an attempt for which nothing was executed.
@@ -126,7 +134,7 @@ impl RunResult {
 }
 
 /// The resources that an attempt used.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceUsage {
     /// From start to end.
     pub wall: Span,
@@ -134,14 +142,6 @@ pub struct ResourceUsage {
     pub cpu: Span,
     /// The most memory that its processes had together, as far as it was measured, in bytes.
     pub rss_bytes_max: u64,
-    /// What was not measured before schema 7, which has it behind the rest.
-    #[serde(skip)]
-    pub more: MoreMeasured,
-}
-
-/// What schema 7 adds to the measurements of an attempt.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MoreMeasured {
     /// Bytes that its processes have read, from files, pipes and sockets.
     pub read_bytes: u64,
     /// Bytes that they have written.
@@ -151,6 +151,21 @@ pub struct MoreMeasured {
     /// The level of the worker's processor, from 1 to 4 on x86-64; 0 if it has none or is not known.
     pub processor_level: u8,
 }
+
+tagged_fields!(ResourceUsage {
+    fixed: [
+        wall,
+        cpu,
+        rss_bytes_max,
+        read_bytes,
+        written_bytes,
+        disk_bytes,
+        processor_level
+    ],
+    required: [],
+    ignorable: [],
+    json: crate::legacy::outcome::Measured,
+});
 
 /// The contents of a standard stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,14 +231,13 @@ pub enum Failure {
         /// The error.
         fault: ArchiveFault,
     },
-    /// It did not write a required output, which was there before: its name. Since schema 2.
+    /// It did not write a required output, which was there before: its name.
     OutputUnchanged(RelPath),
-    /// The interpreter that the program's first line names does not exist: that line, without control characters. Since
-    /// schema 2.
+    /// The interpreter that the program's first line names does not exist: that line, without control characters.
     NoInterpreter(String),
-    /// It was cancelled while it ran, and told to exit. Since schema 2.
+    /// It was cancelled while it ran, and told to exit.
     Cancelled,
-    /// It was to run after this task, which did not do what was needed. Since schema 4.
+    /// It was to run after this task, which did not do what was needed.
     Dependency(TaskId),
 }
 
@@ -245,9 +259,9 @@ pub enum Resource {
     Disk,
     /// Files and directories in its sandbox.
     Files,
-    /// Bytes of memory, of all its processes. Since schema 6.
+    /// Bytes of memory, of all its processes.
     Memory,
-    /// Processes at once. Since schema 7.
+    /// Processes at once.
     Processes,
 }
 
@@ -268,12 +282,12 @@ pub enum Loss {
     NoSpace,
     /// An input did not arrive.
     NotStaged,
-    /// The worker or site does not run such tasks: it does not see their directory, or does not serve who submitted them. Since schema 2.
+    /// The worker or site does not run such tasks: it does not see their directory, or does not serve who submitted them.
     #[serde(rename = "NoDirectory")]
     NotServed,
-    /// The worker's host could not run any task. Since schema 3.
+    /// The worker's host could not run any task.
     HostFault,
-    /// The worker's disk was full, and not because of the task. Since schema 3.
+    /// The worker's disk was full, and not because of the task.
     DiskFull,
 }
 
@@ -348,18 +362,25 @@ impl fmt::Display for Loss {
 }
 
 /// The final record of a task; there is exactly one.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
     /// The task.
     pub task: TaskId,
     /// The result.
-    #[serde(rename = "verdict")]
     pub kind: OutcomeKind,
     /// The number of attempts that were made in this epoch.
     pub attempts: u32,
     /// The site of the attempt that counted; empty if none did.
     pub site: Arc<str>,
+    /// The directory for its outputs, if its submit has named one.
+    pub output_dir: Option<Arc<OutputDir>>,
 }
+
+tagged_fields!(Outcome {
+    fixed: [task, kind as "verdict", attempts, site],
+    required: [],
+    ignorable: [output_dir],
+});
 
 /// The result of a task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -391,12 +412,11 @@ impl AttemptReport {
 impl Outcome {
     /// An upper bound of its bytes on the wire.
     pub fn weight(&self) -> usize {
-        match &self.kind {
-            OutcomeKind::Ran { ran, .. } => ran.weight() + self.site.len() + 64,
-            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
-                crate::limits::PATH_BYTES_MAX + self.site.len() + 64
-            }
-        }
+        let kind = match &self.kind {
+            OutcomeKind::Ran { ran, .. } => ran.weight(),
+            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => crate::limits::PATH_BYTES_MAX,
+        };
+        kind + self.site.len() + self.output_dir.as_ref().map_or(0, |dir| dir.weight()) + 64
     }
 
     /// Whether a user cancelled the task, before it ran or meanwhile.

@@ -4,58 +4,32 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::machine::InvalidRecord;
-use crate::more_measured::Results;
-use crate::schema;
+use crate::tagged::{self, DecodeError};
+
+/// The schema of records that have not changed since the first release.
+pub const PLAIN: u8 = 1;
+/// The schema of records with tasks or results, which gain [tagged fields](crate::tagged).
+pub const TAGGED: u8 = 9;
 
 /// Appends a record of this `kind` and `schema` to `buffer`.
-///
-/// # Panics
-/// If `payload` cannot be serialized, which plain data always can.
 pub fn write<T: Serialize>(buffer: &mut Vec<u8>, (kind, schema): (u8, u8), payload: &T) {
     buffer.extend_from_slice(&[kind, schema]);
-    let bytes = std::mem::take(buffer);
-    *buffer = postcard::to_extend(payload, bytes).expect("plain data always serializes");
+    tagged::append(payload, buffer);
 }
 
-/// Appends a record with results. What schema 7 adds to them follows the rest.
-///
-/// # Panics
-/// As [`write`].
-pub fn write_results<T: Serialize + Results>(buffer: &mut Vec<u8>, kind: (u8, u8), payload: &T) {
-    write(buffer, kind, payload);
-    if u16::from(kind.1) >= schema::SEVENTH {
-        let bytes = std::mem::take(buffer);
-        let more = payload.more_measured();
-        *buffer = postcard::to_extend(&more, bytes).expect("plain data always serializes");
-    }
-}
-
-/// Reads a payload that [`write_results`] wrote with this schema.
+/// Reads a payload that [`write()`] wrote.
 ///
 /// # Errors
-/// As [`read`].
-pub fn read_results<T: DeserializeOwned + Results>(
-    schema: u8,
-    payload: &[u8],
-) -> Result<T, InvalidRecord> {
-    if u16::from(schema) < schema::SEVENTH {
-        return read(payload);
-    }
-    let malformed = |_| InvalidRecord::Malformed;
-    let (mut value, rest): (T, _) = postcard::take_from_bytes(payload).map_err(malformed)?;
-    match value.set_more_measured(read(rest)?) {
-        true => Ok(value),
-        false => Err(InvalidRecord::Malformed),
-    }
-}
-
-/// Reads a payload that [`write`] wrote.
-///
-/// # Errors
-/// [`InvalidRecord::Malformed`] if it does not decode, or bytes are left over.
+/// It does not decode, bytes are left over, or it has an unknown required field.
 pub fn read<T: DeserializeOwned>(payload: &[u8]) -> Result<T, InvalidRecord> {
-    match postcard::take_from_bytes(payload) {
-        Ok((value, [])) => Ok(value),
-        Ok(_) | Err(_) => Err(InvalidRecord::Malformed),
+    Ok(tagged::read(payload)?)
+}
+
+impl From<DecodeError> for InvalidRecord {
+    fn from(error: DecodeError) -> InvalidRecord {
+        match error {
+            DecodeError::Malformed => InvalidRecord::Malformed,
+            DecodeError::UnknownField(name) => InvalidRecord::UnknownField(name),
+        }
     }
 }

@@ -1,11 +1,7 @@
 //! The people whose tasks a worker or a site runs.
 
-use std::sync::Arc;
-
 use crate::task::Template;
 
-/// The variable that names a task's submitter in its environment. The master sets it for people who were invited.
-const VARIABLE: &str = "MUSTER_SUBMITTER";
 /// The name of those who hold the federation's own keys, and need no invitation.
 pub const OWNER: &str = "owner";
 
@@ -21,26 +17,11 @@ pub struct ServedPeople {
 impl ServedPeople {
     /// Whether tasks of a template are run.
     pub fn allow(&self, template: &Template) -> bool {
-        let submitter = submitter(template);
+        let submitter = template.submitter.as_deref();
         let names = |name: &String| match submitter {
             Some(submitter) => submitter == name,
             None => name == OWNER,
         };
         (self.served.is_empty() || self.served.iter().any(names)) && !self.banned.iter().any(names)
     }
-}
-
-/// Returns who submitted the tasks of a template, if that was a person who was invited.
-pub fn submitter(template: &Template) -> Option<&str> {
-    template.variable(VARIABLE)
-}
-
-/// Notes who submits tasks. What the template said about that before is forgotten.
-pub fn set_submitter(template: &mut Arc<Template>, name: Option<&str>) {
-    if submitter(template) == name {
-        return;
-    }
-    let environment = &mut Arc::make_mut(template).environment;
-    environment.retain(|(variable, _)| variable != VARIABLE);
-    environment.extend(name.map(|name| (VARIABLE.to_owned(), name.to_owned())));
 }

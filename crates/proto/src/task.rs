@@ -1,18 +1,24 @@
 //! Tasks: each has a template that it shares with others, and a part of its own.
 
+pub mod variables;
+
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize};
+pub use thin_vec::ThinVec;
 
+use crate::allocation::AllocationMode;
 use crate::digest::Digest;
 use crate::ids::TaskId;
 use crate::limits::WORDS_BYTES_MAX;
 use crate::path::RelPath;
 use crate::resources::Resources;
+use crate::submit::{OutputDir, SubmitKey};
 use crate::time::Span;
+use crate::{Capabilities, legacy, tagged_fields};
 
 /// The common part of many tasks. It is sent once over each link, and tasks refer to it by number.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Template {
     /// The command of tasks that have none of their own.
     pub command: Command,
@@ -28,82 +34,114 @@ pub struct Template {
     pub policy: Policy,
     /// Tasks of one category are alike: they share run-time statistics.
     pub category: String,
+    /// The time that a program may take to exit after SIGTERM; none for [`GRACE_DEFAULT`].
+    pub grace: Option<Span>,
+    /// Paths that are opened as standard input, output and error. Streams without one are empty, or
+    /// are returned with the result.
+    pub streams: Vec<String>,
+    /// The user's directory in which the tasks run; none for sandboxes.
+    pub in_place: Option<InPlace>,
+    /// The number of tasks of the submit that may run at once.
+    pub running_max: Option<u32>,
+    /// The least time between the starts of two tasks of the submit.
+    pub start_interval: Option<Span>,
+    /// Whether an interrupted task continues with the files that it has saved.
+    pub checkpoint: bool,
+    /// The packed environment or image in which the programs run. It is not placed in the sandbox.
+    pub software: Option<Box<InputFile>>,
+    /// The features that a worker must have.
+    pub features: Vec<String>,
+    /// The way in which the resources of first attempts are chosen.
+    pub allocation: AllocationMode,
+    /// Whether a straggler runs a second time elsewhere, instead of being aborted.
+    /// [`Policy::fast_abort_percent`] says when a task is one.
+    pub speculation: bool,
+    /// The time for which a worker keeps the sandbox of a failed task.
+    pub keep_failed: Option<Span>,
+    /// The person who submitted the tasks, if that person was invited. The master sets it.
+    pub submitter: Option<String>,
+    /// The description of the batch job that the tasks are. A master copies it into their records,
+    /// and keeps their outcomes for no user: batch systems are asked for their jobs.
+    pub batch_job: Option<String>,
+    /// The directory for the outputs of tasks that have none of their own.
+    pub output_dir: Option<Arc<OutputDir>>,
+    /// The submit that the tasks belong to.
+    pub submit: Option<SubmitKey>,
+    /// What the own parts of its tasks need of a worker's release. The master sets it.
+    pub body_needs: Capabilities,
 }
 
-/// The variable that is set in the environment of tasks if slow ones may run a second time while the first goes on.
-pub const SECOND_RUNS: &str = "MUSTER_SECOND_RUNS";
+tagged_fields!(Template {
+    fixed: [
+        command,
+        environment,
+        inputs,
+        outputs,
+        resources,
+        policy,
+        category
+    ],
+    required: [
+        grace,
+        streams,
+        in_place,
+        running_max,
+        start_interval,
+        checkpoint,
+        software,
+        features,
+        submitter,
+        batch_job,
+        body_needs,
+    ],
+    ignorable: [allocation, speculation, keep_failed, output_dir, submit],
+    json: legacy::task::Template,
+});
 
-/// The variable with the description of a batch job. A master copies it into the records of the job's tasks, and keeps their outcomes
-/// for no user: batch systems are asked for their jobs.
-pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
-/// Bytes of such a description.
+/// The part of a task that it does not share.
+///
+/// A master holds millions, so each field that most tasks lack takes one word.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TaskBody {
+    /// Program and arguments; empty words mean the template's command.
+    pub argv: Argv,
+    /// Inputs beyond the template's.
+    pub inputs: ThinVec<InputFile>,
+    /// Outputs beyond the template's.
+    pub outputs: ThinVec<OutputFile>,
+    /// The tasks for which it waits. Only masters have tasks with any.
+    pub dependencies: ThinVec<Dependency>,
+    /// Its software, instead of the template's.
+    pub software: Option<Box<InputFile>>,
+    /// The directory for its outputs, instead of the template's.
+    pub output_dir: Option<Arc<OutputDir>>,
+}
+
+tagged_fields!(TaskBody {
+    fixed: [argv, inputs, outputs],
+    required: [dependencies, software],
+    ignorable: [output_dir],
+    json: legacy::task::TaskBody,
+});
+
+/// Bytes of the description of a batch job.
 pub const BATCH_JOB_BYTES_MAX: usize = 8 << 10;
-
-impl Template {
-    /// The description of its batch job, if its tasks are one.
-    pub fn batch_job(&self) -> Option<&str> {
-        // Jobs are requeued by way of checkpoints. Other tasks cost no search.
-        let variables = self
-            .command
-            .saves_checkpoints()
-            .then_some(&self.environment)?;
-        let (_, job) = variables.iter().find(|(name, _)| name == BATCH_JOB)?;
-        (job.len() <= BATCH_JOB_BYTES_MAX).then_some(job)
-    }
-}
 
 /// The exit code by which programs ask to be started again with what they have saved, as under HTCondor.
 pub const GO_ON: i32 = 85;
 
 /// The kind of execution of an attempt.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// A program and its arguments, executed directly.
     Exec(Argv),
     /// Nothing is executed: the attempt succeeds when it starts. For benchmarks and for joins of dependency graphs.
+    #[default]
     Noop,
     /// The words start a *server*, a program that stays in its slot and is handed the words of one task after another.
     /// Cheaper than a program for each, where starting one takes longer than its work; what is said between worker and
     /// server is in `docs/servers.md`.
     Call(Argv),
-    /// A program with settings of its own.
-    Program(Box<ProgramSettings>),
-    /// A program with settings and options. Since schema 3.
-    Extended(Box<ExtendedProgram>),
-}
-
-/// A program with settings and options.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExtendedProgram {
-    /// Its settings.
-    pub settings: ProgramSettings,
-    /// Its options, each at most once. Later schemas add some.
-    pub options: Vec<ProgramOption>,
-}
-
-/// An option of the tasks of a submit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ProgramOption {
-    /// The least time between the starts of two tasks of the template.
-    StartInterval(Span),
-    /// An interrupted task continues with the files that it has saved.
-    Checkpoint,
-}
-
-/// Settings of a run that are not the default. Since schema 2.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ProgramSettings {
-    /// The program and its arguments.
-    pub argv: Argv,
-    /// The time that it may take to exit after SIGTERM before it is killed.
-    pub grace: Span,
-    /// Paths that are opened as standard input, output and error. Those that are missing are empty, and returned with the
-    /// result.
-    pub streams: Vec<String>,
-    /// The directory in which it runs; none for a sandbox.
-    pub in_place: Option<InPlace>,
-    /// The number of tasks of the template that may run at once.
-    pub running_max: Option<u32>,
 }
 
 /// A directory of the user's in which tasks run, with what a process started there would inherit.
@@ -134,55 +172,8 @@ impl Command {
     pub fn argv(&self) -> Option<&Argv> {
         match self {
             Command::Exec(argv) | Command::Call(argv) => Some(argv),
-            Command::Program(settings) => Some(&settings.argv),
-            Command::Extended(program) => Some(&program.settings.argv),
             Command::Noop => None,
         }
-    }
-
-    /// The settings of a program that has some.
-    pub fn settings(&self) -> Option<&ProgramSettings> {
-        match self {
-            Command::Program(settings) => Some(settings),
-            Command::Extended(program) => Some(&program.settings),
-            Command::Exec(_) | Command::Call(_) | Command::Noop => None,
-        }
-    }
-
-    /// Returns the time that a program has to exit after it was told to.
-    pub fn grace(&self) -> Span {
-        let settings = self.settings();
-        settings.map_or(GRACE_DEFAULT, |settings| settings.grace)
-    }
-
-    /// The least time between the starts of two tasks of the template.
-    pub fn start_interval(&self) -> Option<Span> {
-        self.options().iter().find_map(|option| match option {
-            ProgramOption::StartInterval(interval) => Some(*interval),
-            ProgramOption::Checkpoint => None,
-        })
-    }
-
-    /// Whether an interrupted task continues with the files that it has saved.
-    pub fn saves_checkpoints(&self) -> bool {
-        self.options().contains(&ProgramOption::Checkpoint)
-    }
-
-    fn options(&self) -> &[ProgramOption] {
-        match self {
-            Command::Extended(program) => &program.options,
-            Command::Exec(_) | Command::Call(_) | Command::Noop | Command::Program(_) => &[],
-        }
-    }
-
-    /// The number of tasks of the template that may run at once, if not as many as fit.
-    pub fn running_max(&self) -> Option<u32> {
-        self.settings()?.running_max
-    }
-
-    /// The user's directory in which it runs, if it does not run in a sandbox.
-    pub fn in_place(&self) -> Option<&InPlace> {
-        self.settings()?.in_place.as_ref()
     }
 }
 
@@ -273,16 +264,12 @@ pub enum InputKind {
     Program,
     /// A directory: the contents are a tar archive, compressed by gzip or not, that is unpacked there.
     Archive,
-    /// A file with the permissions and the time that it has at the user's. Since schema 2.
+    /// A file with the permissions and the time that it has at the user's.
     File(FileAttributes),
-    /// Software in which the program runs: a packed environment, or an image. It is not placed in the sandbox. Since schema 3.
-    Software,
-    /// No file yet: the task waits for others. Only masters have such tasks. Since schema 4.
-    After(Dependency),
 }
 
 /// Tasks for which another waits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dependency {
     /// The first of them.
     pub first: TaskId,
@@ -293,7 +280,7 @@ pub struct Dependency {
 }
 
 /// What tasks must do so that another can run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DependencyKind {
     /// All succeed.
     Succeeded,
@@ -301,32 +288,16 @@ pub enum DependencyKind {
     Failed,
     /// All end.
     Ended,
-    /// They succeed, and the last has an output with the name of this input, which takes its place.
-    Output,
+    /// They succeed, and the last has an output of this name. It becomes an input.
+    Output(RelPath),
 }
 
-impl InputFile {
-    /// The tasks for which the task waits, if this is no file yet.
-    pub fn dependency(&self) -> Option<Dependency> {
-        match self.kind {
-            InputKind::After(dependency) => Some(dependency),
-            InputKind::Data
-            | InputKind::Program
-            | InputKind::Archive
-            | InputKind::File(_)
-            | InputKind::Software => None,
-        }
-    }
-
-    /// Makes a task wait for others.
-    pub fn after(name: RelPath, dependency: Dependency) -> InputFile {
-        InputFile {
-            name,
-            file: FileRef {
-                digest: Digest([0; 32]),
-                bytes: 0,
-            },
-            kind: InputKind::After(dependency),
+impl Dependency {
+    /// Returns the name of the output that it waits for, if it does.
+    pub fn output(&self) -> Option<&RelPath> {
+        match &self.kind {
+            DependencyKind::Output(name) => Some(name),
+            DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => None,
         }
     }
 }
@@ -397,17 +368,17 @@ pub enum OutputLocation {
     Master,
     /// At the site that ran the task, for later tasks. It is sent elsewhere only on request.
     Site,
-    /// With the master, which also has its permissions and time. Only of results, since schema 2.
+    /// With the master, which also has its permissions and time. Only of results.
     Attributed(FileAttributes),
     /// With the master, in a tar archive of files, directories and links whose names begin at the task's directory. Only of
-    /// results, since schema 2.
+    /// results.
     Packed,
-    /// Gone with the sandbox: the task wrote it and no output names it. Only of results, since schema 2.
+    /// Gone with the sandbox: the task wrote it and no output names it. Only of results.
     Unnamed,
-    /// Gone with the sandbox: it is a socket, a pipe or a device. Only of results, since schema 2.
+    /// Gone with the sandbox: it is a socket, a pipe or a device. Only of results.
     Special,
     /// No file, but a limit of the worker that is lower than the user's: its name and value. Only of results of runs in the
-    /// user's directory, since schema 2.
+    /// user's directory.
     LowerLimit,
 }
 
@@ -431,7 +402,7 @@ pub enum OutputNeed {
     Required,
     /// Its absence is no failure.
     Optional,
-    /// The attempt fails if it is missing; one that was there before will do. Since schema 2.
+    /// The attempt fails if it is missing; one that was there before will do.
     Present,
 }
 
@@ -506,71 +477,63 @@ impl Algorithm {
     ];
 }
 
-/// The part of a task that it does not share.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskBody {
-    /// Program and arguments; empty words mean the template's command.
-    #[serde(rename = "words")]
-    pub argv: Argv,
-    /// Inputs beyond the template's.
-    pub inputs: Box<[InputFile]>,
-    /// Outputs beyond the template's.
-    pub outputs: Box<[OutputFile]>,
-}
-
 impl TaskBody {
+    /// Returns its inputs and its software: the files that a worker needs, besides the template's.
+    pub fn files(&self) -> impl Iterator<Item = &InputFile> + Clone {
+        self.inputs.iter().chain(self.software.as_deref())
+    }
+
     /// An upper bound of its bytes on the wire, cheap to tell; batches are cut by it.
     pub fn weight(&self) -> usize {
-        self.argv.0.len() + files_weight(&self.inputs, &self.outputs) + 16
+        let dependencies = self.dependencies.iter();
+        let dependencies =
+            dependencies.map(|it| it.output().map_or(0, |name| name.as_str().len()) + 64);
+        self.argv.0.len()
+            + files_weight(self.files(), &self.outputs)
+            + dependencies.sum::<usize>()
+            + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
+            + 16
     }
 }
 
 impl Template {
-    /// Returns the value of a variable in the environment of its tasks.
-    pub fn variable(&self, name: &str) -> Option<&str> {
-        let mut variables = self.environment.iter();
-        let (_, value) = variables.find(|(variable, _)| variable == name)?;
-        Some(value)
+    /// Returns its inputs and its software: the files that a worker needs for each task.
+    pub fn files(&self) -> impl Iterator<Item = &InputFile> + Clone {
+        self.inputs.iter().chain(self.software.as_deref())
+    }
+
+    /// Returns the time that a program has to exit after it was told to.
+    pub fn grace_time(&self) -> Span {
+        self.grace.unwrap_or(GRACE_DEFAULT)
     }
 
     /// An upper bound of its bytes on the wire.
     pub fn weight(&self) -> usize {
-        let in_place = self.command.in_place().map_or(0, |place| {
+        let in_place = self.in_place.as_ref().map_or(0, |place| {
             place.directory.len() + place.marker.len() + 24 * place.limits.len() + 64
         });
-        let settings = self.command.settings();
-        let streams = settings.into_iter().flat_map(|settings| &settings.streams);
-        let streams: usize = streams.map(|path| path.len() + 5).sum();
-        let command = self.command.argv().map_or(0, |argv| argv.0.len()) + in_place + streams;
-        let environment: usize = self
+        let variables = self
             .environment
             .iter()
-            .map(|(name, value)| name.len() + value.len() + 10)
-            .sum();
-        let preferred: usize = self
-            .policy
-            .preferred
-            .iter()
-            .map(|name| name.len() + 5)
-            .sum();
-        command
-            + environment
-            + preferred
-            + self.category.len()
-            + files_weight(&self.inputs, &self.outputs)
-            + 256
+            .flat_map(|(name, value)| [name, value]);
+        let lists = [&self.streams, &self.features, &self.policy.preferred];
+        let texts = variables
+            .chain(lists.into_iter().flatten())
+            .chain(&self.submitter)
+            .chain(&self.batch_job)
+            .chain([&self.category]);
+        self.command.argv().map_or(0, |argv| argv.0.len())
+            + in_place
+            + texts.map(|text| text.len() + 5).sum::<usize>()
+            + files_weight(self.files(), &self.outputs)
+            + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
+            + 512
     }
 }
 
 /// A digest takes 32 bytes, each of at most three lengths ten, the rest is flags.
-fn files_weight(inputs: &[InputFile], outputs: &[OutputFile]) -> usize {
-    let inputs: usize = inputs
-        .iter()
-        .map(|input| input.name.as_str().len() + 64)
-        .sum();
-    let outputs: usize = outputs
-        .iter()
-        .map(|output| output.name.as_str().len() + 16)
-        .sum();
-    inputs + outputs
+fn files_weight<'a>(inputs: impl Iterator<Item = &'a InputFile>, outputs: &[OutputFile]) -> usize {
+    let inputs = inputs.map(|input| input.name.as_str().len() + 64);
+    let outputs = outputs.iter().map(|output| output.name.as_str().len() + 16);
+    inputs.chain(outputs).sum()
 }

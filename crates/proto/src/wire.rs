@@ -16,10 +16,10 @@ mod codec;
 mod demand;
 mod drains;
 mod frames;
-mod later_fields;
 mod live_output;
 mod pools;
 mod site_data;
+mod submits;
 mod take_over;
 mod task_states;
 
@@ -33,12 +33,13 @@ pub use frames::{
     Ack, Assign, Assigned, CacheStatus, Cancel, CancelTasks, CancelWaiting, Cancelled, Delivered,
     Explain, ExplainReply, ExplainSubject, FileUse, Frame, FrameKind, HeldAttempt, Hello,
     Inventory, LinkStatus, MasterProcess, Offer, Outcomes, Recall, Reports, RetainFiles, Retention,
-    RetireTemplates, Retried, RetryTasks, SiteStatus, Started, Status, StatusDetails, StatusReply,
-    Stop, StopTasks, Submit, SubmitRefusal, Submitted, TaskCounts, TimeLeft, Watch,
+    RetireTemplates, Retried, RetryTasks, SiteStatus, Started, Status, StatusReply, Stop,
+    StopTasks, Submit, SubmitRefusal, Submitted, TaskCounts, TimeLeft, Watch,
 };
 pub use live_output::{OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply};
 pub use pools::{PoolSize, PoolSummary, PoolTime, Pools, pool_of_worker};
 pub use site_data::{DataUnavailable, FindData, FoundData};
+pub use submits::{QuerySubmit, SubmitInfo, SubmitRecord};
 pub use take_over::{CopyStarted, RaiseEpoch};
 pub use task_states::{
     DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange, TaskStates,
@@ -48,7 +49,7 @@ use crate::peer::Role;
 
 /// The versions of the protocol this release speaks, oldest and newest.
 ///
-/// Each version has the schema of its number, of the frames that carry tasks, results or a status.
+/// Versions 1 and 8 are in [`crate::legacy`]. The newest gains fields by [`crate::tagged`].
 pub const VERSIONS: (u16, u16) = (1, 9);
 
 /// The reason why a link is closed; the numbers are a contract.
@@ -103,10 +104,13 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::Recall => parent,
         FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => child,
         FrameKind::RaiseEpoch => child,
-        FrameKind::DescribeQueue | FrameKind::QueryStates => role.is_person(),
-        FrameKind::CopyStarted | FrameKind::QueueInfo | FrameKind::TaskStates => {
-            role == Role::Master
+        FrameKind::DescribeQueue | FrameKind::QueryStates | FrameKind::QuerySubmit => {
+            role.is_person()
         }
+        FrameKind::CopyStarted
+        | FrameKind::QueueInfo
+        | FrameKind::TaskStates
+        | FrameKind::SubmitInfo => role == Role::Master,
         FrameKind::TimeLeft => role == Role::Worker,
         // Who runs a site starts its pools, and may only look otherwise.
         FrameKind::PoolCapacity | FrameKind::Pools => {

@@ -43,7 +43,13 @@ pub type Input = (Source, String, String);
 pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
     let (source, kind) = match source {
         Source::Bytes(bytes) => (InputSource::Bytes(bytes.to_vec()), parse_kind(&kind)?),
-        Source::Path(path) => match path.to_str().and_then(|text| parse_dependency(text, &kind)) {
+        Source::Path(path) if kind == "software" => {
+            (InputSource::Software(path), Some(InputKind::Data))
+        }
+        Source::Path(path) => match path
+            .to_str()
+            .and_then(|text| parse_dependency(text, &name, &kind))
+        {
             Some(dependency) => (InputSource::Task(dependency), None),
             None => (InputSource::Path(path), parse_kind(&kind)?),
         },
@@ -52,10 +58,10 @@ pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
 }
 
 /// Parses what a task waits for: `task:NUMBER` at this queue, or `id:NUMBER` at the master; it succeeds, or has the input as an output.
-fn parse_dependency(text: &str, kind: &str) -> Option<Dependency> {
+fn parse_dependency(text: &str, name: &str, kind: &str) -> Option<Dependency> {
     let kind = match kind {
         "succeeded" => DependencyKind::Succeeded,
-        "output" => DependencyKind::Output,
+        "output" => DependencyKind::Output(muster_client::queue::parse_name(name).ok()?),
         _ => return None,
     };
     let (first, number) = match text.split_once(':')? {
@@ -75,7 +81,6 @@ fn parse_kind(name: &str) -> PyResult<Option<InputKind>> {
         "data" => Ok(Some(InputKind::Data)),
         "program" => Ok(Some(InputKind::Program)),
         "archive" => Ok(Some(InputKind::Archive)),
-        "software" => Ok(Some(InputKind::Software)),
         _ => Err(value_error(format!(
             "{name:?} is no form of an input: auto, data, program, archive or software"
         ))),

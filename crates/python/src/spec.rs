@@ -6,8 +6,7 @@ use std::sync::Arc;
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_client::queue::{NewOutput, check_template, parse_command};
 use muster_proto::task::{
-    self, Algorithm, Command, ExtendedProgram, GRACE_DEFAULT, InPlace, OutputLocation, OutputNeed,
-    Policy, ProgramOption, ProgramSettings, ReturnWhen,
+    self, Algorithm, Command, InPlace, OutputLocation, OutputNeed, Policy, ReturnWhen,
 };
 use muster_proto::{Resources, Span};
 use pyo3::prelude::*;
@@ -60,30 +59,20 @@ impl Template {
         };
         // Each task has its own command line.
         let program = || parse_command(&["/bin/true".to_owned()]).map_err(to_python);
-        let settings = || {
-            Ok::<_, PyErr>(ProgramSettings {
-                argv: program()?,
-                grace: fields.grace_us.map_or(GRACE_DEFAULT, Span),
-                streams: Vec::new(),
-                in_place: fields.in_place.then(mark_directory).transpose()?,
-                running_max: None,
-            })
+        let command = match &fields.server {
+            Some(server) => Command::Call(parse_command(server).map_err(to_python)?),
+            None => Command::Exec(program()?),
         };
-        let is_plain = fields.grace_us.is_none() && !fields.in_place;
-        let command = match (&fields.server, fields.checkpoint) {
-            (Some(server), _) => Command::Call(parse_command(server).map_err(to_python)?),
-            (None, true) => Command::Extended(Box::new(ExtendedProgram {
-                settings: settings()?,
-                options: vec![ProgramOption::Checkpoint],
-            })),
-            (None, false) if is_plain => Command::Exec(program()?),
-            (None, false) => Command::Program(Box::new(settings()?)),
-        };
+        // Calls have no settings of programs.
+        let is_program = fields.server.is_none();
         let inner = task::Template {
             command,
             environment: fields.environment,
-            inputs: Vec::new(),
-            outputs: Vec::new(),
+            grace: fields.grace_us.map(Span).filter(|_| is_program),
+            in_place: (fields.in_place && is_program)
+                .then(mark_directory)
+                .transpose()?,
+            checkpoint: fields.checkpoint && is_program,
             resources: Resources {
                 cores_milli: fields.cores_milli,
                 gpus: fields.gpus,
@@ -99,6 +88,7 @@ impl Template {
                 preferred: fields.preferred,
             },
             category: fields.category,
+            ..task::Template::default()
         };
         check_template(&inner).map_err(to_python)?;
         let inner = Arc::new(inner);

@@ -15,7 +15,7 @@ use muster_proto::{Digest, LinkId, TaskKey};
 /// The input files of a task, each once, under the name that comes first.
 pub fn inputs<'a>(template: &'a Template, body: &'a TaskBody) -> BTreeMap<Digest, &'a InputFile> {
     let mut files = BTreeMap::new();
-    for input in template.inputs.iter().chain(&body.inputs) {
+    for input in template.files().chain(body.files()) {
         files.entry(input.file.digest).or_insert(input);
     }
     files

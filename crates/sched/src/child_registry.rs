@@ -159,6 +159,7 @@ impl ChildRegistry {
             } else {
                 sched.resume(*child);
             }
+            sched.set_capabilities(*child, offer.capabilities);
             sched.set_offer(*child, &offer.shapes);
             if let Some(known) = self.children.get_mut(child) {
                 known.processor_level = offer.processor_level;

@@ -55,8 +55,8 @@ pub use outbox::{Gates, Outbox, send_after, send_now};
 pub use pool_table::PoolTable;
 pub use recall_timer::RecallTimer;
 pub use scheduler::{
-    ChildId, ChildKind, ClassId, ClassSpec, Counts, Placement, PlacementProgress, Quarantine,
-    QuarantineCause, QueueEnd, Scheduler, Stragglers, TaskInputs, WaitReason,
+    ChildId, ChildKind, ClassId, ClassSpec, Counts, LimitGroup, Placement, PlacementProgress,
+    Quarantine, QuarantineCause, QueueEnd, Scheduler, Stragglers, TaskInputs, WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
 pub use small_map::SmallMap;

@@ -139,6 +139,7 @@ mod tests {
             host: "node".to_owned(),
             shapes: vec![(Resources::cores(4), 1)],
             processor_level: 0,
+            capabilities: muster_proto::Capabilities::ALL,
         };
         let peers = [
             (Role::Worker, "muster-big-gpu-0a12ff-1"),

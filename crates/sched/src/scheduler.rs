@@ -24,6 +24,7 @@
 //! The scheduler is deterministic: integers, ordered sets, ties broken by the order of joining, one seeded generator.
 //! Callers pass the time. Attempts, retries, links and journals are not its business.
 
+mod capabilities;
 mod check;
 mod child;
 mod child_table;
@@ -44,7 +45,7 @@ mod suitability;
 mod task_table;
 
 pub use child::{ChildId, ChildKind};
-pub use class::{ClassId, ClassSpec};
+pub use class::{ClassId, ClassSpec, LimitGroup};
 pub use explain::WaitReason;
 pub use placement::{Placement, PlacementProgress, TaskInputs};
 pub use quarantine::{Quarantine, QuarantineCause};
@@ -55,7 +56,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::rng::Rng;
 use muster_proto::task::{Algorithm, FileRef};
-use muster_proto::{MasterId, Resources, Span, TaskKey, Time};
+use muster_proto::{Capabilities, MasterId, Resources, Span, TaskKey, TemplateId, Time};
 
 use self::child::ResourceSum;
 use self::child_table::{ChildRef, ChildTable};
@@ -166,12 +167,18 @@ impl Scheduler {
     /// Returns the class of `spec`, made if there is none. Each call counts a user, until [`Scheduler::release_class`].
     ///
     /// A class exists while it has a user or a task. Its run times outlive it, under the name of its category.
-    pub fn acquire_class(&mut self, spec: ClassSpec) -> ClassId {
-        if let Some(number) = self.classes.acquire(&spec) {
-            return ClassId(number);
+    pub fn acquire_class(&mut self, mut spec: ClassSpec) -> ClassId {
+        let needs = spec.needs;
+        if spec.group.is_some() {
+            // Tasks with other needs must not get limits of their own.
+            spec.needs = Capabilities::NONE;
         }
-        let category = self.categories.acquire(&spec.category);
-        ClassId(self.classes.insert(spec, category))
+        let number = self.classes.acquire(&spec).unwrap_or_else(|| {
+            let category = self.categories.acquire(&spec.category);
+            self.classes.insert(spec, category)
+        });
+        self.add_needs(number, needs);
+        ClassId(number)
     }
 
     /// Takes back one call of [`Scheduler::acquire_class`]. After the last, and when its last task is gone, the number
@@ -220,6 +227,7 @@ impl Scheduler {
                 .change(number, |child| child.set_offer(shapes, classes));
             self.total.add_sum(self.children.get(number).total());
             self.prefetched += self.children.get(number).prefetched_leases();
+            self.exclude_unsupported(number);
         }
     }
 
@@ -369,11 +377,13 @@ impl Scheduler {
         }
     }
 
-    /// Returns the number that distinguishes the class of a task from others that are equal, if it has one.
-    pub fn group_of(&self, key: TaskKey) -> Option<u32> {
+    /// Returns the template that has the class of a task to itself, if one has.
+    pub fn template_of(&self, key: TaskKey) -> Option<TemplateId> {
         let task = self.tasks.find(key)?;
-        let group = self.classes.get(self.tasks.get(task).class).spec.group;
-        (group > 0).then_some(group)
+        match self.classes.get(self.tasks.get(task).class).spec.group? {
+            LimitGroup::Template(template) => Some(template),
+            LimitGroup::Submit(_) => None,
+        }
     }
 
     /// Leases a task to the child whose inventory lists it, beyond its slots if need be, whether the task was ready,

@@ -233,6 +233,7 @@ impl User {
                     sequence: self.sequence,
                     template,
                     tasks,
+                    ..Submit::default()
                 });
                 self.resend_submit(out);
             }
@@ -254,14 +255,7 @@ impl User {
     /// Leaves out what a task cannot wait for, because the user knows of no such task.
     fn drop_unknown_tasks(&self, task: &mut TaskBody) {
         let last = self.ranges.iter().map(|(_, last)| *last).max();
-        let is_known = |input: &InputFile| {
-            let dependency = input.dependency();
-            dependency.is_none_or(|dependency| Some(dependency.last) <= last)
-        };
-        if !task.inputs.iter().all(is_known) {
-            let inputs = std::mem::take(&mut task.inputs).into_vec();
-            task.inputs = inputs.into_iter().filter(is_known).collect();
-        }
+        task.dependencies.retain(|it| Some(it.last) <= last);
     }
 
     fn resend_submit(&self, out: &mut UserOutputs) {

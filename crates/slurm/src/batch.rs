@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use muster_proto::Span;
-use muster_proto::task::{BATCH_JOB, GO_ON, GRACE_DEFAULT};
+use muster_proto::task::variables::BATCH_JOB;
+use muster_proto::task::{GO_ON, GRACE_DEFAULT};
 use muster_transport::clock::Clock;
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail, ensure};
 use muster_client::{Client, to_ranges};
+use muster_proto::TaskId;
 use muster_proto::limits::FILES_PER_TASK_MAX;
-use muster_proto::task::{Dependency, DependencyKind, InputFile};
-use muster_proto::{RelPath, TaskId};
+use muster_proto::task::{Dependency, DependencyKind, ThinVec};
 
 use crate::job::{Element, Job};
 use crate::listing::{ListedJob, list_open};
@@ -33,7 +33,7 @@ impl Dependencies {
                 others.retain(|other| {
                     other.is_open() && (&other.job().name, other.job().uid) == (&job.name, job.uid)
                 });
-                found.of_all.extend(on(&others, DependencyKind::Ended));
+                found.of_all.extend(on(&others, &DependencyKind::Ended));
                 continue;
             }
             // A number alone has the type before it.
@@ -51,37 +51,32 @@ impl Dependencies {
                 .await?
                 .into_iter()
                 .partition(|other| word == "aftercorr" && other.allocation.element.is_some());
-            found.of_all.extend(on(&shared, kind));
+            found.of_all.extend(on(&shared, &kind));
             for other in own {
                 let index = other.allocation.element.map_or(0, |element| element.index);
                 found
                     .by_index
                     .entry(index)
                     .or_default()
-                    .extend(on(&[other], kind));
+                    .extend(on(&[other], &kind));
             }
         }
         Ok(found)
     }
 
-    /// Returns the inputs by which a job waits.
-    pub fn inputs(&self, element: Option<Element>) -> Result<Box<[InputFile]>> {
+    /// Returns those of one job.
+    pub fn of_element(&self, element: Option<Element>) -> Result<ThinVec<Dependency>> {
         let indexes = element.map_or(0..=u32::MAX, |element| element.index..=element.index);
         let all = self
             .of_all
             .iter()
             .chain(self.by_index.range(indexes).flat_map(|(_, own)| own));
-        let inputs = all.enumerate().map(|(place, dependency)| {
-            ensure!(
-                place < FILES_PER_TASK_MAX,
-                "a job has at most {FILES_PER_TASK_MAX} dependencies"
-            );
-            Ok(InputFile::after(
-                RelPath::new(&format!(".after-{place}"))?,
-                *dependency,
-            ))
-        });
-        inputs.collect()
+        let all: ThinVec<Dependency> = all.cloned().collect();
+        ensure!(
+            all.len() <= FILES_PER_TASK_MAX,
+            "a job has at most {FILES_PER_TASK_MAX} dependencies"
+        );
+        Ok(all)
     }
 }
 
@@ -105,10 +100,14 @@ async fn named(client: &Client, ids: &str) -> Result<Vec<ListedJob>> {
     }
 }
 
-fn on(jobs: &[ListedJob], kind: DependencyKind) -> Vec<Dependency> {
+fn on(jobs: &[ListedJob], kind: &DependencyKind) -> Vec<Dependency> {
     let tasks: BTreeSet<TaskId> = jobs.iter().map(|job| job.record.task).collect();
     to_ranges(tasks)
         .into_iter()
-        .map(|(first, last)| Dependency { first, last, kind })
+        .map(|(first, last)| Dependency {
+            first,
+            last,
+            kind: kind.clone(),
+        })
         .collect()
 }

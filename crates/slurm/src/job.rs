@@ -4,10 +4,7 @@ use std::collections::BTreeMap;
 use std::env;
 
 use anyhow::{Result, ensure};
-use muster_proto::task::{
-    Argv, BATCH_JOB, BATCH_JOB_BYTES_MAX, Command, ExtendedProgram, GRACE_DEFAULT, InPlace, Policy,
-    ProgramOption, ProgramSettings, Template,
-};
+use muster_proto::task::{Argv, BATCH_JOB_BYTES_MAX, Command, InPlace, Policy, Template};
 use muster_proto::{Resources, Span};
 use serde::{Deserialize, Serialize};
 
@@ -101,22 +98,13 @@ impl Job {
             description.len() <= BATCH_JOB_BYTES_MAX,
             "the names, paths and comment of a job have at most {BATCH_JOB_BYTES_MAX} bytes"
         );
-        let settings = ProgramSettings {
-            argv: task_command(None)?,
-            grace: GRACE_DEFAULT,
-            streams: Vec::new(),
+        Ok(Template {
+            command: Command::Exec(task_command(None)?),
             in_place: Some(place),
             running_max: self.running_max,
-        };
-        Ok(Template {
             // A task that asks to go on keeps its number, as a requeued job does.
-            command: Command::Extended(Box::new(ExtendedProgram {
-                settings,
-                options: vec![ProgramOption::Checkpoint],
-            })),
-            environment: vec![(BATCH_JOB.to_owned(), description)],
-            inputs: Vec::new(),
-            outputs: Vec::new(),
+            checkpoint: true,
+            batch_job: Some(description),
             resources: Resources {
                 gpus: self.gpus,
                 memory_bytes: self.memory_mib.saturating_mul(1 << 20),
@@ -128,6 +116,7 @@ impl Job {
                 ..Policy::default()
             },
             category: "sbatch".to_owned(),
+            ..Template::default()
         })
     }
 }

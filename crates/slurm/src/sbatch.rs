@@ -180,7 +180,7 @@ fn task_bodies(
     for element in elements {
         let body = TaskBody {
             argv: task_command(element)?,
-            inputs: dependencies.inputs(element)?,
+            dependencies: dependencies.of_element(element)?,
             ..TaskBody::default()
         };
         bytes += body.weight();

@@ -35,6 +35,16 @@ pub fn assert_golden_bytes(directory: &str, name: &str, bytes: &[u8]) {
     assert_golden(&path, &(digits + "\n"), advice);
 }
 
+/// Returns the bytes of a golden file with one line of hexadecimal digits.
+///
+/// # Panics
+/// The file is missing or has something else.
+pub fn read_hex(path: &Path) -> Vec<u8> {
+    let text = fs::read_to_string(path).expect("a golden file");
+    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).expect("hexadecimal digits");
+    (0..text.trim_end().len()).step_by(2).map(byte).collect()
+}
+
 /// Returns the bytes of a record.
 pub fn encode(record: &impl Record) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -43,7 +53,8 @@ pub fn encode(record: &impl Record) -> Vec<u8> {
 }
 
 /// Checks that records have their golden bytes and are read as they were written, and that truncated, extended and newer ones are
-/// refused. `newest` is the newest schema of their journal.
+/// refused. `newest` is the newest schema of their journal. A record whose name ends in an earlier
+/// schema than it is written in must also be read from that file.
 ///
 /// # Panics
 /// One of the records fails.
@@ -53,7 +64,13 @@ where
 {
     for (name, record) in records {
         let bytes = encode(&record);
-        assert_golden_bytes(directory, name, &bytes);
+        if name.ends_with(&format!(".{}", bytes[1])) {
+            assert_golden_bytes(directory, name, &bytes);
+        } else {
+            let earlier = read_hex(&Path::new(directory).join(format!("tests/golden/{name}.hex")));
+            assert_eq!(R::decode(&earlier).as_ref(), Ok(&record), "{name}");
+            assert_golden_bytes(directory, &format!("{name}-as-{}", bytes[1]), &bytes);
+        }
         assert_eq!(R::decode(&bytes), Ok(record), "{name}");
         let truncated = (0..bytes.len()).map(|length| bytes[..length].to_vec());
         let extended = [&bytes[..], &[0]].concat();

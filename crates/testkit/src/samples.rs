@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use muster_proto::outcome::{
-    AttemptEnd, AttemptReport, Failure, Loss, MoreMeasured, ResourceUsage, ReturnedFile, RunResult,
+    AttemptEnd, AttemptReport, Failure, Loss, ResourceUsage, ReturnedFile, RunResult,
 };
 use muster_proto::task::{
     Argv, Command, FileRef, InputFile, InputKind, OutputLocation, Policy, Template,
@@ -77,6 +77,7 @@ pub fn template() -> Template {
         resources: Resources::cores(1),
         policy: Policy::default(),
         category: "fold".to_owned(),
+        ..Template::default()
     }
 }
 
@@ -134,16 +135,18 @@ pub fn offer(cores: u32) -> Offer {
         host: "node".to_owned(),
         shapes: vec![(Resources::cores(cores), 1)],
         processor_level: 0,
+        capabilities: muster_proto::Capabilities::ALL,
     }
 }
 
-/// What schema 7 adds to the measurements of an attempt.
-pub const MORE_MEASURED: MoreMeasured = MoreMeasured {
-    read_bytes: 4_096,
-    written_bytes: 70_005,
-    disk_bytes: 1 << 20,
-    processor_level: 3,
-};
+/// Returns a success with every measurement.
+pub fn ran_with_measurements() -> Arc<RunResult> {
+    let mut ran = ran(Ok(()), &[]);
+    let used = &mut Arc::make_mut(&mut ran).measured;
+    (used.read_bytes, used.written_bytes) = (4_096, 70_005);
+    (used.disk_bytes, used.processor_level) = (1 << 20, 3);
+    ran
+}
 
 /// Returns a whole inventory of attempts at tasks of [`MASTER`], of one core each.
 pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {

@@ -104,7 +104,7 @@ impl FrameReader {
         let Some(payload) = here.get(HEADER_BYTES..length) else {
             return Ok(None);
         };
-        let frame = Frame::decode(header, payload)?;
+        let frame = Frame::decode_from(self.version, header, payload)?;
         self.start += length;
         self.release_buffer();
         Ok(Some(frame))
@@ -200,7 +200,7 @@ async fn try_exchange(
             })
         }
         Ok(Frame::Hello(theirs)) => {
-            frames.version = theirs.newest.min(VERSIONS.1);
+            frames.version = muster_proto::legacy::spoken_version(theirs.newest);
             if let Some(trust) = trust_for(frames.version, link.trusted())
                 && sending.write_all(&trust).await.is_err()
             {

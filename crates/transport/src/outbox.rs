@@ -46,7 +46,7 @@ impl Outbox {
 
     /// Encodes `frame` for the peer.
     pub fn encode(&self, frame: &Frame, bytes: &mut Vec<u8>) {
-        frame.for_version(self.version).encode(bytes);
+        frame.encode_for(self.version, bytes);
     }
 
     /// Appends `frame`. [`Outbox::flush`] wakes the writer, once for many frames.

@@ -287,7 +287,7 @@ impl Worker {
             return;
         };
         let id = attempt.id(key);
-        let is_interrupted = self.is_draining && attempt.template.command.saves_checkpoints();
+        let is_interrupted = self.is_draining && attempt.template.checkpoint;
         let Some(end) = end else {
             return self.wait_for_resources(key);
         };
@@ -330,7 +330,7 @@ impl Worker {
     fn report_run(&mut self, attempt: AttemptId, mut ran: Arc<RunResult>) {
         let result = Arc::make_mut(&mut ran);
         result.worker.clone_from(&self.config.name);
-        result.measured.more.processor_level = processor_level(&self.config.features);
+        result.measured.processor_level = processor_level(&self.config.features);
         if result.outputs.len() > FILES_PER_TASK_MAX || result.weight() > BODY_BYTES_MAX {
             // A report with all these names would not fit a frame.
             for output in std::mem::take(&mut result.outputs) {
@@ -445,12 +445,9 @@ impl ActiveAttempt {
         let (argv, call) = match &template.command {
             Command::Call(server) => (server.clone(), Some(own.clone())),
             command if own.is_empty() => (command.argv().cloned().unwrap_or_default(), None),
-            Command::Exec(_) | Command::Program(_) | Command::Extended(_) | Command::Noop => {
-                (own.clone(), None)
-            }
+            Command::Exec(_) | Command::Noop => (own.clone(), None),
         };
-        let settings = template.command.settings();
-        let streams = settings.map_or_else(Vec::new, |settings| settings.streams.clone());
+        let software = self.body.software.as_ref().or(template.software.as_ref());
         // A task's own file replaces one of all tasks with the same name. Archives are unpacked beside each other.
         let own = self.body.inputs.iter();
         let own = own.filter(|input| input.kind != InputKind::Archive);
@@ -471,9 +468,10 @@ impl ActiveAttempt {
             outputs: outputs.cloned().collect(),
             resources: template.resources,
             wall_max: template.policy.wall_max,
-            grace: template.command.grace(),
-            streams,
-            in_place: template.command.in_place().cloned(),
+            grace: template.grace_time(),
+            streams: template.streams.clone(),
+            software: software.map(|file| InputFile::clone(file)),
+            in_place: template.in_place.clone(),
         }
     }
 }

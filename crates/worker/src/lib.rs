@@ -215,6 +215,8 @@ impl Worker {
             | Frame::DescribeQueue(_)
             | Frame::QueueInfo(_)
             | Frame::QueryStates(_)
+            | Frame::QuerySubmit(_)
+            | Frame::SubmitInfo(_)
             | Frame::TaskStates(_)
             | Frame::Submit(_)
             | Frame::Submitted(_)
@@ -280,6 +282,7 @@ impl Worker {
             host,
             shapes,
             processor_level,
+            capabilities: muster_proto::Capabilities::ALL,
         };
         out.push(send_now(link, offer));
     }

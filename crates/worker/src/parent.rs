@@ -188,7 +188,7 @@ impl Worker {
     /// The run of a task that saves its state when it is told to exit.
     fn saving_run(&self, key: TaskKey) -> Option<RunId> {
         let attempt = self.attempts.get(&key)?;
-        let saves = attempt.template.command.saves_checkpoints();
+        let saves = attempt.template.checkpoint;
         match attempt.stage {
             AttemptStage::Running { run } if saves => Some(run),
             AttemptStage::Running { .. }

@@ -64,6 +64,8 @@ pub struct StartRun {
     pub template: Arc<Template>,
     /// Files in the sandbox, all in the store.
     pub inputs: Vec<InputFile>,
+    /// The software in which it runs, also in the store.
+    pub software: Option<InputFile>,
     /// Files to collect.
     pub outputs: Vec<OutputFile>,
     /// The resources that it occupies.

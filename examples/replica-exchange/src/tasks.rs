@@ -59,6 +59,7 @@ impl DemoTasks {
             resources: Resources::cores(1),
             policy: Policy::default(),
             category: "replica".to_owned(),
+            ..Template::default()
         };
         Ok(DemoTasks { template, files })
     }
@@ -92,6 +93,7 @@ impl DemoTasks {
             argv: words(&command),
             inputs: inputs.into_iter().collect(),
             outputs: [output].into(),
+            ..TaskBody::default()
         }
     }
 }

@@ -10,7 +10,7 @@ use muster_client::queue::{
 };
 use muster_client::work_queue::remote_name;
 use muster_proto::task::Template;
-use muster_proto::{Span, features, os_text};
+use muster_proto::{Span, os_text};
 
 use super::error::{code_of, value_of};
 use crate::boundary::{in_range, lock, present};
@@ -117,7 +117,11 @@ pub extern "C" fn muster_task_set_env(
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_features(task: Option<&muster_task>, names: Text) -> c_int {
     change(task, |task| {
-        task.set_variable(features::VARIABLE.to_owned(), names.required()?);
+        task.template.features = names
+            .required()?
+            .split_ascii_whitespace()
+            .map(str::to_owned)
+            .collect();
         Ok(())
     })
 }

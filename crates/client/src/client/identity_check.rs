@@ -80,7 +80,7 @@ impl IdentityCheck {
             return Err(ClientError::TasksLost { task });
         }
         relied.replace(Numbering::consecutive(
-            status.details.master,
+            status.master,
             status.tasks.submitted,
         ))?;
         relied.earlier_release_epoch = Some(status.epoch);
@@ -92,7 +92,7 @@ impl IdentityCheck {
         if let Some(numbering) = &mut self.lock().numbering {
             numbering.issue_up_to(TaskId(status.tasks.submitted), Epoch(0));
         }
-        Numbering::consecutive(status.details.master, status.tasks.submitted)
+        Numbering::consecutive(status.master, status.tasks.submitted)
     }
 
     fn lock(&self) -> MutexGuard<'_, Relied> {
@@ -169,7 +169,7 @@ mod tests {
             epoch,
             ..StatusReply::default()
         };
-        status.details.master = MasterId(master);
+        status.master = MasterId(master);
         status.tasks.submitted = submitted;
         status
     }

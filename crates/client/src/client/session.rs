@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use muster_proto::legacy::{FIRST_VERSION, LAST_VERSION};
 use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::task::FileRef;
 use muster_proto::task_set::TaskSet;
@@ -26,6 +27,7 @@ use muster_transport::frames::{FrameReader, HelloError, LinkSide, exchange_hello
 
 /// A request of the client to its session.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "most requests are frames")]
 pub(super) enum SessionRequest {
     /// Send a frame and wait for its reply.
     Frame(Frame, ReplySender),
@@ -267,7 +269,7 @@ impl Session {
 
     /// Whether the peer is a master that tells its task numbers and states.
     fn has_incarnations(&self) -> bool {
-        self.options.role == Role::Master && self.version >= 9
+        self.options.role == Role::Master && self.version > LAST_VERSION
     }
 
     /// Appends the watch and the requests without a reply.
@@ -285,22 +287,22 @@ impl Session {
         match request {
             // A master of an earlier release does not know the frame.
             SessionRequest::Frame(Frame::RetryTasks(_), ReplySender::Retried(sender))
-                if self.version < 3 =>
+                if self.version == FIRST_VERSION =>
             {
                 sender.send(None).ok();
             }
             SessionRequest::Frame(Frame::Drains(_), ReplySender::Drained(sender))
-                if self.version < 3 =>
+                if self.version == FIRST_VERSION =>
             {
                 sender.send(None).ok();
             }
             SessionRequest::Frame(Frame::PoolCapacity(_), ReplySender::Demand(sender))
-                if self.version < 3 =>
+                if self.version == FIRST_VERSION =>
             {
                 sender.send(None).ok();
             }
             SessionRequest::Frame(Frame::FindData(_), ReplySender::Data(_, sender))
-                if self.version < 5 =>
+                if self.version == FIRST_VERSION =>
             {
                 sender.send(Err(DataUnavailable::NoSite)).ok();
             }
@@ -312,7 +314,7 @@ impl Session {
             }
             SessionRequest::Frame(frame, reply) => {
                 let start = bytes.len();
-                frame.for_version(self.version).encode(bytes);
+                frame.encode_for(self.version, bytes);
                 self.unanswered.push_back((bytes[start..].to_vec(), reply));
             }
             SessionRequest::Watch(ranges, sender) => {
@@ -326,7 +328,7 @@ impl Session {
                     seen: TaskSet::default(),
                 });
             }
-            SessionRequest::Pools(_) if self.version < 8 => {}
+            SessionRequest::Pools(_) if self.version == FIRST_VERSION => {}
             SessionRequest::Pools(pools) => Frame::from(pools).encode(bytes),
             SessionRequest::Delivered(delivered) => {
                 for task in &delivered.tasks {
@@ -458,6 +460,8 @@ impl Session {
             | Frame::DescribeQueue(_)
             | Frame::QueueInfo(_)
             | Frame::QueryStates(_)
+            | Frame::QuerySubmit(_)
+            | Frame::SubmitInfo(_)
             | Frame::Submit(_)
             | Frame::Watch(_)
             | Frame::Delivered(_)

@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_proto::os_text;
-use muster_proto::task::{FileRef, InputKind};
+use muster_proto::task::{FileRef, InputFile, InputKind};
 
 use super::generated_files::parse_piece;
 use super::sandbox_files::SandboxFiles;
@@ -210,7 +210,9 @@ impl SplitInput {
                 let path = &local_path(&text);
                 let (file, _) = input_files.add_file(path)?;
                 let name = parse_name(&format!(".software-{}", file.digest))?;
-                sandbox_files.insert(input_files, name, path, (vec![file], InputKind::Software))
+                let kind = InputKind::Data;
+                sandbox_files.software = Some(Box::new(InputFile { name, file, kind }));
+                Ok(())
             }
             InputOptionKind::Url => {
                 let file = input_files.add_url(&text).map_err(file_error)?;

@@ -113,7 +113,7 @@ pub(super) fn own_variables(
     sources: &ArgumentSources,
     has_placeholders: bool,
 ) -> impl Iterator<Item = (String, PlaceholderText)> {
-    let parsed = spec.environment.iter();
+    let parsed = spec.settings.environment.iter();
     let parsed = parsed.map(|(name, value)| (name.clone(), PlaceholderText::new(value, sources)));
     parsed.filter(move |(_, value)| value.has_placeholders() == has_placeholders)
 }
@@ -146,7 +146,7 @@ pub(super) fn check_placeholders(
 }
 
 pub(super) fn input_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> Vec<InputOption> {
-    if spec.in_place.is_some() {
+    if spec.settings.in_place.is_some() {
         // The files are where they are.
         return Vec::new();
     }

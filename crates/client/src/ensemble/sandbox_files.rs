@@ -15,6 +15,8 @@ use super::{EnsembleError, InputFiles};
 pub(super) struct SandboxFiles {
     number: u64,
     files: BTreeMap<RelPath, SandboxFile>,
+    /// The software, which is not placed in the sandbox.
+    pub software: Option<Box<InputFile>>,
 }
 
 /// The file or directory of one name.
@@ -46,6 +48,7 @@ impl SandboxFiles {
         SandboxFiles {
             number,
             files: BTreeMap::new(),
+            software: None,
         }
     }
 

@@ -1,7 +1,6 @@
 //! The description of an ensemble, given by options of a command or by a program.
 
-use muster_proto::task::{InPlace, Policy};
-use muster_proto::{Resources, Span};
+use muster_proto::task::Template;
 
 /// The way in which lists of arguments are read and combined, as GNU parallel's options say.
 #[derive(Clone, Debug, Default)]
@@ -49,30 +48,16 @@ pub struct EnsembleSpec {
     pub checkpoint: Vec<String>,
     /// Outputs to keep at the task's site.
     pub output_at_site: Vec<String>,
-    /// The resources of each task.
-    pub resources: Resources,
-    /// The scheduling policy.
-    pub policy: Policy,
+    /// The settings that all tasks share. The ensemble sets its command, files and category.
+    pub settings: Template,
     /// The category of the tasks; the program's name by default.
     pub category: Option<String>,
-    /// Variables of the tasks' environment.
-    pub environment: Vec<(String, String)>,
-    /// The time that a task may take to exit after SIGTERM, if not as long as by default.
-    pub grace: Option<Span>,
-    /// The number of tasks that may run at once, if not as many as fit.
-    pub running_max: Option<u32>,
-    /// The least time between the starts of two tasks.
-    pub start_interval: Option<Span>,
     /// Whether an output that was there before and was not written will do.
     pub allow_unchanged: bool,
-    /// Paths that are opened as standard input, output and error.
-    pub streams: Vec<String>,
     /// The way in which lists of arguments are read and combined.
     pub argument_options: ArgumentOptions,
     /// Whether arguments may come from standard input.
     pub may_read_stdin: bool,
     /// Whether the command has neither arguments nor placeholders, whatever its words look like.
     pub is_verbatim: bool,
-    /// The user's directory in which the tasks run; none for sandboxes.
-    pub in_place: Option<InPlace>,
 }

@@ -39,7 +39,7 @@ fn is_executable(input: &InputFile) -> bool {
     match input.kind {
         InputKind::File(attributes) => attributes.is_executable(),
         InputKind::Program => true,
-        InputKind::Data | InputKind::Archive | InputKind::Software | InputKind::After(_) => false,
+        InputKind::Data | InputKind::Archive => false,
     }
 }
 
@@ -237,11 +237,7 @@ fn a_large_directory_travels_in_archives_of_which_a_change_touches_one() {
                     let mut archive = tar::Archive::new(fs::File::open(path).expect("a pack"));
                     (*digest, archive.entries().expect("an archive").count())
                 }
-                InputKind::Data
-                | InputKind::Program
-                | InputKind::File(_)
-                | InputKind::Software
-                | InputKind::After(_) => (*digest, 0),
+                InputKind::Data | InputKind::Program | InputKind::File(_) => (*digest, 0),
             }
         });
         let all: BTreeMap<Digest, usize> = entries.collect();

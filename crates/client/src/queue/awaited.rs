@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use muster_proto::TaskId;
-use muster_proto::task::{Dependency, InputFile, InputKind, TaskBody};
+use muster_proto::task::TaskBody;
 
 /// Ids of tasks for which others wait.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct AwaitedTasks {
 
 /// Returns the numbers for which a task waits. An id that is known already has no first task.
 pub(super) fn awaited_by(body: &TaskBody) -> impl Iterator<Item = u64> {
-    let dependencies = body.inputs.iter().filter_map(InputFile::dependency);
+    let dependencies = body.dependencies.iter();
     dependencies
         .filter(|it| it.first != TaskId(0))
         .map(|it| it.last.0)
@@ -50,21 +50,14 @@ impl AwaitedTasks {
 
     /// Puts ids in the place of numbers. Returns a number without an id: that task could not be submitted.
     pub fn resolve(&self, body: &mut TaskBody) -> Result<(), u64> {
-        for input in &mut body.inputs {
-            let Some(dependency) = input.dependency() else {
-                continue;
-            };
+        for dependency in &mut body.dependencies {
             let number = dependency.last.0;
             let id = match dependency.first {
                 TaskId(0) => Some(dependency.last),
                 _ => self.ids.get(&number).copied().flatten(),
             };
             let id = id.ok_or(number)?;
-            input.kind = InputKind::After(Dependency {
-                first: id,
-                last: id,
-                ..dependency
-            });
+            (dependency.first, dependency.last) = (id, id);
         }
         Ok(())
     }

@@ -204,7 +204,7 @@ impl Queue {
         self.check_process()?;
         let argv = parse_command(&task.command)?;
         let (outputs, mut destinations) = parse_outputs(task.outputs, template)?;
-        if template.command.in_place().is_some() {
+        if template.in_place.is_some() {
             // They are where the task writes them.
             destinations.clear();
         }
@@ -213,15 +213,15 @@ impl Queue {
                 "a task has at most {FILES_PER_TASK_MAX} inputs; pack them into an archive"
             )));
         }
-        let (inputs, local) = match task.inputs.is_empty() {
-            true => (Vec::new(), Vec::new()),
+        let (files, local) = match task.inputs.is_empty() {
+            true => (TaskBody::default(), Vec::new()),
             false => self.inputs.add(task.inputs)?,
         };
         let buffers = buffers(&local);
         let body = TaskBody {
             argv,
-            inputs: inputs.into(),
             outputs: outputs.into(),
+            ..files
         };
         if body.weight() + template.weight() > BODY_BYTES_MAX {
             self.inputs.release_buffers(buffers);

@@ -8,8 +8,8 @@ use muster_proto::limits::{
     PREFERRED_MAX, TEXT_BYTES_MAX,
 };
 use muster_proto::task::{
-    Argv, Command, Dependency, InputKind, OutputFile, OutputLocation, OutputNeed, Policy,
-    ReturnWhen, Template,
+    Argv, Command, Dependency, InputKind, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
+    Template,
 };
 use muster_proto::{RelPath, Resources};
 
@@ -47,7 +47,9 @@ pub enum InputSource {
     Bytes(Vec<u8>),
     /// A file, a directory, a URL, or the reference of an output that stays at a site.
     Path(PathBuf),
-    /// Another task.
+    /// The software in which the task runs.
+    Software(PathBuf),
+    /// Another task. The input's name is not used.
     Task(Dependency),
 }
 
@@ -105,7 +107,7 @@ pub(super) fn parse_outputs(
             path,
             required: need != OutputNeed::Optional && when == ReturnWhen::Always,
         };
-        if is_pattern(name.as_str()) && template.command.in_place().is_none() {
+        if is_pattern(name.as_str()) && template.in_place.is_none() {
             need = declared_need(name.as_str());
         }
         Ok((
@@ -125,15 +127,8 @@ pub(super) fn parse_outputs(
 pub fn default_template() -> Template {
     Template {
         command: Command::Exec(Argv::new(&["/bin/true"]).expect("it is a short word")),
-        environment: Vec::new(),
-        inputs: Vec::new(),
-        outputs: Vec::new(),
         resources: Resources::cores(1),
-        policy: Policy {
-            retries: 0,
-            ..Policy::default()
-        },
-        category: String::new(),
+        ..Template::default()
     }
 }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use muster_proto::task::{FileRef, InputFile, InputKind};
+use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody};
 use muster_proto::{Digest, RelPath};
 
 use super::{CallError, InputSource, NewInput, QueueInput, QueueInputs, parse_name};
@@ -35,16 +35,16 @@ impl TaskInputs {
         })
     }
 
-    /// Hashes the inputs of a task. Returns its input files, and those of them whose contents are on this host.
+    /// Hashes the inputs of a task. Returns a body with them, and those of them whose contents are on this host.
     ///
     /// # Errors
     /// An input cannot be read, or a name or kind is invalid.
     pub fn add(
         &self,
         mut task_inputs: Vec<NewInput>,
-    ) -> Result<(Vec<InputFile>, Vec<QueueInput>), CallError> {
+    ) -> Result<(TaskBody, Vec<QueueInput>), CallError> {
         for NewInput { source, .. } in &mut task_inputs {
-            if let InputSource::Path(path) = source
+            if let InputSource::Path(path) | InputSource::Software(path) = source
                 && let Some(url) = path.to_str().and_then(parse_url)
             {
                 let fetched = self.url_inputs.fetch(url);
@@ -53,6 +53,7 @@ impl TaskInputs {
         }
         let mut inputs = self.lock();
         let mut files = Vec::with_capacity(task_inputs.len());
+        let mut body = TaskBody::default();
         let mut local: Vec<QueueInput> = Vec::with_capacity(task_inputs.len());
         let added = task_inputs.into_iter().try_for_each(|input| {
             let added = match &input {
@@ -61,6 +62,22 @@ impl TaskInputs {
                     name,
                     kind: None,
                 } if path.is_dir() => add_directory(&mut inputs, path, name)?,
+                NewInput {
+                    source: InputSource::Task(dependency),
+                    ..
+                } => {
+                    body.dependencies.push(dependency.clone());
+                    Vec::new()
+                }
+                NewInput {
+                    source: InputSource::Software(_),
+                    ..
+                } => {
+                    let (file, input) = add_input(&mut inputs, input)?;
+                    body.software = Some(Box::new(file));
+                    local.extend(input);
+                    Vec::new()
+                }
                 _ => vec![add_input(&mut inputs, input)?],
             };
             for (file, input) in added {
@@ -74,7 +91,8 @@ impl TaskInputs {
             inputs.release_buffers(buffers(&local));
             return Err(error);
         }
-        Ok((files, local))
+        body.inputs = files.into();
+        Ok((body, local))
     }
 
     /// Releases contents from memory of a task that is not submitted.
@@ -145,9 +163,9 @@ fn add_input(
 ) -> Result<(InputFile, Option<QueueInput>), CallError> {
     let name = parse_name(&name)?;
     let input = match source {
-        InputSource::Task(dependency) => return Ok((InputFile::after(name, dependency), None)),
+        InputSource::Task(_) => return Err(CallError::invalid("a task is no file")),
         InputSource::Bytes(bytes) => inputs.add_bytes(&bytes)?,
-        InputSource::Path(path) => {
+        InputSource::Path(path) | InputSource::Software(path) => {
             if let Some(file) = path.to_str().and_then(FileRef::of_reference) {
                 let kind = kind.unwrap_or(InputKind::Data);
                 return Ok((InputFile { name, file, kind }, None));

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use muster_proto::allocation::AllocationMode;
 use muster_proto::task::{Algorithm, Command, Policy, Template};
-use muster_proto::{Resources, Span, allocation, features};
+use muster_proto::{Resources, Span};
 
 use super::TaskSpec;
 use super::limitations::of_parameter;
@@ -182,6 +183,16 @@ impl Settings {
                 preferred: task.preferred.clone(),
             },
             category: task.category.clone(),
+            features: task
+                .features
+                .iter()
+                .flat_map(|it| it.split_ascii_whitespace())
+                .map(str::to_owned)
+                .collect(),
+            allocation: self
+                .allocation(task)
+                .and_then(AllocationMode::named)
+                .unwrap_or_default(),
             ..default_template()
         };
         if let Some(call) = &task.call {
@@ -191,13 +202,7 @@ impl Settings {
     }
 
     fn environment(&self, task: &TaskSpec) -> Vec<(String, String)> {
-        let mut variables = task.environment.clone();
-        if !task.features.is_empty() {
-            variables.insert(features::VARIABLE.to_owned(), Some(task.features.join(" ")));
-        }
-        if let Some(mode) = self.allocation(task) {
-            variables.insert(allocation::VARIABLE.to_owned(), Some(mode.to_owned()));
-        }
+        let variables = task.environment.clone();
         variables
             .into_iter()
             .filter_map(|(name, value)| Some((name, value?)))

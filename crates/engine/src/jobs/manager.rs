@@ -215,7 +215,9 @@ impl JobManager {
         let body = TaskBody {
             argv,
             inputs: inputs.clone().into(),
+            dependencies: dependencies(job)?.into(),
             outputs: outputs.into(),
+            ..TaskBody::default()
         };
         let buffers = local.iter().filter(|input| input.is_buffer);
         let buffers = buffers.map(|input| input.file.digest).collect();
@@ -309,6 +311,7 @@ impl JobManager {
                 ..self.policy.clone()
             },
             category: job.category.clone(),
+            ..Template::default()
         };
         let last = self.last_template.take();
         let shared = last.filter(|last| **last == template);
@@ -338,16 +341,7 @@ impl JobManager {
                         added.map_err(|source| FileError::new(self.scratch.path(), source))?,
                     );
                 }
-                JobSource::Made(job) => {
-                    // The queue puts the master's number there.
-                    let maker = TaskId(number_of(*job));
-                    let dependency = Dependency {
-                        first: maker,
-                        last: maker,
-                        kind: DependencyKind::Output,
-                    };
-                    files.push(InputFile::after(name, dependency));
-                }
+                JobSource::Made(_) => {}
                 JobSource::Path(path) if path.is_dir() => {
                     let found = all.add_directory(path);
                     for (below, added) in found.map_err(|source| FileError::new(path, source))? {
@@ -366,6 +360,20 @@ impl JobManager {
         }
         Ok((files, local))
     }
+}
+
+/// Returns the outputs of other jobs that a job waits for.
+fn dependencies(job: &Job) -> Result<Vec<Dependency>, CommandError> {
+    let mut dependencies = Vec::new();
+    for input in &job.inputs {
+        if let JobSource::Made(maker) = input.here {
+            // The queue puts the master's number there.
+            let (first, last) = (TaskId(number_of(maker)), TaskId(number_of(maker)));
+            let kind = DependencyKind::Output(name_there(&input.there)?);
+            dependencies.push(Dependency { first, last, kind });
+        }
+    }
+    Ok(dependencies)
 }
 
 /// The number of a job at its queue, which counts from 1.

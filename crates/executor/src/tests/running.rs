@@ -31,10 +31,10 @@ fn what_all_processes_of_a_task_read_and_write_is_counted_for_it_alone() {
     let mut supervisor = world.supervisor(0);
     let finished = supervisor.sh("head -c 300000 /dev/zero > a; cat a > b");
     assert_eq!(finished.reason, ExitReason::Exited(0));
-    let (read, written) = (finished.more.read_bytes, finished.more.written_bytes);
+    let (read, written) = (finished.read_bytes, finished.written_bytes);
     assert!((600_000..700_000).contains(&read), "{read}");
     assert!((600_000..700_000).contains(&written), "{written}");
-    let next = supervisor.sh("true").more;
+    let next = supervisor.sh("true");
     assert!(next.read_bytes < 100_000 && next.written_bytes < 1_000);
     world.close();
 }

@@ -26,7 +26,7 @@ fn software(world: &World, path: &Path) -> InputFile {
     InputFile {
         name: rel(".software"),
         file: FileRef { digest, bytes },
-        kind: InputKind::Software,
+        kind: InputKind::Data,
     }
 }
 
@@ -48,7 +48,7 @@ fn an_environment_is_unpacked_once_and_tasks_start_in_it() {
     );
     for slot in [0, 1, 0] {
         let mut run = exec(&["tool", "a b"]);
-        run.inputs.push(input.clone());
+        run.software = Some(input.clone());
         let finished = world.supervisor(slot).run(&run);
         assert_eq!(finished.reason, ExitReason::Exited(0), "{finished:?}");
         assert_eq!(
@@ -76,7 +76,7 @@ fn a_task_runs_in_an_image_by_apptainer() {
     fs::write(&apptainer, script).expect("a script");
     fs::set_permissions(&apptainer, fs::Permissions::from_mode(0o755)).expect("ours");
     let mut run = exec(&["echo", "in the image"]);
-    run.inputs.push(software(&world, &path));
+    run.software = Some(software(&world, &path));
     let mut supervisor = world.supervisor(0);
     let without = supervisor.run(&run);
     assert_eq!(without.reason, ExitReason::Exited(127));
@@ -94,7 +94,7 @@ fn what_is_no_archive_is_named() {
     let path = world.root.join("text");
     fs::write(&path, "no archive").expect("a file");
     let mut run = exec(&["true"]);
-    run.inputs.push(software(&world, &path));
+    run.software = Some(software(&world, &path));
     let finished = world.supervisor(0).run(&run);
     assert!(
         matches!(&finished.reason, ExitReason::BadArchive { name, .. } if *name == rel(".software")),
@@ -108,7 +108,7 @@ fn a_virtual_environment_is_activated_where_it_is_unpacked() {
     let world = World::new("software-venv");
     let activate = "export VIRTUAL_ENV=/elsewhere; PATH=$VIRTUAL_ENV/bin:$PATH";
     let mut run = exec(&["outer", "-c", "echo ${PATH#$VIRTUAL_ENV}"]);
-    run.inputs.push(environment(
+    run.software = Some(environment(
         &world,
         &[("activate", activate), ("../pyvenv.cfg", "")],
     ));
@@ -128,8 +128,7 @@ fn slots_that_need_new_environments_at_once_all_run() {
     // There are more environments than are kept, so they are also removed and unpacked again.
     let runs = (0..7).map(|version| {
         let mut run = exec(&["tool"]);
-        run.inputs
-            .push(environment(&world, &[("tool", &format!("exit {version}"))]));
+        run.software = Some(environment(&world, &[("tool", &format!("exit {version}"))]));
         (version, run)
     });
     let runs: Vec<_> = runs.collect();
@@ -148,7 +147,7 @@ fn slots_that_need_new_environments_at_once_all_run() {
 fn a_shared_lock_of_another_slot_does_not_delay_unpacking() {
     let world = World::new("software-shared");
     let mut run = exec(&["true"]);
-    run.inputs.push(environment(&world, &[]));
+    run.software = Some(environment(&world, &[]));
     fs::create_dir(world.root.join("software")).expect("a directory");
     let lock = world
         .root
@@ -178,7 +177,7 @@ fn another_slot_takes_over_from_an_unpacker_that_is_killed_or_cancelled() {
             ("tool", "exit 3"),
         ];
         let mut run = exec(&["tool"]);
-        run.inputs.push(environment(&world, &scripts));
+        run.software = Some(environment(&world, &scripts));
         let mut unpacker = world.supervisor(0);
         let unpacker_pid = world.supervisors()[0];
         unpacker.start(&run);

@@ -145,10 +145,7 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
         String::from_utf8(find.output().expect("find").stdout).expect("text")
     };
     let before = describe();
-    for (kind, up) in [
-        (InputKind::Archive, "../../../.."),
-        (InputKind::Software, "../.."),
-    ] {
+    for (is_software, up) in [(false, "../../../.."), (true, "../..")] {
         let target = format!("{up}/o");
         let links = || {
             Pack::new()
@@ -179,19 +176,23 @@ fn links_may_lead_out_and_nothing_is_written_through_them() {
                 sh(script),
                 &["e/d/new/out", "e/d/sub/new/out", "e/d/file", "e/d/*", "e"],
             );
-            if kind == InputKind::Software {
+            let packed = archive(&world, "e", &pack.done());
+            if is_software {
                 run.outputs.clear();
+                run.software = Some(packed);
+            } else {
+                run.inputs.push(packed);
             }
-            run.inputs.push(InputFile {
-                kind,
-                ..archive(&world, "e", &pack.done())
-            });
             let expected = fault.map_or(ExitReason::Exited(0), |fault| ExitReason::BadArchive {
                 name: rel("e"),
                 fault,
             });
-            assert_eq!(supervisor.run(&run).reason, expected, "{kind:?} {number}");
-            assert_eq!(describe(), before, "{kind:?} {number}");
+            assert_eq!(
+                supervisor.run(&run).reason,
+                expected,
+                "{is_software} {number}"
+            );
+            assert_eq!(describe(), before, "{is_software} {number}");
         }
     }
     let link = archive(

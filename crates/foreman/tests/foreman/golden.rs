@@ -6,7 +6,7 @@ use muster_foreman::{SpoolEvent, SpooledResult};
 use muster_proto::outcome::{Failure, Resource};
 use muster_proto::{AttemptId, Epoch, RelPath, Role, TaskId, TaskKey};
 use muster_testkit::golden::assert_records;
-use muster_testkit::samples::MORE_MEASURED;
+use muster_testkit::samples::ran_with_measurements;
 
 use crate::harness::{MASTER, attempt_no, digest, file, peer, ran};
 
@@ -84,12 +84,11 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         "2-spooled.6",
         SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),
     ));
-    let mut measured = muster_testkit::samples::ran(Ok(()), &[]);
-    Arc::make_mut(&mut measured).measured.more = MORE_MEASURED;
+    let measured = ran_with_measurements();
     let ran = measured;
     all.push((
         "2-spooled.7",
         SpoolEvent::Spooled(vec![SpooledResult { attempt, ran }]),
     ));
-    assert_records(env!("CARGO_MANIFEST_DIR"), all, 7);
+    assert_records(env!("CARGO_MANIFEST_DIR"), all, 9);
 }

@@ -102,6 +102,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             host: "w2".to_owned(),
             shapes: vec![(Resources::cores(4), 1)],
             processor_level: 0,
+            capabilities: muster_proto::Capabilities::ALL,
         },
     );
     assert_eq!(summarize(&harness.take_frames(large)).assigned, [first(3)]);

@@ -177,6 +177,7 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             host: "f2".to_owned(),
             shapes: shapes.clone(),
             processor_level: 0,
+            capabilities: muster_proto::Capabilities::ALL,
         },
     );
     harness.list_held(below, &[]);

@@ -54,6 +54,7 @@ fn an_offer_of_too_many_shapes_is_folded_and_loses_no_worker() {
             host: "f2".to_owned(),
             shapes: cores,
             processor_level: 0,
+            capabilities: muster_proto::Capabilities::ALL,
         },
     );
     harness.list_held(worker, &[]);

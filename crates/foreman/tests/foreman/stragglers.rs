@@ -3,7 +3,6 @@
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::Loss;
-use muster_proto::task::SECOND_RUNS;
 use muster_proto::wire::Started;
 use muster_proto::{LinkId, Span};
 
@@ -13,8 +12,7 @@ use crate::harness::{Harness, MASTER, first, summarize};
 fn run_twice() -> (Harness, LinkId, LinkId, LinkId) {
     let mut harness = Harness::new();
     harness.template.policy.fast_abort_percent = Some(200);
-    let variable = (SECOND_RUNS.to_owned(), "1".to_owned());
-    harness.template.environment.push(variable);
+    harness.template.speculation = true;
     let master = harness.connect_parent("m1");
     let slow = harness.add_worker("slow", 11);
     let attempts: Vec<_> = (1..=11).map(first).collect();

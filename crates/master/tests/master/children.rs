@@ -3,7 +3,7 @@
 use muster_proto::limits::{FOREMAN_GRACE, LOSSES_PER_TASK_MAX, WORKER_GRACE};
 use muster_proto::machine::{Input, Relation};
 use muster_proto::outcome::{AttemptEnd, Loss};
-use muster_proto::task::{Argv, Command, InPlace, ProgramSettings, Template};
+use muster_proto::task::{InPlace, Template};
 use muster_proto::wire::{Assign, CloseCode, Frame};
 use muster_proto::{Epoch, LinkId, Role, Span, TaskId};
 
@@ -200,19 +200,13 @@ fn links_of_a_wrong_role_are_closed() {
 fn a_child_that_does_not_see_the_directory_gets_no_other_task_of_it() {
     let mut harness = Harness::new();
     let in_place = Template {
-        command: Command::Program(Box::new(ProgramSettings {
-            argv: Argv::new(&["./fold"]).expect("good words"),
-            grace: Span::secs(10),
-            streams: Vec::new(),
-            running_max: None,
-            in_place: Some(InPlace {
-                directory: "/data/me".to_owned(),
-                inode: 7,
-                marker: "/data/me/.muster".to_owned(),
-                umask: 0o022,
-                limits: Vec::new(),
-            }),
-        })),
+        in_place: Some(InPlace {
+            directory: "/data/me".to_owned(),
+            inode: 7,
+            marker: "/data/me/.muster".to_owned(),
+            umask: 0o022,
+            limits: Vec::new(),
+        }),
         ..template(0)
     };
     harness.submit_tasks(in_place, 4);

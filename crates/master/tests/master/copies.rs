@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use muster_master::MasterEvent;
 use muster_proto::limits::TASK_NUMBER_MAX;
-use muster_proto::task::{Dependency, DependencyKind, InputFile, TaskBody};
+use muster_proto::task::{Dependency, DependencyKind, TaskBody};
 use muster_proto::wire::{CloseCode, RaiseEpoch, Submit};
-use muster_proto::{Epoch, RelPath, Role, TaskId};
+use muster_proto::{Epoch, Role, TaskId};
 
 use crate::harness::{Harness, attempt_no, cancelled, peer, template};
 
@@ -70,12 +70,8 @@ fn attempts_of_a_take_over_from_another_copy_do_not_count() {
 fn a_task_that_waited_in_the_copy_runs_after_the_attempt_that_counts_there() {
     let mut original = Harness::with(&copy_with_tasks(1), |_| {});
     let (first, last, kind) = (TaskId(1), TaskId(1), DependencyKind::Succeeded);
-    let after = InputFile::after(
-        RelPath::new(".after").unwrap(),
-        Dependency { first, last, kind },
-    );
     let tasks = vec![TaskBody {
-        inputs: [after].into(),
+        dependencies: [Dependency { first, last, kind }].into(),
         ..TaskBody::default()
     }];
     let user = original.add_user();
@@ -86,6 +82,7 @@ fn a_task_that_waited_in_the_copy_runs_after_the_attempt_that_counts_there() {
             sequence: 1,
             template: Arc::new(template(0)),
             tasks,
+            ..Submit::default()
         },
     );
     let mut harness = take_over(&original.journal, 1).restart();

@@ -12,17 +12,10 @@ use crate::harness::{Harness, digest, file, ran, template};
 
 /// Submits a task that waits for these: first, last and kind.
 fn submit_after(harness: &mut Harness, user: LinkId, waits: &[(u64, u64, DependencyKind)]) {
-    let input = |(first, last, kind): &(u64, u64, DependencyKind)| {
-        let dependency = Dependency {
-            first: TaskId(*first),
-            last: TaskId(*last),
-            kind: *kind,
-        };
-        let name = match kind {
-            Output => "out9",
-            Succeeded | Failed | Ended => ".after",
-        };
-        InputFile::after(RelPath::new(name).expect("a name"), dependency)
+    let dependency = |(first, last, kind): &(u64, u64, DependencyKind)| Dependency {
+        first: TaskId(*first),
+        last: TaskId(*last),
+        kind: kind.clone(),
     };
     let sequence = harness.counts().submitted + 10;
     let submit = Submit {
@@ -30,12 +23,17 @@ fn submit_after(harness: &mut Harness, user: LinkId, waits: &[(u64, u64, Depende
         sequence,
         template: Arc::new(template(0)),
         tasks: vec![TaskBody {
-            inputs: waits.iter().map(input).collect(),
+            dependencies: waits.iter().map(dependency).collect(),
             ..TaskBody::default()
         }],
+        ..Submit::default()
     };
     harness.receive(user, submit);
     harness.tick();
+}
+
+fn output(name: &str) -> DependencyKind {
+    Output(RelPath::new(name).expect("a name"))
 }
 
 fn assigned(harness: &mut Harness, worker: LinkId) -> Vec<u64> {
@@ -149,7 +147,7 @@ fn an_output_of_one_task_is_the_input_of_the_next() {
     let mut harness = Harness::new();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 1);
-    submit_after(&mut harness, user, &[(1, 1, Output)]);
+    submit_after(&mut harness, user, &[(1, 1, output("out9"))]);
     let worker = harness.add_worker("w1", 1);
     let attempt = harness.take_assigned(worker)[0];
     harness.finish(worker, attempt, &[9]);
@@ -186,24 +184,28 @@ fn an_output_that_was_made_for_another_task_goes_with_it_and_can_be_made_again()
     let mut harness = Harness::new();
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 1);
-    let made = InputFile::after(
-        RelPath::new("out200").expect("a name"),
-        Dependency {
-            first: TaskId(1),
-            last: TaskId(1),
-            kind: Output,
-        },
-    );
-    let submit = |sequence, inputs: Vec<InputFile>| Submit {
+    let made = Dependency {
+        first: TaskId(1),
+        last: TaskId(1),
+        kind: output("out200"),
+    };
+    let submit = |sequence, body: TaskBody| Submit {
         session: 5,
         sequence,
         template: Arc::new(template(0)),
-        tasks: vec![TaskBody {
-            inputs: inputs.into(),
-            ..TaskBody::default()
-        }],
+        tasks: vec![body],
+        ..Submit::default()
     };
-    harness.receive(user, submit(2, vec![made]));
+    harness.receive(
+        user,
+        submit(
+            2,
+            TaskBody {
+                dependencies: [made].into(),
+                ..TaskBody::default()
+            },
+        ),
+    );
     let site = harness.connect(&crate::harness::peer(muster_proto::Role::Foreman, "site"));
     harness.offer(site, 1);
     harness.list_held(site, &[]);
@@ -225,7 +227,16 @@ fn an_output_that_was_made_for_another_task_goes_with_it_and_can_be_made_again()
         file: file(200),
         kind: InputKind::Data,
     };
-    harness.receive(user, submit(3, vec![again.clone()]));
+    harness.receive(
+        user,
+        submit(
+            3,
+            TaskBody {
+                inputs: [again.clone()].into(),
+                ..TaskBody::default()
+            },
+        ),
+    );
     let attempt = harness.take_assigned(site)[0];
     let missing = Err(Failure::InputMissing(again.name));
     harness.end(site, attempt, AttemptEnd::Ran(ran(missing, &[])));
@@ -242,7 +253,11 @@ fn an_output_stays_for_a_task_that_waits_for_more() {
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 2);
     harness.watch(user, &[(1, 3)]);
-    submit_after(&mut harness, user, &[(1, 1, Output), (2, 2, Succeeded)]);
+    submit_after(
+        &mut harness,
+        user,
+        &[(1, 1, output("out9")), (2, 2, Succeeded)],
+    );
     let worker = harness.add_worker("w1", 2);
     let attempts = harness.take_assigned(worker);
     harness.finish(worker, attempts[0], &[9]);

@@ -2,17 +2,20 @@
 
 use std::sync::Arc;
 
+use muster_master::SavedSubmit;
 use muster_master::{
     Counters, MadeOutputs, MasterEvent, NewIncarnation, OpenTask, Opened, Session, SiteOutput,
     StartHistory, StatePart, Submitted,
 };
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
+use muster_proto::submit::{RowRun, SubmitKey};
 use muster_proto::task::{InputFile, InputKind, TaskBody};
+use muster_proto::wire::SubmitRecord;
 use muster_proto::wire::{DrainWindow, KnownState};
 use muster_proto::{Epoch, Incarnation, RelPath, Role, Span, TaskId, TemplateId};
 use muster_testkit::golden::assert_records;
-use muster_testkit::samples::MORE_MEASURED;
+use muster_testkit::samples::ran_with_measurements;
 
 use crate::harness::{MASTER, attempt_no, digest, file, peer, ran, template};
 
@@ -79,7 +82,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 33] = [
+const NAMES: [&str; 34] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -113,7 +116,29 @@ const NAMES: [&str; 33] = [
     "11-restored-identity.9",
     "11-restored-dependent-in-copy.9",
     "11-restored-ends.9",
+    "11-restored-submit.9",
 ];
+
+fn saved_submit() -> SavedSubmit {
+    let run = RowRun {
+        first: TaskId(10),
+        row: 300,
+        count: 2,
+        digest: 7,
+    };
+    let record = SubmitRecord {
+        key: SubmitKey([7; 16]),
+        at_ms: 1 << 40,
+        note: vec![1],
+        runs: vec![run],
+    };
+    SavedSubmit {
+        person: Some("carol".to_owned()),
+        record,
+        next_row: 302,
+        sweep_bytes: 0,
+    }
+}
 
 fn counters() -> StatePart {
     StatePart::Counters(Counters {
@@ -155,6 +180,7 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
             kind: OutcomeKind::Cancelled,
             attempts: 0,
             site: "campus".into(),
+            output_dir: None,
         }]),
         StatePart::Undelivered(_) => StatePart::Failed(vec![(TaskId(3), task)]),
         StatePart::Failed(_) => StatePart::Retried(vec![(TaskId(2), TaskId(300))]),
@@ -178,7 +204,8 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
         StatePart::DependentInCopy(_) => {
             StatePart::Ends(vec![((TaskId(2), TaskId(300)), KnownState::Cancelled)])
         }
-        StatePart::Ends(_) => return None,
+        StatePart::Ends(_) => StatePart::Submit(saved_submit()),
+        StatePart::Submit(_) => return None,
     })
 }
 
@@ -190,6 +217,7 @@ fn submitted() -> MasterEvent {
         contents: Some(Arc::new(template(3))),
         first: TaskId(10),
         tasks: vec![TaskBody::default(); 2],
+        part: None,
     })
 }
 
@@ -199,6 +227,7 @@ fn accounted() -> MasterEvent {
         kind,
         attempts: 2,
         site: "campus".into(),
+        output_dir: None,
     };
     MasterEvent::Accounted(vec![
         outcome(
@@ -232,11 +261,11 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         kind: OutcomeKind::GivenUp(failure),
         attempts: 2,
         site: "campus".into(),
+        output_dir: None,
     }]);
     let mut all = samples();
     all.push(("3-accounted.6", out_of_memory));
-    let mut measured = ran(Ok(()), &[]);
-    Arc::make_mut(&mut measured).measured.more = MORE_MEASURED;
+    let measured = ran_with_measurements();
     let outcome = Outcome {
         task: TaskId(6),
         kind: OutcomeKind::Ran {
@@ -245,9 +274,10 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         },
         attempts: 1,
         site: "campus".into(),
+        output_dir: None,
     };
     let undelivered = StatePart::Undelivered(vec![outcome.clone()]);
     all.push(("3-accounted.7", MasterEvent::Accounted(vec![outcome])));
     all.push(("11-undelivered.7", MasterEvent::Restored(undelivered)));
-    assert_records(env!("CARGO_MANIFEST_DIR"), all, 7);
+    assert_records(env!("CARGO_MANIFEST_DIR"), all, 9);
 }

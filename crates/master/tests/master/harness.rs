@@ -320,6 +320,7 @@ impl Harness {
                 sequence,
                 template: Arc::new(template),
                 tasks,
+                ..Submit::default()
             },
         );
     }

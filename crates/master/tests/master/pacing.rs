@@ -1,22 +1,10 @@
 //! Limits of the tasks of one submit: how many run at once, and how fast they start.
 
-use muster_proto::task::{
-    Argv, Command, ExtendedProgram, GRACE_DEFAULT, ProgramOption, ProgramSettings, Template,
-};
+use muster_proto::task::Template;
 use muster_proto::wire::{CancelWaiting, Cancelled, Frame};
 use muster_proto::{Span, TaskId};
 
 use crate::harness::{Harness, template};
-
-fn settings(running_max: Option<u32>) -> ProgramSettings {
-    ProgramSettings {
-        argv: Argv::new(&["./fold"]).expect("good words"),
-        grace: GRACE_DEFAULT,
-        streams: Vec::new(),
-        in_place: None,
-        running_max,
-    }
-}
 
 fn assigned(harness: &mut Harness, worker: muster_proto::LinkId) -> Vec<u64> {
     let attempts = harness.take_assigned(worker);
@@ -28,12 +16,8 @@ fn tasks_of_a_submit_start_at_intervals() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 8);
     let interval = Span::secs(2);
-    let program = ExtendedProgram {
-        settings: settings(None),
-        options: vec![ProgramOption::StartInterval(interval)],
-    };
     let spaced = Template {
-        command: Command::Extended(Box::new(program)),
+        start_interval: Some(interval),
         ..template(0)
     };
     harness.submit_tasks(spaced, 3);
@@ -56,7 +40,7 @@ fn equal_submits_have_limits_of_their_own() {
     let mut harness = Harness::new();
     let worker = harness.add_worker("w1", 8);
     let limited = Template {
-        command: Command::Program(Box::new(settings(Some(1)))),
+        running_max: Some(1),
         ..template(0)
     };
     for session in [7, 8] {

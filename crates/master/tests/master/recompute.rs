@@ -241,6 +241,7 @@ fn the_inputs_of_a_task_are_kept_as_long_as_its_site_outputs() {
                 sequence: 1,
                 template: template(0).into(),
                 tasks: Vec::new(),
+                ..Submit::default()
             },
         );
     }
@@ -262,6 +263,7 @@ fn users_cannot_submit_in_the_recomputation_session() {
             sequence: 1,
             template: template(0).into(),
             tasks: Vec::new(),
+            ..Submit::default()
         },
     );
     assert_eq!(harness.closed, [(user, CloseCode::Protocol)]);

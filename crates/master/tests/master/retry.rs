@@ -50,9 +50,9 @@ fn half_failed() -> (Harness, LinkId, LinkId) {
 #[test]
 fn a_failed_task_runs_again_under_a_new_number_with_its_input() {
     let (mut harness, user, worker) = half_failed();
-    assert_eq!(harness.status().details.failed, 1);
+    assert_eq!(harness.status().failed, 1);
     assert_eq!(retry(&mut harness, user, &[(1, None), (2, None)]), [(1, 3)]);
-    assert_eq!(harness.status().details.failed, 0);
+    assert_eq!(harness.status().failed, 0);
     let attempts = harness.take_assigned(worker);
     assert_eq!(
         attempts.iter().map(|(task, _)| task.0).collect::<Vec<_>>(),
@@ -91,7 +91,7 @@ fn a_restarted_master_keeps_failed_tasks_and_what_was_retried() {
 fn a_failed_task_whose_files_are_gone_is_dropped_at_the_start() {
     let (harness, ..) = half_failed();
     let mut harness = harness.restart();
-    assert_eq!(harness.status().details.failed, 0);
+    assert_eq!(harness.status().failed, 0);
     let user = harness.add_user();
     assert_eq!(retry(&mut harness, user, &[(1, None)]), []);
 }
@@ -101,7 +101,7 @@ fn a_task_that_its_user_has_submitted_again_is_not_kept() {
     let (mut harness, user, _) = half_failed();
     harness.submit(user, 2, template(0), 1);
     assert_eq!(retry(&mut harness, user, &[(1, Some(3))]), [(1, 3)]);
-    assert_eq!(harness.status().details.failed, 0);
+    assert_eq!(harness.status().failed, 0);
     assert_eq!(retry(&mut harness, user, &[(1, None)]), [(1, 3)]);
     assert_eq!(
         retry(&mut harness, user, &[(1, Some(9))]),
@@ -120,7 +120,7 @@ fn inputs_of_failed_tasks_stay_for_a_week() {
     assert!(harness.master.state().is_referenced(digest(7)));
     harness.advance(FAILED_TASK_AGE_MAX);
     harness.tick();
-    assert_eq!(harness.status().details.failed, 0);
+    assert_eq!(harness.status().failed, 0);
     assert_eq!(retry(&mut harness, user, &[(1, None)]), []);
 }
 
@@ -132,6 +132,6 @@ fn failed_tasks_make_room_when_the_disk_is_full() {
     harness.finish(worker, attempt, &[9]);
     harness.finish_fetch(worker, 9, FetchResult::DiskFull);
     harness.tick();
-    assert_eq!(harness.status().details.failed, 0);
+    assert_eq!(harness.status().failed, 0);
     assert_eq!(retry(&mut harness, user, &[(1, None)]), []);
 }

@@ -2,7 +2,6 @@
 
 use muster_proto::limits::WORKER_GRACE;
 use muster_proto::outcome::Loss;
-use muster_proto::task::SECOND_RUNS;
 use muster_proto::{LinkId, Role, Span};
 
 use crate::harness::{Harness, TaskAttempt, cancelled, peer, template};
@@ -12,8 +11,7 @@ fn run_twice() -> (Harness, LinkId, LinkId, TaskAttempt) {
     let mut harness = Harness::new();
     let mut watched = template(0);
     watched.policy.fast_abort_percent = Some(200);
-    let variable = (SECOND_RUNS.to_owned(), "1".to_owned());
-    watched.environment.push(variable);
+    watched.speculation = true;
     harness.submit_tasks(watched, 11);
     let slow = harness.add_worker("slow", 11);
     let attempts = harness.take_assigned(slow);

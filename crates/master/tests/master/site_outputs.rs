@@ -56,6 +56,7 @@ impl Harness {
                 sequence: self.journal.len() as u64,
                 template: template.into(),
                 tasks: vec![body],
+                ..Submit::default()
             },
         );
     }

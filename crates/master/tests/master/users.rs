@@ -386,7 +386,13 @@ fn a_foreman_of_an_earlier_release_offers_no_data() {
     };
     harness.receive(user, find);
     let asked = harness.take_frames(foreman).pop().expect("a request");
-    let understood = asked.for_version(4).into_owned();
+    let understood = {
+        let mut bytes = Vec::new();
+        asked.encode_for(1, &mut bytes);
+        let (head, payload) = bytes.split_first_chunk().expect("a header");
+        let header = muster_proto::wire::Header::read(*head).expect("a valid one");
+        Frame::decode(header, payload).expect("a frame")
+    };
     let Frame::ReadOutput(read) = understood else {
         panic!("{understood:?} is not known there")
     };

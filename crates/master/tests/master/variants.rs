@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_proto::allocation::{AllocationMode, VARIABLE};
-use muster_proto::features::needed;
+use muster_proto::allocation::AllocationMode;
 use muster_proto::outcome::{AttemptEnd, Failure, Resource, RunResult};
 use muster_proto::task::Template;
 use muster_proto::wire::{Frame, Offer};
@@ -21,6 +20,7 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
             host,
             shapes,
             processor_level,
+            capabilities: muster_proto::Capabilities::ALL,
         },
     );
 }
@@ -65,8 +65,7 @@ fn tasks_get_the_memory_that_others_have_used_and_more_if_that_is_too_little() {
     let mut harness = Harness::new();
     let mut measured = template(0);
     measured.resources = with_memory(1, 800);
-    let mode = AllocationMode::MaxThroughput.name().to_owned();
-    measured.environment.push((VARIABLE.to_owned(), mode));
+    measured.allocation = AllocationMode::MaxThroughput;
     harness.submit_tasks(measured, 20);
     let worker = harness.add_worker("w1", 1);
     offer(&mut harness, worker, with_memory(8, 1_000), 0);
@@ -107,7 +106,7 @@ fn tasks_get_the_memory_that_others_have_used_and_more_if_that_is_too_little() {
 fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
     let illegal = |level| {
         let mut ran = ran(Err(Failure::Signal(4)), &[]);
-        Arc::make_mut(&mut ran).measured.more.processor_level = level;
+        Arc::make_mut(&mut ran).measured.processor_level = level;
         AttemptEnd::Ran(ran)
     };
     for (highest, attempts) in [(2, 1), (4, 2)] {
@@ -122,7 +121,7 @@ fn an_illegal_instruction_is_tried_again_on_a_higher_level_if_there_is_one() {
         if attempts == 2 {
             let (in_old, in_new) = (harness.take_frames(old), harness.take_frames(new));
             let sent = templates(&[in_old, in_new].concat());
-            assert_eq!(sent.last().map(|sent| needed(sent)), Some("x86-64-v3"));
+            assert_eq!(sent.last().expect("a template").features, ["x86-64-v3"]);
         }
         assert_eq!(harness.outcomes().len(), 2 - attempts);
     }
@@ -173,4 +172,32 @@ fn no_template_number_is_used_again_after_a_restart() {
         harness = harness.restart();
     }
     assert!(numbers.is_sorted_by(|one, next| one < next), "{numbers:?}");
+}
+
+#[test]
+fn an_allocation_moves_no_task_of_another_submit_with_equal_needs() {
+    let mut harness = Harness::new();
+    let mut plain = template(0);
+    plain.resources = with_memory(1, 800);
+    let allocation = AllocationMode::Max;
+    harness.submit_tasks(
+        Template {
+            allocation,
+            ..plain.clone()
+        },
+        6,
+    );
+    plain
+        .environment
+        .push(("WORD".to_owned(), "other".to_owned()));
+    harness.submit_tasks(plain.clone(), 1);
+    let worker = harness.add_worker("w1", 1);
+    offer(&mut harness, worker, with_memory(8, 1_000), 0);
+    for _ in 0..5 {
+        let assigned = harness.take_assigned(worker);
+        harness.end(worker, assigned[0], AttemptEnd::Ran(used(Ok(()), 100)));
+    }
+    let frames = harness.take_frames(worker);
+    assert_eq!(assigned(&frames).len(), 2);
+    assert!(templates(&frames).iter().any(|sent| **sent == plain));
 }

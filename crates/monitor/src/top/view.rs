@@ -244,7 +244,7 @@ impl View {
             count(self.project.latest().waiting),
             count(self.project.latest().running),
             count(tasks.accounted),
-            count(status.details.failed)
+            count(status.failed)
         );
         let lost: Vec<String> = status
             .losses
@@ -426,7 +426,7 @@ mod tests {
             notes: vec!["campus/c: no answer for 2 s".to_owned()],
             ..StatusReply::default()
         };
-        (status.tasks.waiting, status.details.failed) = (12, 3);
+        (status.tasks.waiting, status.failed) = (12, 3);
         let mut view = View::new(LiveProject::default());
         view.project.add(0.0, status);
         let shown = screen(&mut view);

@@ -88,9 +88,8 @@ impl AfterArgs {
         };
         for (text, kind) in common {
             for (first, last) in text.as_deref().map_or(Ok(Vec::new()), ranges_of)? {
-                let name = RelPath::new(&format!(".after-{}", found.len()));
-                let dependency = Dependency { first, last, kind };
-                found.extend(name.map(|name| TaskDependency::Common(name, dependency)));
+                let kind = kind.clone();
+                found.push(TaskDependency::Common(Dependency { first, last, kind }));
             }
         }
         if let Some(text) = &self.after_each {
@@ -102,9 +101,9 @@ impl AfterArgs {
             let dependency = Dependency {
                 first: task,
                 last: task,
-                kind: DependencyKind::Output,
+                kind: DependencyKind::Output(name.clone()),
             };
-            found.push(TaskDependency::Common(name.clone(), dependency));
+            found.push(TaskDependency::Common(dependency));
         }
         Ok(found)
     }

@@ -3,11 +3,9 @@
 use clap::Args;
 use muster_client::ensemble::{ArgumentOptions, EnsembleSpec};
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_executor::KEEP_FAILED;
-use muster_proto::allocation::{self, AllocationMode};
+use muster_proto::allocation::AllocationMode;
 use muster_proto::diagnostic::Diagnostic;
-use muster_proto::features;
-use muster_proto::task::{Algorithm, InPlace, Policy, SECOND_RUNS};
+use muster_proto::task::{Algorithm, InPlace, Policy, Template};
 use muster_proto::{Resources, Span};
 
 use crate::args::environment::{PassedVariables, select_variables};
@@ -281,24 +279,9 @@ impl TaskArgs {
             output_on_failure: self.output_on_failure.clone(),
             output_at_site: self.output_at_site.clone(),
             checkpoint: self.checkpoint.clone(),
-            resources: Resources {
-                cores_milli: self.cores,
-                gpus: self.gpus,
-                memory_bytes: self.memory.unwrap_or(0),
-                disk_bytes: self.disk.unwrap_or(0),
-            },
-            policy: self.policy(),
+            settings: self.settings(hosts, in_place),
             category: self.category.clone(),
-            environment: self.variables(hosts),
-            grace: self.grace,
-            // This command starts as many workers of its own as may run tasks.
-            running_max: match hosts {
-                TaskHosts::Others => self.jobs.or(self.array_limit()),
-                TaskHosts::Own => None,
-            },
-            start_interval: self.delay,
             allow_unchanged: self.allow_unchanged,
-            streams: Vec::new(),
             is_verbatim: false,
             may_read_stdin: true,
             argument_options: ArgumentOptions {
@@ -308,29 +291,35 @@ impl TaskArgs {
                 is_linked: self.link,
                 arguments_per_task: self.arguments_per_task.map(usize::from),
             },
-            in_place,
         }
     }
 
-    /// Returns the variables that tasks get.
-    fn variables(&self, hosts: TaskHosts) -> Vec<(String, String)> {
-        let mut variables = select_variables(&self.environment, self.variables_for(hosts));
-        let kept = self.keep_failed;
-        variables.extend(kept.map(|time| {
-            let seconds = time.0.div_ceil(1_000_000);
-            (KEEP_FAILED.to_owned(), seconds.to_string())
-        }));
-        if self.speculate.is_some() {
-            variables.push((SECOND_RUNS.to_owned(), "1".to_owned()));
+    /// Returns the settings that all tasks share.
+    fn settings(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> Template {
+        // This command starts as many workers of its own as may run tasks, and they take every task.
+        let (running_max, features) = match hosts {
+            TaskHosts::Others => (self.jobs.or(self.array_limit()), self.features.clone()),
+            TaskHosts::Own => (None, Vec::new()),
+        };
+        Template {
+            environment: select_variables(&self.environment, self.variables_for(hosts)),
+            resources: Resources {
+                cores_milli: self.cores,
+                gpus: self.gpus,
+                memory_bytes: self.memory.unwrap_or(0),
+                disk_bytes: self.disk.unwrap_or(0),
+            },
+            policy: self.policy(),
+            grace: self.grace,
+            in_place,
+            running_max,
+            start_interval: self.delay,
+            features,
+            allocation: self.allocation,
+            speculation: self.speculate.is_some(),
+            keep_failed: self.keep_failed,
+            ..Template::default()
         }
-        if self.allocation != AllocationMode::Fixed {
-            let name = self.allocation.name().to_owned();
-            variables.push((allocation::VARIABLE.to_owned(), name));
-        }
-        if hosts == TaskHosts::Others && !self.features.is_empty() {
-            variables.push((features::VARIABLE.to_owned(), self.features.join(" ")));
-        }
-        variables
     }
 
     /// The variables that are passed on without being named.
@@ -445,15 +434,18 @@ mod tests {
                     --priority -2 --env A=b=c -- /bin/true";
         let tasks = Line::parse_from(line.split_whitespace()).tasks;
         let spec = tasks.spec(TaskHosts::Own, None);
-        assert_eq!(spec.resources.cores_milli, 500);
-        assert_eq!(spec.resources.memory_bytes, 2 << 30);
-        assert_eq!(spec.policy.wall_max, Some(Span::secs(90)));
-        assert_eq!(spec.policy.retries, 3);
-        assert_eq!(spec.policy.fast_abort_percent, Some(150));
-        assert_eq!(spec.policy.algorithm, Algorithm::PreferredHosts);
-        assert_eq!(spec.policy.preferred, ["site-b"]);
-        assert_eq!(spec.policy.priority, -2);
-        assert_eq!(spec.environment, [("A".to_owned(), "b=c".to_owned())]);
+        assert_eq!(spec.settings.resources.cores_milli, 500);
+        assert_eq!(spec.settings.resources.memory_bytes, 2 << 30);
+        assert_eq!(spec.settings.policy.wall_max, Some(Span::secs(90)));
+        assert_eq!(spec.settings.policy.retries, 3);
+        assert_eq!(spec.settings.policy.fast_abort_percent, Some(150));
+        assert_eq!(spec.settings.policy.algorithm, Algorithm::PreferredHosts);
+        assert_eq!(spec.settings.policy.preferred, ["site-b"]);
+        assert_eq!(spec.settings.policy.priority, -2);
+        assert_eq!(
+            spec.settings.environment,
+            [("A".to_owned(), "b=c".to_owned())]
+        );
         assert_eq!(spec.command, ["/bin/true"]);
     }
 }

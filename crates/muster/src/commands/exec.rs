@@ -17,7 +17,7 @@ use muster_client::scratch::{Cleanup, Scratch, command_scratch};
 use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, submit_ensemble};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
-use muster_proto::task::Policy;
+use muster_proto::task::{Policy, Template};
 use muster_proto::{Resources, Span};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_outcome;
@@ -117,19 +117,22 @@ impl ExecArgs {
                 is_verbatim: true,
                 inputs: self.inputs.clone(),
                 outputs: self.outputs.clone(),
-                resources: Resources {
-                    cores_milli: self.cores,
-                    gpus: self.gpus,
-                    memory_bytes: self.memory.unwrap_or(0),
-                    ..Resources::default()
+                settings: Template {
+                    resources: Resources {
+                        cores_milli: self.cores,
+                        gpus: self.gpus,
+                        memory_bytes: self.memory.unwrap_or(0),
+                        ..Resources::default()
+                    },
+                    policy: Policy {
+                        wall_max: self.time_limit,
+                        ..Policy::default()
+                    },
+                    environment: select_variables(&self.environment, passed),
+                    streams: streams.paths.clone(),
+                    in_place,
+                    ..Template::default()
                 },
-                policy: Policy {
-                    wall_max: self.time_limit,
-                    ..Policy::default()
-                },
-                environment: select_variables(&self.environment, passed),
-                streams: streams.paths.clone(),
-                in_place,
                 ..EnsembleSpec::default()
             };
             spec.inputs.extend(streams.input.clone());

@@ -154,12 +154,12 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let in_place = args.tasks.mark_directory(MarkerLifetime::Command)?;
     let (_marker, in_place) = in_place.unzip();
     let mut spec = args.tasks.spec(hosts, in_place);
-    spec.policy.wall_max = args.timeout.or(spec.policy.wall_max);
+    spec.settings.policy.wall_max = args.timeout.or(spec.settings.policy.wall_max);
     if hosts == TaskHosts::Own && args.lets_running_tasks_end() {
         // Otherwise workers would hold tasks that start after the last failure.
         let capacity = HostCapacity::of_this_host();
-        let plan = capacity.plan(&spec.resources, args.sites, args.workers)?;
-        spec.running_max = args.tasks.jobs.or(Some(plan.workers));
+        let plan = capacity.plan(&spec.settings.resources, args.sites, args.workers)?;
+        spec.settings.running_max = args.tasks.jobs.or(Some(plan.workers));
     }
     let mut ensemble = Ensemble::new(&spec)?;
     let output_dir = ensemble.parse_placeholders(&args.output_dir);

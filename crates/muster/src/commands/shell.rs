@@ -46,7 +46,7 @@ pub fn shell(args: &ShellArgs) -> Result<i32, CommandError> {
     let status = master.with_client(async |client| Ok(client.status().await?));
     let running = status
         .ok()
-        .and_then(|status| find_running(status.details.master, task));
+        .and_then(|status| find_running(status.master, task));
     let place = match running {
         Some(place) => place,
         None => find_kept(task)?.ok_or_else(|| args.not_here(task))?,

@@ -119,8 +119,8 @@ fn status_table(project: &str, status: &StatusReply) -> String {
         tasks.delivered,
         tasks.attempts
     );
-    if status.details.failed > 0 {
-        let failed = status.details.failed;
+    if status.failed > 0 {
+        let failed = status.failed;
         text += &format!(
             "failed {failed}; muster status --tasks failed lists them, muster retry submits them again\n"
         );

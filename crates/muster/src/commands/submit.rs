@@ -15,11 +15,9 @@ use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart, submit_
 use muster_client::submitted_tasks::{OutputPatterns, SubmitDescription, SubmitRecorder};
 use muster_client::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::task::{
-    Argv, Command, Dependency, DependencyKind, InputFile, Policy, TaskBody, Template,
-};
+use muster_proto::task::{Argv, Command, Dependency, DependencyKind, TaskBody, Template};
 use muster_proto::wire::QueueSize;
-use muster_proto::{RelPath, Resources, os_text};
+use muster_proto::{Resources, os_text};
 use muster_report::escape::escape_control;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
@@ -206,25 +204,21 @@ async fn submit_last(
     command: &str,
     ranges: &[TaskRange],
 ) -> Result<(), CommandError> {
-    let inputs = (0..).zip(ranges).filter_map(|(number, (first, last))| {
-        let name = RelPath::new(&format!(".after-{number}")).ok()?;
-        let (first, last) = (*first, *last);
-        let kind = DependencyKind::Ended;
-        Some(InputFile::after(name, Dependency { first, last, kind }))
+    let dependencies = ranges.iter().map(|&(first, last)| Dependency {
+        first,
+        last,
+        kind: DependencyKind::Ended,
     });
     let command = os_text::encode(command.as_bytes()).into_owned();
     let argv = Argv::new(&["/bin/sh", "-c", &command]).map_err(|_| LongCommand)?;
     let template = Template {
         command: Command::Exec(argv),
-        environment: Vec::new(),
-        inputs: Vec::new(),
-        outputs: Vec::new(),
         resources: Resources::cores(1),
-        policy: Policy::default(),
         category: "on-done".to_owned(),
+        ..Template::default()
     };
     let last = TaskBody {
-        inputs: inputs.collect(),
+        dependencies: dependencies.collect(),
         ..TaskBody::default()
     };
     let submitted = client.submit(&template, vec![last]).await?;

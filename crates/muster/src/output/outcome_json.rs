@@ -38,10 +38,10 @@ pub fn outcome_json(
         line["seconds"] = json!(ran.measured.wall.as_secs_f64());
         line["cpu_seconds"] = json!(ran.measured.cpu.as_secs_f64());
         line["rss_bytes_max"] = json!(ran.measured.rss_bytes_max);
-        line["read_bytes"] = json!(ran.measured.more.read_bytes);
-        line["written_bytes"] = json!(ran.measured.more.written_bytes);
-        if ran.measured.more.disk_bytes > 0 {
-            line["disk_bytes_max"] = json!(ran.measured.more.disk_bytes);
+        line["read_bytes"] = json!(ran.measured.read_bytes);
+        line["written_bytes"] = json!(ran.measured.written_bytes);
+        if ran.measured.disk_bytes > 0 {
+            line["disk_bytes_max"] = json!(ran.measured.disk_bytes);
         }
         let is_single = |output: &&ReturnedFile| {
             output.location.is_kept() && output.location != OutputLocation::Packed

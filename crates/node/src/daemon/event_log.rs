@@ -510,6 +510,7 @@ mod tests {
                 kind: OutcomeKind::Cancelled,
                 attempts: 0,
                 site: Arc::default(),
+                output_dir: None,
             };
             let argv = Argv::new(&["echo", "\u{7f}"]).expect("words");
             let template = Template {
@@ -520,6 +521,7 @@ mod tests {
                 resources: Resources::cores(1),
                 policy: Policy::default(),
                 category: String::new(),
+                ..Template::default()
             };
             EndedTask {
                 outcome,

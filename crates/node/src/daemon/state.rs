@@ -152,7 +152,7 @@ pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, Da
         },
         |lsn, bytes| match E::decode(bytes) {
             Ok(event) => events.push(event),
-            Err(error) => bad = bad.or(Some((lsn, error))),
+            Err(error) => bad = bad.take().or(Some((lsn, error))),
         },
     )?;
     if let Some((record, source)) = bad {

@@ -78,6 +78,7 @@ struct Shutdown<M> {
 }
 
 /// The reason why the loop woke up.
+#[allow(clippy::large_enum_variant, reason = "it is taken apart at once")]
 enum WakeReason<L> {
     Link(LinkEvent),
     Local(L),

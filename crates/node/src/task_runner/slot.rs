@@ -278,7 +278,7 @@ impl SupervisorConnection {
         if let ToSupervisor::Run(run) = request {
             self.runs.push_back(AssignedRun {
                 run: RunId(run.run_id),
-                inputs: run.inputs,
+                inputs: run.inputs.into_iter().chain(run.software).collect(),
             });
         }
         self.stream.write_all(&self.frame).await

@@ -87,7 +87,8 @@ pub(super) fn shared_spec(
             None => Argv::default(),
         },
         environment: environment(start, base_env),
-        user_environment: start.template.environment.clone(),
+        user_environment: start.template.variables(),
+        keep_failed: start.template.keep_failed,
         cores_milli: start.resources.cores_milli,
         processors: Vec::new(),
     };
@@ -119,6 +120,7 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>) -> RunSpec {
         RunInPlace { place, task }
     });
     run.inputs.clone_from(&start.inputs);
+    run.software.clone_from(&start.software);
     run.outputs.clone_from(&start.outputs);
     run.wall_max = start.wall_max;
     run.disk_bytes_max = Some(start.resources.disk_bytes).filter(|bytes| *bytes > 0);
@@ -256,7 +258,11 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         wall: finished.wall,
         cpu,
         rss_bytes_max: finished.rss_bytes_max,
-        more: finished.more,
+        read_bytes: finished.read_bytes,
+        written_bytes: finished.written_bytes,
+        disk_bytes: finished.disk_bytes,
+        // The worker's state machine sets it.
+        processor_level: 0,
     };
     let FinishedRun {
         stdout,

@@ -310,6 +310,7 @@ async fn send_outcomes(master: &Node, link: LinkId, tasks: &[u64], open: u64) {
         kind: OutcomeKind::GivenUp(Failure::LostTooOften),
         attempts: 1,
         site: std::sync::Arc::default(),
+        output_dir: None,
     };
     let outcomes = tasks.iter().map(outcome).collect();
     master.sends(link, Outcomes { outcomes, open }.into()).await;
@@ -335,6 +336,7 @@ fn template() -> Template {
         resources: Resources::default(),
         policy: Policy::default(),
         category: "toys".into(),
+        ..Template::default()
     }
 }
 

@@ -136,6 +136,7 @@ fn submit(sequence: u64) -> Frame {
         sequence,
         template: Arc::new(template()),
         tasks: Vec::new(),
+        ..Submit::default()
     })
 }
 
@@ -148,6 +149,7 @@ fn template() -> Template {
         resources: Resources::cores(1),
         policy: Policy::default(),
         category: "t".to_owned(),
+        ..Template::default()
     }
 }
 

@@ -5,15 +5,16 @@
 use crate::limits::{
     BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, FILE_BYTES_MAX, FILES_PER_TASK_MAX,
     HOST_BYTES_MAX, NAME_BYTES_MAX, OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX, PREFERRED_MAX,
-    PROCESS_LIMITS_MAX, RANGES_MAX, SHAPES_MAX, TAIL_BYTES_MAX, TEXT_BYTES_MAX,
-    WORKERS_PER_SHAPE_MAX,
+    PROCESS_LIMITS_MAX, RANGES_MAX, SHAPES_MAX, SUBMIT_NOTE_BYTES_MAX, TAIL_BYTES_MAX,
+    TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
 };
 use crate::outcome::{
     AttemptEnd, AttemptReport, CapturedStream, Failure, Outcome, OutcomeKind, RunResult,
 };
 use crate::peer::{Peer, is_name};
-use crate::task::{InPlace, InputFile, OutputFile, TaskBody, Template};
-use crate::wire::frames::{ExplainSubject, Frame, Hello, Offer, StatusReply, Submit};
+use crate::submit::{OutputDir, Rows};
+use crate::task::{BATCH_JOB_BYTES_MAX, InPlace, InputFile, OutputFile, TaskBody, Template};
+use crate::wire::frames::{Assign, ExplainSubject, Frame, Hello, Offer, StatusReply, Submit};
 use crate::wire::pools;
 
 /// Something a peer sent that has limits.
@@ -27,13 +28,7 @@ impl Bounded for Frame {
         match self {
             Frame::Hello(hello) => hello.within(),
             Frame::Offer(offer) => offer.within(),
-            Frame::Assign(assign) => {
-                let bodies = assign.tasks.iter().all(|task| task.body.within());
-                all(&assign.tasks)
-                    && all(&assign.templates)
-                    && bodies
-                    && assign.templates.iter().all(|(_, t)| t.within())
-            }
+            Frame::Assign(assign) => assign.within(),
             Frame::Reports(frame) => {
                 all(&frame.reports) && frame.reports.iter().all(Bounded::within)
             }
@@ -59,6 +54,7 @@ impl Bounded for Frame {
             Frame::Pools(frame) => pools::are_within(&frame.pools),
             Frame::QueueInfo(frame) => frame.numbering.is_valid(),
             Frame::TaskStates(frame) => all(&frame.ranges),
+            Frame::SubmitInfo(frame) => frame.record.iter().all(|it| all(&it.runs)),
             Frame::Demand(frame) => frame.is_within(),
             Frame::CancelTasks(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::StopTasks(frame) => frame.ranges.len() <= RANGES_MAX,
@@ -90,6 +86,7 @@ impl Bounded for Frame {
             | Frame::RaiseEpoch(_)
             | Frame::DescribeQueue(_)
             | Frame::QueryStates(_)
+            | Frame::QuerySubmit(_)
             | Frame::PoolCapacity(_)
             | Frame::CatalogCancel(_)
             | Frame::ReplicaHello(_) => true,
@@ -116,7 +113,7 @@ impl Bounded for StatusReply {
         let mut caches = below.chain([&*self.cache]);
         // A foreman may serve more links than a batch has elements; the frame's length bounds them.
         links
-            && pools::are_within(&self.details.pools)
+            && pools::are_within(&self.pools)
             && caches.all(|cache| cache.busiest.len() <= BUSIEST_MAX)
             && texts.into_iter().all(|text| is_line(text, TEXT_BYTES_MAX))
     }
@@ -140,33 +137,52 @@ impl Bounded for Offer {
     }
 }
 
+impl Bounded for Assign {
+    fn within(&self) -> bool {
+        all(&self.tasks)
+            && all(&self.templates)
+            && self.tasks.iter().all(|task| task.body.within())
+            && self.templates.iter().all(|(_, template)| template.within())
+    }
+}
+
 impl Bounded for Submit {
     fn within(&self) -> bool {
-        all(&self.tasks) && self.template.within() && self.tasks.iter().all(Bounded::within)
+        let rows: u64 = self.rows.iter().map(|it| u64::from(it.count)).sum();
+        let is_run = |it: &Rows| it.count > 0 && it.row < u64::MAX / 2;
+        (self.rows.is_empty() || rows == self.tasks.len() as u64)
+            && self.rows.iter().all(is_run)
+            && self
+                .begins
+                .iter()
+                .all(|note| note.len() <= SUBMIT_NOTE_BYTES_MAX)
+            && all(&self.tasks)
+            && self.template.within()
+            && self.tasks.iter().all(Bounded::within)
     }
 }
 
 impl Bounded for Template {
     fn within(&self) -> bool {
         let text = |text: &String| text.len() <= TEXT_BYTES_MAX && !text.contains('\0');
-        let in_place = self.command.in_place();
-        let command = self.command.argv().is_none_or(|argv| !argv.is_empty())
-            && in_place.is_none_or(Bounded::within)
-            && match self.command.settings() {
-                Some(settings) => {
-                    let mut streams = settings.streams.iter();
-                    settings.streams.len() <= 3 && streams.all(|path| path.len() <= PATH_BYTES_MAX)
-                }
-                None => true,
-            };
-        command
+        self.command.argv().is_none_or(|argv| !argv.is_empty())
+            && self.in_place.as_ref().is_none_or(Bounded::within)
+            && self.streams.len() <= 3
+            && self.streams.iter().all(|path| path.len() <= PATH_BYTES_MAX)
+            && self.features.iter().all(text)
+            && self.submitter.as_deref().is_none_or(is_name)
+            && self
+                .batch_job
+                .iter()
+                .all(|job| job.len() <= BATCH_JOB_BYTES_MAX && text(job))
+            && self.output_dir.as_deref().is_none_or(Bounded::within)
             && self.weight() <= BODY_BYTES_MAX
             && self.environment.len() <= ENVIRONMENT_MAX
             && self
                 .environment
                 .iter()
                 .all(|(name, value)| text(name) && text(value) && is_variable(name))
-            && files_within(&self.inputs, &self.outputs)
+            && files_within(self.files(), &self.outputs)
             && self.policy.preferred.len() <= PREFERRED_MAX
             && self
                 .policy
@@ -186,21 +202,32 @@ impl Bounded for InPlace {
     }
 }
 
+impl Bounded for OutputDir {
+    fn within(&self) -> bool {
+        let mut texts = [&self.base, &self.path].into_iter();
+        texts.all(|text| text.len() <= TEXT_BYTES_MAX && !text.contains('\0'))
+    }
+}
+
 fn is_variable(name: &str) -> bool {
     !name.is_empty() && !name.contains('=') && !name.contains(char::is_control)
 }
 
-fn files_within(inputs: &[InputFile], outputs: &[OutputFile]) -> bool {
-    inputs.len() <= FILES_PER_TASK_MAX
+fn files_within<'a>(
+    mut inputs: impl Iterator<Item = &'a InputFile> + Clone,
+    outputs: &[OutputFile],
+) -> bool {
+    inputs.clone().count() <= FILES_PER_TASK_MAX
         && outputs.len() <= FILES_PER_TASK_MAX
-        && inputs
-            .iter()
-            .all(|input| input.file.bytes <= FILE_BYTES_MAX)
+        && inputs.all(|input| input.file.bytes <= FILE_BYTES_MAX)
 }
 
 impl Bounded for TaskBody {
     fn within(&self) -> bool {
-        self.weight() <= BODY_BYTES_MAX && files_within(&self.inputs, &self.outputs)
+        self.weight() <= BODY_BYTES_MAX
+            && self.dependencies.len() <= FILES_PER_TASK_MAX
+            && self.output_dir.as_deref().is_none_or(Bounded::within)
+            && files_within(self.files(), &self.outputs)
     }
 }
 
@@ -247,7 +274,8 @@ impl Bounded for Outcome {
             OutcomeKind::GivenUp(failure) => failure.within(),
             OutcomeKind::Cancelled => true,
         };
-        run && (self.site.is_empty() || is_name(&self.site))
+        run && self.output_dir.as_deref().is_none_or(Bounded::within)
+            && (self.site.is_empty() || is_name(&self.site))
     }
 }
 

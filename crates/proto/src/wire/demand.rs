@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{DRAINS_MAX, FEATURES_BYTES_MAX, HOST_BYTES_MAX, SHAPES_MAX};
 use crate::resources::Resources;
+use crate::tagged_fields;
 use crate::time::Span;
 
 /// The number of workers that the pools of a user or foreman can still start. The reply is [`Demand`].
@@ -14,17 +15,22 @@ pub struct PoolCapacity {
 }
 
 /// The tasks for which the receiver may start workers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Demand {
     /// Each kind of task.
     pub tasks: Vec<WaitingTasks>,
-    /// Hosts from which users keep their tasks away at present. Since schema 4, which has them behind the rest.
-    #[serde(skip)]
+    /// Hosts from which users keep their tasks away at present.
     pub drained: Vec<String>,
 }
 
+tagged_fields!(Demand {
+    fixed: [tasks, drained],
+    required: [],
+    ignorable: [],
+});
+
 /// Tasks without a worker that need the same.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaitingTasks {
     /// The resources that each occupies.
     pub resources: Resources,
@@ -32,10 +38,15 @@ pub struct WaitingTasks {
     pub span: Span,
     /// Their number.
     pub count: u64,
-    /// The features that each needs, as they are written. Since schema 6, which has those of all behind the rest.
-    #[serde(skip)]
+    /// The features that each needs, as they are written.
     pub features: String,
 }
+
+tagged_fields!(WaitingTasks {
+    fixed: [resources, span, count, features],
+    required: [],
+    ignorable: [],
+});
 
 impl Demand {
     pub(super) fn is_within(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The frames themselves, schema 1 of each.
+//! The frames and their payloads.
 
 use std::sync::Arc;
 
@@ -11,9 +11,10 @@ use crate::limits::{BODY_BYTES_MAX, EXPLAINED_BYTES_MAX, EXPLAINED_MAX, TASK_NUM
 use crate::outcome::{AttemptReport, Outcome};
 use crate::peer::Peer;
 use crate::resources::Resources;
+use crate::submit::Rows;
+use crate::tagged::{self, DecodeError};
 use crate::task::{TaskBody, Template};
 use crate::time::Span;
-use crate::wire::bounded_decoder;
 use crate::wire::catalog::{
     CatalogCancel, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
 };
@@ -22,8 +23,10 @@ use crate::wire::drains::Drains;
 use crate::wire::live_output::{ReadOutput, ReadOutputReply};
 use crate::wire::pools::{PoolSummary, Pools};
 use crate::wire::site_data::{FindData, FoundData};
+use crate::wire::submits::{QuerySubmit, SubmitInfo};
 use crate::wire::take_over::{CopyStarted, RaiseEpoch};
 use crate::wire::task_states::{DescribeQueue, QueryStates, QueueInfo, TaskStates};
+use crate::{Capabilities, tagged_fields};
 
 /// Lists the frames once: their numbers, their enum, their codec.
 macro_rules! frames {
@@ -62,16 +65,17 @@ macro_rules! frames {
                 }
             }
 
-            pub(super) fn encode_payload(&self, buffer: Vec<u8>) -> Result<Vec<u8>, postcard::Error> {
+            pub(crate) fn encode_payload(&self, buffer: &mut Vec<u8>) {
                 match self {
-                    $(Frame::$name(payload) => postcard::to_extend(payload, buffer),)*
+                    $(Frame::$name(payload) => tagged::append(payload, buffer),)*
                 }
             }
 
-            pub(super) fn decode_payload(kind: FrameKind, payload: &[u8]) -> Result<(Frame, usize), postcard::Error> {
+            /// Returns the frame at the start of `payload`, and the bytes behind it.
+            pub(crate) fn decode_payload(kind: FrameKind, payload: &[u8]) -> Result<(Frame, &[u8]), DecodeError> {
                 match kind {
                     $(FrameKind::$name => {
-                        let (payload, left) = bounded_decoder::take::<$name>(payload)?;
+                        let (payload, left) = tagged::take::<$name>(payload)?;
                         Ok((Frame::$name(payload), left))
                     })*
                 }
@@ -175,6 +179,10 @@ frames! {
     QueryStates = 54,
     /// The reply to [`Frame::QueryStates`].
     TaskStates = 55,
+    /// Asks for one of the sender's submits. Since version 9.
+    QuerySubmit = 56,
+    /// The reply to [`Frame::QuerySubmit`].
+    SubmitInfo = 57,
     /// A client wants something of the catalog.
     CatalogRequest = 64,
     /// Cancels a request to the catalog.
@@ -201,20 +209,26 @@ pub struct Hello {
 /// The capacity of a child: the number of workers of each shape. Replaces the previous offer.
 ///
 /// An offer without shapes asks for nothing new: its sender is leaving.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Offer {
     /// The host, for preferred hosts and block lists.
     pub host: String,
     /// Shapes and how many workers have each.
     pub shapes: Vec<(Resources, u32)>,
-    /// The highest level of their processors, from 1 to 4 on x86-64; 0 if it is not known. Since schema 7, which has it behind the
-    /// rest.
-    #[serde(skip)]
+    /// The highest level of their processors, from 1 to 4 on x86-64; 0 if it is not known.
     pub processor_level: u8,
+    /// What its release can do with tasks; of a foreman, what it and at least one child can.
+    pub capabilities: Capabilities,
 }
 
+tagged_fields!(Offer {
+    fixed: [host, shapes, processor_level, capabilities],
+    required: [],
+    ignorable: [],
+});
+
 /// Tasks of one master for a child.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assign {
     /// Their master.
     pub master: MasterId,
@@ -225,6 +239,12 @@ pub struct Assign {
     /// The tasks.
     pub tasks: Vec<Assigned>,
 }
+
+tagged_fields!(Assign {
+    fixed: [master, epoch, templates, tasks],
+    required: [],
+    ignorable: [],
+});
 
 /// An assigned task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -241,13 +261,19 @@ pub struct Assigned {
 }
 
 /// Attempts that ended, all of one master.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reports {
     /// Their master.
     pub master: MasterId,
     /// The end of each.
     pub reports: Vec<AttemptReport>,
 }
+
+tagged_fields!(Reports {
+    fixed: [master, reports],
+    required: [],
+    ignorable: [],
+});
 
 /// Reports the parent has made durable; the child may forget them and their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -361,7 +387,7 @@ pub enum Retention {
 }
 
 /// New tasks. A repeated `(session, sequence)` is answered as the first was, and adds nothing.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Submit {
     /// Drawn at random by the submitting command.
     pub session: u64,
@@ -371,7 +397,19 @@ pub struct Submit {
     pub template: Arc<Template>,
     /// The tasks.
     pub tasks: Vec<TaskBody>,
+    /// Makes the master forget which tasks the submit of the template had before, and keep these
+    /// bytes with it. They are the client's own; see `limits::SUBMIT_NOTE_BYTES_MAX`.
+    pub begins: Option<Vec<u8>>,
+    /// The rows that the tasks have in their ensemble. Without any,
+    /// they follow the last row of their submit.
+    pub rows: Vec<Rows>,
 }
+
+tagged_fields!(Submit {
+    fixed: [session, sequence, template, tasks],
+    required: [],
+    ignorable: [begins, rows],
+});
 
 /// The answer to a submit, when its tasks are durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -395,13 +433,13 @@ pub enum SubmitRefusal {
     /// exist.
     #[error("it lacks a file or a task that they need")]
     MissingFile,
-    /// The master would have more than this number of open tasks. Since schema 9.
+    /// The master would have more than this number of open tasks.
     #[error("they would exceed its limit of {0} open tasks (--max-open-tasks)")]
     TooManyTasks(u64),
-    /// Its open tasks would take more than this memory. Since schema 9.
+    /// Its open tasks would take more than this memory.
     #[error("they would exceed its limit of {} MiB for open tasks (--max-open-memory)", .0 >> 20)]
     TooManyBytes(u64),
-    /// The task numbers are used up. Since schema 9.
+    /// The task numbers are used up.
     #[error("their numbers would exceed the limit of {TASK_NUMBER_MAX}: start a new project")]
     NoNumbers,
 }
@@ -415,13 +453,19 @@ pub struct Watch {
 }
 
 /// Outcomes for a watcher.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcomes {
     /// One for each task, those sent before a crash once more.
     pub outcomes: Vec<Outcome>,
     /// Tasks of the watched ranges that have no outcome yet, or whose outcome follows. At 0 the watcher has been sent all.
     pub open: u64,
 }
+
+tagged_fields!(Outcomes {
+    fixed: [outcomes, open],
+    required: [],
+    ignorable: [],
+});
 
 /// Outcomes the watcher has, with their files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -478,7 +522,7 @@ pub struct Cancelled {
 pub struct Status {}
 
 /// The status of a master or foreman.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StatusReply {
     /// A master's epoch; 0 at a foreman.
     pub epoch: u32,
@@ -496,22 +540,21 @@ pub struct StatusReply {
     pub cache: Box<CacheStatus>,
     /// The foremen below it, at any depth, that answered in time.
     pub sites: Vec<SiteStatus>,
-    /// The fields of later schemas.
-    #[serde(skip)]
-    pub details: Box<StatusDetails>,
-}
-
-/// The fields that schema 3 adds to the status of a master or foreman. Their bytes follow those of schema 1.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StatusDetails {
     /// Failed tasks that can be submitted again.
     pub failed: u64,
     /// A master's id, which its tasks have in `MUSTER_MASTER`.
     pub master: MasterId,
-    /// The workers by site and pool, those of foremen included. Since schema 8, which has them behind the rest.
-    #[serde(skip)]
+    /// The workers by site and pool, those of foremen included.
     pub pools: Vec<PoolSummary>,
 }
+
+tagged_fields!(StatusReply {
+    fixed: [
+        epoch, rss_bytes, tasks, losses, links, notes, cache, sites, failed, master, pools
+    ],
+    required: [],
+    ignorable: [],
+});
 
 impl StatusReply {
     /// Returns the status of the site of the foreman that sent this.
@@ -537,7 +580,7 @@ impl StatusReply {
     /// Keeps as many sites and links as one frame has room for, and says so if some are not listed.
     #[must_use]
     pub fn cut(mut self) -> StatusReply {
-        let pools = self.details.pools.iter();
+        let pools = self.pools.iter();
         let mut bytes: usize = pools
             .map(|pool| pool.site.len() + pool.name.len() + 64)
             .sum();
@@ -699,7 +742,7 @@ pub enum ExplainSubject {
     /// Contents: where they are, who needs them, how often they were moved.
     File(Digest),
     /// The tasks from the first number to the last: a [`TaskRecord`](crate::task_record::TaskRecord) in a line of JSON for
-    /// each, in order, as many as one reply has room for. Only their master knows. Since schema 2.
+    /// each, in order, as many as one reply has room for. Only their master knows.
     Tasks(TaskId, TaskId),
 }
 

@@ -42,6 +42,8 @@ fn senders(kind: FrameKind) -> &'static str {
         FrameKind::QueueInfo => "m      ",
         FrameKind::QueryStates => "    uso",
         FrameKind::TaskStates => "m      ",
+        FrameKind::QuerySubmit => "    uso",
+        FrameKind::SubmitInfo => "m      ",
         FrameKind::Drains => "mf  u  ",
         FrameKind::Cancelled => "m      ",
         FrameKind::Status => "mf  uso",

@@ -2,24 +2,26 @@
 
 use std::sync::Arc;
 
+use muster_proto::Capabilities;
+use muster_proto::allocation::AllocationMode;
 use muster_proto::limits::{FILE_BYTES_MAX, TAIL_BYTES_MAX, WORKERS_PER_SHAPE_MAX};
 use muster_proto::outcome::{
-    ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Loss, MoreMeasured, Outcome,
-    OutcomeKind, Resource, ResourceUsage, ReturnedFile, RunResult,
+    ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Loss, Outcome, OutcomeKind,
+    Resource, ResourceUsage, ReturnedFile, RunResult,
 };
+use muster_proto::submit::{OutputDir, Signature, SubmitKey};
 use muster_proto::task::{
-    Algorithm, Argv, Command, ExtendedProgram, FileAttributes, FileRef, InPlace, InputFile,
-    InputKind, OutputFile, OutputLocation, OutputNeed, Policy, ProgramOption, ProgramSettings,
-    ReturnWhen, TaskBody, Template,
+    Algorithm, Argv, Command, FileAttributes, FileRef, InPlace, InputFile, InputKind, OutputFile,
+    OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody, Template,
 };
+use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::wire::{
     Assign, Assigned, CacheStatus, CancelTasks, CancelWaiting, Cancelled, Delivered, Demand,
     DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, FileUse, Frame,
     FrameKind, HeldAttempt, Hello, Inventory, LinkStatus, Offer, Outcomes, OutputChunk,
     OutputSource, OutputUnavailable, PoolCapacity, ReadOutput, ReadOutputReply, Reports,
-    RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, SiteStatus, Status,
-    StatusDetails, StatusReply, StopTasks, Submit, SubmitRefusal, Submitted, TaskCounts, TimeLeft,
-    WaitingTasks, Watch,
+    RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, SiteStatus, Status, StatusReply,
+    StopTasks, Submit, SubmitRefusal, Submitted, TaskCounts, TimeLeft, WaitingTasks, Watch,
 };
 use muster_proto::{
     AttemptId, AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, Resources, Role, Span, TaskId,
@@ -207,14 +209,9 @@ impl Draw {
     pub fn template(&mut self) -> Template {
         let words =
             |draw: &mut Self| Argv::new(&[draw.name(), draw.text(300)]).expect("words without NUL");
-        let command = match self.below(5) {
+        let command = match self.below(3) {
             0 => Command::Noop,
             1 => Command::Exec(words(self)),
-            2 => Command::Program(Box::new(self.settings(words))),
-            3 => Command::Extended(Box::new(ExtendedProgram {
-                settings: self.settings(words),
-                options: self.many(1, |draw| ProgramOption::StartInterval(Span(draw.number()))),
-            })),
             _ => Command::Call(words(self)),
         };
         Template {
@@ -225,16 +222,43 @@ impl Draw {
             resources: self.resources(),
             policy: self.policy(),
             category: self.text(64),
+            grace: self.some(|draw| Span(draw.number())),
+            streams: self.many(3, Self::name),
+            in_place: self.some(Self::in_place),
+            running_max: self.some(Self::small),
+            start_interval: self.some(|draw| Span(draw.number())),
+            checkpoint: self.flag(),
+            software: self.some(Self::input).map(Box::new),
+            features: self.many(9, Self::name),
+            allocation: self.of(&AllocationMode::ALL).0,
+            speculation: self.flag(),
+            keep_failed: self.some(|draw| Span(draw.number())),
+            submitter: self.some(Self::name),
+            batch_job: self.some(|draw| draw.text(300)),
+            output_dir: self.some(Self::output_dir),
+            submit: self.some(|_| SubmitKey([9; 16])),
+            body_needs: self.of(&[Capabilities::NONE, Capabilities::ALL]),
         }
     }
 
-    fn settings(&mut self, words: impl Fn(&mut Self) -> Argv) -> ProgramSettings {
-        ProgramSettings {
-            argv: words(self),
-            grace: Span(self.number()),
-            streams: self.many(3, Self::name),
-            in_place: self.some(Self::in_place),
-            running_max: self.some(|draw| draw.below(9) as u32),
+    fn output_dir(&mut self) -> Arc<OutputDir> {
+        Arc::new(OutputDir {
+            base: self.text(300),
+            path: self.text(300),
+            signature: Signature([7; 16]),
+        })
+    }
+
+    fn dependency(&mut self) -> Dependency {
+        let kinds = [
+            DependencyKind::Succeeded,
+            DependencyKind::Failed,
+            DependencyKind::Output(self.path()),
+        ];
+        Dependency {
+            first: self.task(),
+            last: self.task(),
+            kind: self.of(&kinds),
         }
     }
 
@@ -255,6 +279,9 @@ impl Draw {
             argv: self.words(),
             inputs: self.many(100, Self::input).into(),
             outputs: self.many(100, Self::output).into(),
+            dependencies: self.many(100, Self::dependency).into(),
+            software: self.some(Self::input).map(Box::new),
+            output_dir: self.some(Self::output_dir),
         }
     }
 
@@ -308,7 +335,10 @@ impl Draw {
                 wall: Span(self.number()),
                 cpu: Span(self.number()),
                 rss_bytes_max: self.number(),
-                more: self.more_measured(),
+                read_bytes: self.number(),
+                written_bytes: self.number(),
+                disk_bytes: self.number(),
+                processor_level: (self.small() % 5) as u8,
             },
             stdout: self.stream(),
             stderr: self.stream(),
@@ -319,18 +349,6 @@ impl Draw {
                 location: draw.home(),
             }),
         })
-    }
-
-    fn more_measured(&mut self) -> MoreMeasured {
-        if self.flag() {
-            return MoreMeasured::default();
-        }
-        MoreMeasured {
-            read_bytes: self.number(),
-            written_bytes: self.number(),
-            disk_bytes: self.number(),
-            processor_level: (self.small() % 5) as u8,
-        }
     }
 
     fn attempt_no(&mut self) -> AttemptNo {
@@ -376,6 +394,7 @@ impl Draw {
             kind,
             attempts: self.small(),
             site: site.into(),
+            output_dir: self.some(Self::output_dir),
         }
     }
 
@@ -427,6 +446,7 @@ impl Draw {
             host: self.text(255),
             shapes,
             processor_level: (self.small() % 5) as u8,
+            capabilities: muster_proto::Capabilities::ALL,
         }
     }
 
@@ -502,11 +522,10 @@ impl Draw {
             notes: self.many(4, |draw| draw.text(200)),
             cache: Box::new(self.cache()),
             sites: self.many(50, Self::site),
-            details: Box::new(StatusDetails {
-                failed: self.number(),
-                pools: Vec::new(),
-                master: MasterId(self.number()),
-            }),
+
+            failed: self.number(),
+            pools: Vec::new(),
+            master: MasterId(self.number()),
         }
     }
 
@@ -575,6 +594,7 @@ impl Draw {
             sequence: self.number(),
             template: Arc::new(self.template()),
             tasks: self.many(20, Self::body),
+            ..Submit::default()
         }
     }
 
@@ -711,6 +731,8 @@ impl Draw {
             | FrameKind::QueueInfo
             | FrameKind::QueryStates
             | FrameKind::TaskStates
+            | FrameKind::QuerySubmit
+            | FrameKind::SubmitInfo
             | FrameKind::MasterProcess
             | FrameKind::Pools
             | FrameKind::FindData

@@ -3,15 +3,23 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use muster_proto::SourceUrl;
+use muster_proto::legacy::spoken_version;
+use muster_proto::task::Template;
 use muster_proto::wire::bulk::{
     ABSENT, Groups, PROOF_GROUPS_MAX, REQUEST_BYTES_MAX, Request, SitePeer, decode_source_url,
     encode_proof, encode_source_url,
 };
-use muster_proto::wire::{CloseCode, Frame, FrameKind, HEADER_BYTES, Header, VERSIONS};
+use muster_proto::wire::{
+    CloseCode, Frame, FrameKind, HEADER_BYTES, Header, Submit, VERSIONS, WireError,
+};
+use muster_proto::{Capabilities, SourceUrl, tagged};
+use muster_testkit::golden::read_hex;
 
-use crate::later_samples::{eighth_samples, ninth_samples, seventh_samples, sixth_samples};
+use crate::later_samples::{
+    eighth_samples, ninth_samples, seventh_samples, sixth_samples, submit_with_settings,
+};
 use crate::samples::{digest, fourth_samples, samples, second_samples, third_samples};
 
 /// A sample's bytes, as they cross the wire.
@@ -36,9 +44,7 @@ fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
             + "\n"
     };
     let found: String = lines.iter().map(hex).collect();
-    let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
-        .join("tests/golden")
-        .join(name);
+    let path = golden_dir().join(name);
     if !path.exists() && std::env::var("MUSTER_GOLDEN").is_ok_and(|wish| wish == "write") {
         fs::write(&path, &found).expect("the golden file is written");
     }
@@ -51,137 +57,190 @@ fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
     );
 }
 
-#[test]
-fn every_kind_of_frame_has_the_bytes_it_had() {
-    for &kind in FrameKind::ALL {
-        let bytes: Vec<Vec<u8>> = samples(kind).iter().map(encoded).collect();
-        let number = kind as u16;
-        let name = format!("{number:03}-{kind:?}.1.hex");
-        let advice = format!(
-            "a released payload is frozen. Give {kind:?} schema 2 beside schema 1, raise the newest of wire::VERSIONS, \
-             and commit the new bytes as {number:03}-{kind:?}.2.hex"
-        );
-        golden(&name, &bytes, &advice);
-    }
+fn file_name(kind: FrameKind, schema: u16) -> String {
+    format!("{:03}-{kind:?}.{schema}.hex", kind as u16)
 }
 
-#[test]
-fn later_schemas_have_the_bytes_they_had() {
-    for (schema, samples) in [
+fn golden_dir() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
+}
+
+/// Returns the bytes that a peer of `version` gets.
+pub fn encoded_for(version: u16, frame: &Frame) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    frame.encode_for(version, &mut bytes);
+    bytes
+}
+
+/// Returns samples of the schemas 2 to 8, each with its schema.
+fn earlier_samples() -> impl Iterator<Item = (u16, Frame)> {
+    let samples = [
         (2, second_samples()),
         (3, third_samples()),
         (4, fourth_samples()),
         (6, sixth_samples()),
         (7, seventh_samples()),
         (8, eighth_samples()),
-        (9, ninth_samples()),
-    ] {
-        for frame in samples {
-            let (kind, bytes) = (frame.kind(), encoded(&frame));
-            let number = kind as u16;
-            assert_eq!(bytes[6], schema, "the schema of {kind:?}");
-            assert_eq!(decoded(&bytes).as_ref(), Some(&frame));
-            let advice = "a released payload is frozen: new variants get the next schema";
-            golden(
-                &format!("{number:03}-{kind:?}.{schema}.hex"),
-                &[bytes],
-                advice,
+    ];
+    samples
+        .into_iter()
+        .flat_map(|(schema, frames)| frames.into_iter().map(move |frame| (schema, frame)))
+}
+
+#[test]
+fn every_kind_of_frame_has_the_bytes_it_had() {
+    let advice = "a released payload is frozen: add a tagged field instead";
+    for &kind in FrameKind::ALL {
+        let mut frames = samples(kind);
+        let version = if kind.has_tagged_fields() {
+            1
+        } else {
+            VERSIONS.1
+        };
+        let bytes: Vec<Vec<u8>> = frames
+            .iter()
+            .map(|frame| encoded_for(version, frame))
+            .collect();
+        golden(&file_name(kind, 1), &bytes, advice);
+        assert_eq!(
+            Vec::from_iter(bytes.iter().filter_map(|it| decoded(it))),
+            frames
+        );
+        if kind.has_tagged_fields() {
+            frames.extend(
+                ninth_samples()
+                    .into_iter()
+                    .filter(|frame| frame.kind() == kind),
+            );
+            let bytes: Vec<Vec<u8>> = frames.iter().map(encoded).collect();
+            golden(&file_name(kind, 9), &bytes, advice);
+            assert_eq!(
+                Vec::from_iter(bytes.iter().filter_map(|it| decoded(it))),
+                frames
             );
         }
     }
 }
 
 #[test]
-fn a_peer_of_an_earlier_version_gets_its_schema() {
-    let frames = second_samples().into_iter().chain(third_samples());
-    let frames = frames.chain(fourth_samples()).chain(sixth_samples());
-    for frame in frames
-        .chain(seventh_samples())
-        .chain(eighth_samples())
-        .chain(ninth_samples())
-    {
-        let schema = encoded(&frame)[6].into();
-        for version in 1..=VERSIONS.1 {
-            let old = frame.for_version(version);
-            let bytes = encoded(&old);
-            assert!(u16::from(bytes[6]) <= version, "{old:?}");
-            assert_eq!(decoded(&bytes).as_ref(), Some(&*old));
-            assert_eq!(*old == frame, version >= schema, "{old:?}");
-        }
-    }
-    for &kind in FrameKind::ALL {
-        let is_new = matches!(
-            kind,
-            FrameKind::Stop
-                | FrameKind::StopTasks
-                | FrameKind::CancelWaiting
-                | FrameKind::Drains
-                | FrameKind::TimeLeft
-                | FrameKind::PoolCapacity
-                | FrameKind::MasterProcess
-                | FrameKind::FindData
-                | FrameKind::Recall
-                | FrameKind::Pools
-                | FrameKind::CopyStarted
-        );
-        for frame in samples(kind) {
-            assert_eq!(*frame.for_version(1) != frame, is_new, "{kind:?}");
+fn earlier_schemas_are_read_and_version_8_gets_their_bytes() {
+    for (schema, frame) in earlier_samples() {
+        let old = read_hex(&golden_dir().join(file_name(frame.kind(), schema)));
+        assert_eq!(decoded(&old).as_ref(), Some(&frame), "schema {schema}");
+        let new = encoded_for(8, &frame);
+        assert_eq!(decoded(&new).as_ref(), Some(&frame), "schema {schema}");
+        // The names of dependencies that are no outputs have no meaning.
+        if (frame.kind(), schema) != (FrameKind::Submit, 4) {
+            assert!(
+                new[HEADER_BYTES..].starts_with(&old[HEADER_BYTES..]),
+                "{frame:?}"
+            );
         }
     }
 }
 
 #[test]
-fn a_child_of_version_5_gets_no_recall() {
-    let recall = &samples(FrameKind::Recall)[0];
-    assert_eq!(recall.for_version(5).kind(), FrameKind::Cancel);
-    assert_eq!(&*recall.for_version(6), recall);
+fn version_8_keeps_every_setting_and_a_variable_sets_none() {
+    let submit = submit_with_settings();
+    let frame = Frame::from(submit.clone());
+    assert_eq!(decoded(&encoded_for(8, &frame)), Some(frame));
+    let environment = submit.template.variables();
+    assert_eq!(environment.len(), submit.template.environment.len() + 6);
+    let template = Arc::new(Template {
+        environment,
+        ..Template::default()
+    });
+    let posing = Frame::from(Submit {
+        template,
+        ..Submit::default()
+    });
+    let Some(Frame::Submit(read)) = decoded(&encoded_for(8, &posing)) else {
+        panic!("a submit");
+    };
+    let environment = submit.template.environment.clone();
+    assert_eq!(
+        *read.template,
+        Template {
+            environment,
+            ..Template::default()
+        }
+    );
 }
 
 #[test]
-fn a_master_that_knows_how_to_cancel_waiting_tasks_is_not_told_to_stop_running_ones() {
-    let cancel = &samples(FrameKind::CancelWaiting)[0];
-    assert_eq!(cancel.for_version(2).kind(), FrameKind::StopTasks);
-    assert_eq!(&*cancel.for_version(3), cancel);
+fn version_1_gets_only_what_it_reads() {
+    let later = earlier_samples()
+        .map(|(_, frame)| frame)
+        .chain(ninth_samples());
+    for frame in later {
+        let bytes = encoded_for(1, &frame);
+        let reduced = decoded(&bytes).expect("a valid frame");
+        assert!(bytes[6] == 1 && reduced != frame, "{frame:?}");
+        assert_eq!(encoded_for(1, &reduced), bytes);
+    }
+    for (kind, substitute) in [
+        (FrameKind::Stop, FrameKind::Cancel),
+        (FrameKind::Recall, FrameKind::Cancel),
+        (FrameKind::Drains, FrameKind::Cancel),
+        (FrameKind::MasterProcess, FrameKind::Cancel),
+        (FrameKind::StopTasks, FrameKind::CancelTasks),
+        (FrameKind::CancelWaiting, FrameKind::CancelTasks),
+        (FrameKind::TimeLeft, FrameKind::Started),
+        (FrameKind::PoolCapacity, FrameKind::Started),
+        (FrameKind::Pools, FrameKind::Started),
+        (FrameKind::FindData, FrameKind::ReadOutput),
+    ] {
+        let sent = |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|it| it.kind());
+        assert_eq!([sent(1), sent(8)], [Some(substitute), Some(kind)]);
+    }
+    assert_eq!([1, 2, 7, 8, 9, 10].map(spoken_version), [1, 1, 1, 8, 9, 9]);
+}
+
+#[test]
+fn an_offer_of_an_earlier_version_has_the_capabilities_of_that() {
+    let offered = [1, 8, 9].map(|version| {
+        let bytes = encoded_for(version, &samples(FrameKind::Offer)[0]);
+        let (head, payload) = bytes.split_first_chunk().expect("a header");
+        let header = Header::read(*head).expect("a valid one");
+        let Ok(Frame::Offer(offer)) = Frame::decode_from(version, header, payload) else {
+            panic!("an offer");
+        };
+        [Capabilities::FEATURES, Capabilities::DIRECTORY_PATTERNS]
+            .map(|it| offer.capabilities.contains(it))
+    });
+    assert_eq!(offered, [[false, false], [true, false], [true, true]]);
+}
+
+#[test]
+fn any_frame_may_end_with_fields_of_a_later_release() {
+    let frame = samples(FrameKind::Watch).remove(0);
+    let read = |is_required: bool| {
+        let mut payload = encoded(&frame).split_off(HEADER_BYTES);
+        tagged::append(&vec![("site", is_required, vec![1_u8])], &mut payload);
+        let header = Header {
+            bytes: payload.len() as u32,
+            kind: frame.kind(),
+            schema: 9,
+        };
+        Frame::decode(header, &payload)
+    };
+    assert_eq!(read(false).as_ref(), Ok(&frame));
+    let name = "site".to_owned();
+    assert_eq!(read(true), Err(WireError::UnknownField { kind: 34, name }));
 }
 
 #[test]
 fn no_golden_file_is_without_its_kind() {
-    let kinds = FrameKind::ALL
-        .iter()
-        .map(|kind| format!("{:03}-{kind:?}.1.hex", *kind as u16));
-    let others = [
-        "040-StatusReply.8.hex",
-        "033-Submitted.9.hex",
-        "bulk.2.hex",
-        "origins.2.hex",
-        "proofs.2.hex",
-        "siblings.2.hex",
-    ]
-    .map(str::to_owned);
-    let second = second_samples().into_iter().map(|frame| frame.kind());
-    let second = second.map(|kind| format!("{:03}-{kind:?}.2.hex", kind as u16));
-    let third = third_samples().into_iter().map(|frame| frame.kind());
-    let third = third.map(|kind| format!("{:03}-{kind:?}.3.hex", kind as u16));
-    let fourth = fourth_samples().into_iter().map(|frame| frame.kind());
-    let fourth = fourth.map(|kind| format!("{:03}-{kind:?}.4.hex", kind as u16));
-    let sixth = sixth_samples().into_iter().map(|frame| frame.kind());
-    let sixth = sixth.map(|kind| format!("{:03}-{kind:?}.6.hex", kind as u16));
-    let seventh = seventh_samples().into_iter().map(|frame| frame.kind());
-    let seventh = seventh.map(|kind| format!("{:03}-{kind:?}.7.hex", kind as u16));
-    let later = second.chain(third).chain(fourth);
-    let later = later.chain(sixth).chain(seventh);
-    let mut known: Vec<String> = kinds.chain(later).chain(others).collect();
+    let kinds = FrameKind::ALL.iter();
+    let tagged = kinds.clone().filter(|kind| kind.has_tagged_fields());
+    let mut known: Vec<String> = kinds.map(|kind| file_name(*kind, 1)).collect();
+    known.extend(tagged.map(|kind| file_name(*kind, 9)));
+    known.extend(earlier_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
+    known.extend(["bulk", "origins", "proofs", "siblings"].map(|name| format!("{name}.2.hex")));
     known.sort();
-    let folder = fs::read_dir(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden"))
-        .expect("the folder");
-    let mut found: Vec<String> = folder
-        .map(|entry| {
-            entry
-                .expect("an entry")
-                .file_name()
-                .into_string()
-                .expect("a name")
-        })
+    let entries = fs::read_dir(golden_dir()).expect("the folder").flatten();
+    let mut found: Vec<String> = entries
+        .map(|it| it.file_name().display().to_string())
         .collect();
     found.sort();
     assert_eq!(found, known);

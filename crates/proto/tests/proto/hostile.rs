@@ -18,7 +18,7 @@ use proptest::prelude::*;
 
 use crate::counting::bytes_of;
 use crate::draw::Draw;
-use crate::golden::{decoded, encoded};
+use crate::golden::{decoded, encoded, encoded_for};
 use crate::samples::{body, digest, every_outcome, ran, samples, template};
 
 /// Returns the bytes that decoding may allocate: a small multiple of the payload. The greatest is that of environments, whose entry of
@@ -27,21 +27,21 @@ fn allowance(payload: usize) -> usize {
     64 * payload + (64 << 10)
 }
 
-/// Decodes a payload as a frame of `kind`, checks the allowance, and that what is read is written alike.
+/// Decodes a payload as a frame of `kind` in its first, last earlier and tagged schema.
 fn feed(kind: FrameKind, payload: &[u8]) {
-    let Ok(bytes) = u32::try_from(payload.len()) else {
-        return;
-    };
-    let (allocated, frame) = bytes_of(|| {
-        Frame::decode(
-            Header {
-                bytes,
-                kind,
-                schema: 1,
-            },
-            payload,
-        )
-    });
+    let headers =
+        (1..=9).map(|schema| Header::read(head(payload.len() as u32, kind as u16, schema)));
+    let mut headers: Vec<Header> = headers.flatten().collect();
+    headers.drain(1..headers.len().saturating_sub(2).max(1));
+    headers
+        .into_iter()
+        .for_each(|header| feed_as(header, payload));
+}
+
+/// Checks the allowance, and that what is read is written alike.
+fn feed_as(header: Header, payload: &[u8]) {
+    let (allocated, frame) = bytes_of(|| Frame::decode(header, payload));
+    let kind = header.kind;
     let most = allowance(payload.len());
     assert!(
         allocated <= most,
@@ -138,7 +138,8 @@ proptest! {
     #[test]
     fn a_damaged_frame_does_no_harm(seed: u64, damage in prop::collection::vec((any::<usize>(), any::<u8>()), 1..8)) {
         let frame = Draw::new(seed).frame();
-        let mut payload = encoded(&frame).split_off(HEADER_BYTES);
+        let version = [1, 8, 9][(seed % 3) as usize];
+        let mut payload = encoded_for(version, &frame).split_off(HEADER_BYTES);
         for (place, byte) in damage {
             let length = payload.len();
             match byte % 4 {
@@ -156,13 +157,14 @@ proptest! {
 #[test]
 fn truncated_frames_and_frames_with_a_wrong_bit_do_no_harm() {
     for frame in FrameKind::ALL.iter().flat_map(|kind| samples(*kind)) {
-        let payload = encoded(&frame).split_off(HEADER_BYTES);
+        let mut header = encoded(&frame);
+        let (payload, schema) = (header.split_off(HEADER_BYTES), header[6].into());
         for length in 0..payload.len() {
             let bytes = u32::try_from(length).expect("samples are short");
             let header = Header {
                 bytes,
                 kind: frame.kind(),
-                schema: 1,
+                schema,
             };
             assert!(
                 Frame::decode(header, &payload[..length]).is_err(),
@@ -186,7 +188,8 @@ fn truncated_frames_and_frames_with_a_wrong_bit_do_no_harm() {
 #[test]
 fn bytes_after_a_frame_are_refused() {
     for frame in FrameKind::ALL.iter().flat_map(|kind| samples(*kind)) {
-        let mut payload = encoded(&frame).split_off(HEADER_BYTES);
+        let mut header = encoded(&frame);
+        let (mut payload, schema) = (header.split_off(HEADER_BYTES), header[6].into());
         payload.push(0);
         let (bytes, kind) = (
             u32::try_from(payload.len()).expect("samples are short"),
@@ -196,7 +199,7 @@ fn bytes_after_a_frame_are_refused() {
             Header {
                 bytes,
                 kind,
-                schema: 1,
+                schema,
             },
             &payload,
         );
@@ -306,6 +309,7 @@ fn offers_that_make_no_sense_are_refused() {
         host: "node07".to_owned(),
         shapes,
         processor_level: 0,
+        capabilities: muster_proto::Capabilities::ALL,
     };
     let (small, large) = (Resources::cores(1), Resources::cores(2));
     assert!(received(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
@@ -324,6 +328,7 @@ fn offers_that_make_no_sense_are_refused() {
                 host: host.to_owned(),
                 shapes: Vec::new(),
                 processor_level: 0,
+                capabilities: muster_proto::Capabilities::ALL,
             },
             host,
         );
@@ -402,6 +407,7 @@ fn names_in_templates_hold_no_control_characters() {
             sequence: 1,
             template: Arc::new(template),
             tasks: Vec::new(),
+            ..Submit::default()
         };
         let mut category = template(Algorithm::FirstCome);
         category.category = text();
@@ -516,6 +522,7 @@ fn declared_lengths_that_no_file_has_are_refused() {
             sequence: 1,
             template: Arc::new(template),
             tasks,
+            ..Submit::default()
         };
         refused(submit(shared, Vec::new()), "an input of the template");
         refused(
@@ -534,6 +541,7 @@ fn a_template_needs_something_to_run() {
         sequence: 1,
         template: Arc::new(empty),
         tasks: Vec::new(),
+        ..Submit::default()
     };
     refused(submit, "a program without a name");
 }

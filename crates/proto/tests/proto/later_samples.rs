@@ -2,18 +2,22 @@
 
 use std::sync::Arc;
 
+use muster_proto::Capabilities;
+use muster_proto::allocation::AllocationMode;
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{
-    AttemptEnd, AttemptReport, MoreMeasured, Outcome, OutcomeKind, Resource,
+    AttemptEnd, AttemptReport, Outcome, OutcomeKind, Resource, ResourceUsage,
 };
+use muster_proto::submit::{OutputDir, RowRun, Rows, Signature, SubmitKey};
+use muster_proto::task::{Dependency, DependencyKind, TaskBody, Template};
 use muster_proto::wire::{
     CopyStarted, DescribeQueue, Frame, FrameKind, KnownState, Offer, Outcomes, PoolSize,
-    PoolSummary, PoolTime, Pools, QueryStates, QueueInfo, QueueSize, RaiseEpoch, Reports,
-    StateRange, StatusReply, SubmitRefusal, Submitted, TaskStates,
+    PoolSummary, PoolTime, Pools, QueryStates, QuerySubmit, QueueInfo, QueueSize, RaiseEpoch,
+    Reports, StateRange, StatusReply, Submit, SubmitInfo, SubmitRecord, TaskStates,
 };
 use muster_proto::{AttemptNo, Epoch, Incarnation, MasterId, Resources, Span, TaskId};
 
-use crate::samples::{demand, exhausted, ran};
+use crate::samples::{body, demand, exhausted, path, ran, template_in_place};
 
 /// Frames with what schema 6 has added.
 pub fn sixth_samples() -> Vec<Frame> {
@@ -23,6 +27,7 @@ pub fn sixth_samples() -> Vec<Frame> {
             kind: OutcomeKind::GivenUp(exhausted(Resource::Memory)),
             attempts: 2,
             site: "campus".into(),
+            output_dir: None,
         }],
         open: 0,
     };
@@ -32,11 +37,12 @@ pub fn sixth_samples() -> Vec<Frame> {
 /// Frames with what schema 7 has added.
 pub fn seventh_samples() -> Vec<Frame> {
     let mut measured = ran(Ok(()));
-    Arc::make_mut(&mut measured).measured.more = MoreMeasured {
+    Arc::make_mut(&mut measured).measured = ResourceUsage {
         read_bytes: 4_096,
         written_bytes: 70_005,
         disk_bytes: 1 << 20,
         processor_level: 3,
+        ..measured.measured
     };
     let attempt_no = AttemptNo {
         epoch: Epoch(1),
@@ -55,6 +61,7 @@ pub fn seventh_samples() -> Vec<Frame> {
         kind,
         attempts: 2,
         site: "campus".into(),
+        output_dir: None,
     };
     let outcomes = Outcomes {
         outcomes: vec![
@@ -71,6 +78,7 @@ pub fn seventh_samples() -> Vec<Frame> {
         host: "node07".to_owned(),
         shapes: vec![(Resources::cores(16), 40)],
         processor_level: 4,
+        capabilities: muster_proto::Capabilities::ALL,
     };
     vec![reports.into(), outcomes.into(), offer.into()]
 }
@@ -78,7 +86,7 @@ pub fn seventh_samples() -> Vec<Frame> {
 /// Frames with what schema 8 has added.
 pub fn eighth_samples() -> Vec<Frame> {
     let mut status = StatusReply::default();
-    (status.details.failed, status.details.pools) = (3, pools().pools);
+    (status.failed, status.pools) = (3, pools().pools);
     vec![status.into()]
 }
 
@@ -102,10 +110,77 @@ pub fn pools() -> Pools {
     Pools { pools: vec![pool] }
 }
 
-/// Frames with what schema 9 has added.
+const KEY: SubmitKey = SubmitKey([7; 16]);
+
+/// A submit with every setting that version 8 has.
+pub fn submit_with_settings() -> Submit {
+    let software = body().inputs.first().cloned().map(Box::new);
+    let template = Template {
+        start_interval: Some(Span::secs(2)),
+        checkpoint: true,
+        software: software.clone(),
+        features: vec!["matlab".to_owned(), "gpu".to_owned()],
+        allocation: AllocationMode::MinWaste,
+        speculation: true,
+        keep_failed: Some(Span::secs(60)),
+        submitter: Some("carol".to_owned()),
+        batch_job: Some("{}".to_owned()),
+        ..template_in_place()
+    };
+    let kinds = [DependencyKind::Ended, DependencyKind::Output(path("made"))];
+    let dependencies = kinds.map(|kind| Dependency {
+        first: TaskId(1),
+        last: TaskId(300),
+        kind,
+    });
+    let task = TaskBody {
+        dependencies: dependencies.into(),
+        software,
+        ..body()
+    };
+    Submit {
+        template: Arc::new(template),
+        tasks: vec![task],
+        ..Submit::default()
+    }
+}
+
+/// Frames that together have every tagged field.
 pub fn ninth_samples() -> Vec<Frame> {
-    let (sequence, result) = (2, Err(SubmitRefusal::TooManyTasks(300)));
-    vec![Submitted { sequence, result }.into()]
+    let (base, path, signature) = ("/data".to_owned(), "out".to_owned(), Signature([8; 16]));
+    let output_dir = Some(Arc::new(OutputDir {
+        base,
+        path,
+        signature,
+    }));
+    let mut submit = Submit {
+        begins: Some(vec![1]),
+        rows: vec![Rows {
+            row: 300,
+            count: 1,
+            digest: 7,
+        }],
+        ..submit_with_settings()
+    };
+    submit.tasks[0].output_dir.clone_from(&output_dir);
+    let template = Arc::make_mut(&mut submit.template);
+    template.output_dir.clone_from(&output_dir);
+    (template.submit, template.body_needs) = (Some(KEY), Capabilities::SOFTWARE);
+    let outcome = Outcome {
+        task: TaskId(1),
+        kind: OutcomeKind::Cancelled,
+        attempts: 0,
+        site: "".into(),
+        output_dir,
+    };
+    vec![
+        submit.into(),
+        Outcomes {
+            outcomes: vec![outcome],
+            open: 0,
+        }
+        .into(),
+    ]
 }
 
 /// Frames of this kind about copies of masters, task numbers and states.
@@ -128,6 +203,12 @@ pub fn about_identity(kind: FrameKind) -> Vec<Frame> {
         is_undelivered: false,
         is_own: true,
     });
+    let runs = vec![RowRun {
+        first: TaskId(2),
+        row: 0,
+        count: 299,
+        digest: 7,
+    }];
     let mut frames: Vec<Frame> = vec![
         CopyStarted {
             master,
@@ -144,6 +225,20 @@ pub fn about_identity(kind: FrameKind) -> Vec<Frame> {
         }
         .into(),
         QueryStates { range }.into(),
+        QuerySubmit {
+            key: Some(KEY),
+            range,
+        }
+        .into(),
+        SubmitInfo {
+            record: Some(SubmitRecord {
+                key: KEY,
+                at_ms: 1 << 40,
+                note: vec![1],
+                runs,
+            }),
+        }
+        .into(),
         TaskStates {
             ranges: ranges.into(),
         }

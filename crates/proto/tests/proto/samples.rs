@@ -7,19 +7,18 @@ use muster_proto::outcome::{
     ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Loss, Outcome, OutcomeKind,
     Resource, ResourceUsage, ReturnedFile, RunResult,
 };
-use muster_proto::schema::{self, Reduce as _};
 use muster_proto::task::{
-    Algorithm, Argv, Command, Dependency, DependencyKind, ExtendedProgram, FileAttributes, FileRef,
-    InPlace, InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy, ProgramOption,
-    ProgramSettings, ReturnWhen, TaskBody, Template,
+    Algorithm, Argv, Command, Dependency, DependencyKind, FileAttributes, FileRef, InPlace,
+    InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody,
+    Template,
 };
 use muster_proto::wire::{
     Ack, Assign, Assigned, Cancel, CancelTasks, CancelWaiting, Cancelled, CatalogCancel, Delivered,
     Demand, DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, Frame,
     FrameKind, HeldAttempt, Hello, Inventory, Offer, Outcomes, OutputChunk, OutputSource,
     OutputUnavailable, PoolCapacity, ReadOutput, ReadOutputReply, Recall, ReplicaHello, Reports,
-    RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, Started, Status, StatusDetails,
-    StatusReply, Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, WaitingTasks, Watch,
+    RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, Started, Status, StatusReply,
+    Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, WaitingTasks, Watch,
 };
 use muster_proto::{
     AttemptId, AttemptNo, Digest, Epoch, MasterId, RelPath, Resources, Span, TaskId, TaskKey,
@@ -111,6 +110,8 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         | FrameKind::DescribeQueue
         | FrameKind::QueueInfo
         | FrameKind::QueryStates
+        | FrameKind::QuerySubmit
+        | FrameKind::SubmitInfo
         | FrameKind::TaskStates => crate::later_samples::about_identity(kind),
         FrameKind::Drains => drains(),
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
@@ -204,6 +205,7 @@ pub fn second_samples() -> Vec<Frame> {
         },
         attempts: 1,
         site: "site-a".into(),
+        output_dir: None,
     });
     vec![
         Frame::from(Assign {
@@ -221,6 +223,7 @@ pub fn second_samples() -> Vec<Frame> {
             sequence: 1,
             template,
             tasks: vec![task],
+            ..Submit::default()
         }),
         Frame::from(Outcomes {
             outcomes: outcomes.to_vec(),
@@ -234,35 +237,23 @@ pub fn second_samples() -> Vec<Frame> {
 
 /// Frames that together use every variant of schema 3.
 pub fn third_samples() -> Vec<Frame> {
-    let template = template_in_place();
-    let Command::Program(settings) = template.command else {
-        panic!("a program with settings");
-    };
-    let program = ExtendedProgram {
-        settings: *settings,
-        options: vec![
-            ProgramOption::StartInterval(Span::secs(2)),
-            ProgramOption::Checkpoint,
-        ],
-    };
     let template = Arc::new(Template {
-        command: Command::Extended(Box::new(program)),
-        inputs: vec![InputFile {
+        start_interval: Some(Span::secs(2)),
+        checkpoint: true,
+        inputs: Vec::new(),
+        software: Some(Box::new(InputFile {
             name: path(".software"),
             file: FileRef {
                 digest: digest(7),
                 bytes: 1 << 30,
             },
-            kind: InputKind::Software,
-        }],
-        ..template
+            kind: InputKind::Data,
+        })),
+        ..template_in_place()
     });
     let status = StatusReply {
-        details: Box::new(StatusDetails {
-            failed: 300,
-            pools: Vec::new(),
-            master: MASTER,
-        }),
+        failed: 300,
+        master: MASTER,
         ..StatusReply::default()
     };
     vec![
@@ -277,6 +268,7 @@ pub fn third_samples() -> Vec<Frame> {
             sequence: 1,
             template,
             tasks: Vec::new(),
+            ..Submit::default()
         }),
         Frame::from(status),
         Frame::from(Reports {
@@ -298,15 +290,12 @@ pub fn fourth_samples() -> Vec<Frame> {
         DependencyKind::Succeeded,
         DependencyKind::Failed,
         DependencyKind::Ended,
-        DependencyKind::Output,
+        DependencyKind::Output(path("made")),
     ];
-    let inputs = kinds.map(|kind| {
-        let dependency = Dependency {
-            first: TaskId(1),
-            last: TaskId(300),
-            kind,
-        };
-        InputFile::after(path("made"), dependency)
+    let dependencies = kinds.map(|kind| Dependency {
+        first: TaskId(1),
+        last: TaskId(300),
+        kind,
     });
     vec![
         Frame::from(Submit {
@@ -314,9 +303,10 @@ pub fn fourth_samples() -> Vec<Frame> {
             sequence: 1,
             template: Arc::new(template(Algorithm::FirstCome)),
             tasks: vec![TaskBody {
-                inputs: inputs.into(),
+                dependencies: dependencies.into(),
                 ..TaskBody::default()
             }],
+            ..Submit::default()
         }),
         Frame::from(Outcomes {
             outcomes: vec![Outcome {
@@ -324,6 +314,7 @@ pub fn fourth_samples() -> Vec<Frame> {
                 kind: OutcomeKind::GivenUp(Failure::Dependency(TaskId(300))),
                 attempts: 0,
                 site: "".into(),
+                output_dir: None,
             }],
             open: 0,
         }),
@@ -336,6 +327,7 @@ fn empty_offer() -> Frame {
         host: String::new(),
         shapes: Vec::new(),
         processor_level: 0,
+        capabilities: muster_proto::Capabilities::ALL,
     })
 }
 
@@ -344,7 +336,7 @@ const ATTRIBUTES: FileAttributes = FileAttributes {
     modified_ns: 1_600_000_000_123_456_789,
 };
 
-fn template_in_place() -> Template {
+pub fn template_in_place() -> Template {
     let place = InPlace {
         directory: "/data/user/caf\u{efe9}".to_owned(),
         inode: 1 << 40,
@@ -352,15 +344,12 @@ fn template_in_place() -> Template {
         umask: 0o022,
         limits: vec![(7, 1_024, u64::MAX)],
     };
-    let settings = ProgramSettings {
-        argv: Argv::new(&["./fold"]).expect("good words"),
-        grace: Span::secs(30),
+    Template {
+        command: Command::Exec(Argv::new(&["./fold"]).expect("good words")),
+        grace: Some(Span::secs(30)),
         streams: vec!["input".to_owned()],
         in_place: Some(place),
         running_max: Some(10),
-    };
-    Template {
-        command: Command::Program(Box::new(settings)),
         ..template(Algorithm::FirstCome)
     }
 }
@@ -418,6 +407,7 @@ fn offer() -> Frame {
         host: "node07.cluster.example".to_owned(),
         shapes: vec![(Resources::cores(16), 40), (shape_of(64), 3)],
         processor_level: 0,
+        capabilities: muster_proto::Capabilities::ALL,
     })
 }
 
@@ -465,6 +455,7 @@ pub fn template(algorithm: Algorithm) -> Template {
             preferred: vec!["node07".to_owned()],
         },
         category: "fold".to_owned(),
+        ..Template::default()
     }
 }
 
@@ -477,6 +468,7 @@ fn noop() -> Template {
         resources: Resources::default(),
         policy: Policy::default(),
         category: String::new(),
+        ..Template::default()
     }
 }
 
@@ -500,6 +492,7 @@ pub fn body() -> TaskBody {
             location: OutputLocation::Master,
         }]
         .into(),
+        ..TaskBody::default()
     }
 }
 
@@ -617,7 +610,7 @@ fn reports() -> Frame {
         .map(|failure| AttemptEnd::Ran(ran(Err(failure))));
     let losses = Loss::ALL
         .into_iter()
-        .filter(|(loss, _)| loss.schema() == schema::FIRST)
+        .filter(|(loss, _)| *loss <= Loss::NotStaged)
         .map(|(loss, _)| AttemptEnd::Lost(loss));
     let ends = [AttemptEnd::Ran(ran(Ok(())))]
         .into_iter()
@@ -667,6 +660,7 @@ fn submit() -> Frame {
         sequence: 3,
         template: Arc::new(template(Algorithm::FirstCome)),
         tasks: vec![body(), TaskBody::default()],
+        ..Submit::default()
     })
 }
 
@@ -699,6 +693,7 @@ pub fn every_outcome() -> Vec<Outcome> {
         kind,
         attempts: 2,
         site: site.into(),
+        output_dir: None,
     };
     vec![
         outcome(1, ran, "campus-a"),

@@ -142,6 +142,6 @@ pub fn status_reply() -> Frame {
             rss_bytes: 1 << 27,
             cache: CacheStatus::default(),
         }],
-        details: Box::default(),
+        ..StatusReply::default()
     })
 }

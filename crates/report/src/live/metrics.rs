@@ -76,7 +76,7 @@ pub fn metrics(project: &str, status: &StatusReply, format: MetricsFormat) -> St
     let project = ("project", project);
     let tasks = &status.tasks;
     writer.begin("muster_tasks", "gauge", "Tasks in each state.");
-    let failed = status.details.failed;
+    let failed = status.failed;
     for (state, count) in [
         ("waiting", tasks.waiting),
         ("running", tasks.leased),

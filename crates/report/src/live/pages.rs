@@ -32,7 +32,7 @@ pub fn overview(project: &LiveProject, waiting: &[String]) -> Markup {
         headline("waiting", count(project.latest().waiting)),
         headline("running", count(project.latest().running)),
         headline("ended", count(tasks.accounted)),
-        headline("failed", count(status.details.failed)),
+        headline("failed", count(status.failed)),
         headline("slots", count(slots)),
         headline(
             "tasks a second",
@@ -180,7 +180,6 @@ pub fn sites(project: &LiveProject) -> Markup {
     let status = &project.status;
     let foremen = status.sites.iter().map(|site| &site.peer.site);
     let names: BTreeSet<&String> = status
-        .details
         .pools
         .iter()
         .map(|pool| &pool.site)

@@ -101,7 +101,7 @@ impl Replay {
             losses: history.repeated.clone().into_iter().collect(),
             ..StatusReply::default()
         };
-        (status.details.failed, status.details.pools) = (history.failed, pools.collect());
+        (status.failed, status.pools) = (history.failed, pools.collect());
         let tasks = &mut status.tasks;
         (tasks.submitted, tasks.accounted) = (history.submitted, history.ended());
         tasks.leased = self.running.len() as u64;

@@ -12,7 +12,7 @@ pub fn pools(status: &StatusReply, site: Option<&str>) -> Table {
         "Workers by site and pool",
         ["site/pool", "workers", "hosts", "slots", "jobs queued"],
     );
-    let pools = status.details.pools.iter();
+    let pools = status.pools.iter();
     for pool in pools.filter(|pool| site.is_none_or(|site| pool.site == site)) {
         let numbers = [
             pool.size.workers,
@@ -48,7 +48,7 @@ fn pool_times(status: &StatusReply, site: &str) -> Table {
             "without a worker",
         ],
     );
-    let pools = status.details.pools.iter();
+    let pools = status.pools.iter();
     for pool in pools.filter(|pool| pool.site == site && pool.time != PoolTime::default()) {
         let times = [
             pool.time.queued_s,

@@ -10,7 +10,7 @@ use std::num::NonZeroU32;
 
 use muster_proto::limits::{LEASES_PER_CHILD_MAX, PREFETCH_MAX, PREFETCH_PER_SLOT_MAX};
 use muster_proto::task::FileRef;
-use muster_proto::{Resources, Role, Span, Time};
+use muster_proto::{Capabilities, Resources, Role, Span, Time};
 use rustc_hash::FxHashSet;
 
 use super::class::ClassTable;
@@ -180,6 +180,8 @@ pub(super) struct Child {
     pub files_of_ended: VecDeque<u64>,
     /// Classes whose tasks it cannot run, whatever its shapes: it does not see their directory.
     pub excluded: BTreeSet<u32>,
+    /// What its release can do with tasks.
+    pub capabilities: Capabilities,
     pub health: Health,
     /// The time at which it ends by itself, and how long that was away when it said so.
     pub ends: Option<(Time, Span)>,
@@ -212,6 +214,7 @@ impl Child {
             files: AssumedFiles::default(),
             files_of_ended: VecDeque::new(),
             excluded: BTreeSet::new(),
+            capabilities: Capabilities::ALL,
             health: Health::default(),
             ends: None,
         }

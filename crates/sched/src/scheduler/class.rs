@@ -4,10 +4,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_proto::features::needed;
-use muster_proto::served_people::submitter;
-use muster_proto::task::{Policy, SECOND_RUNS, Template};
-use muster_proto::{MasterId, Resources, TaskKey, Time};
+use muster_proto::submit::SubmitKey;
+use muster_proto::task::{Policy, Template};
+use muster_proto::{Capabilities, MasterId, Resources, TaskKey, TemplateId, Time};
 
 use super::child_table::ChildRef;
 use super::placement::SlotKind;
@@ -42,7 +41,18 @@ pub struct ClassSpec {
     /// Whether each lease needs a permit ([`crate::Scheduler::permit_one`]).
     pub needs_permits: bool,
     /// Distinguishes classes that are otherwise equal, so that each has its own limits.
-    pub group: u32,
+    pub group: Option<LimitGroup>,
+    /// What a child's release must be able to do.
+    pub needs: Capabilities,
+}
+
+/// The tasks that share the limits of a class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LimitGroup {
+    /// Those of one template.
+    Template(TemplateId),
+    /// Those of one submit, whichever templates they have.
+    Submit(SubmitKey),
 }
 
 impl ClassSpec {
@@ -51,18 +61,19 @@ impl ClassSpec {
         Self {
             owner,
             resources: template.resources,
-            submitter: submitter(template).unwrap_or_default().to_owned(),
+            submitter: template.submitter.clone().unwrap_or_default(),
             policy: template.policy.clone(),
             category: template.category.clone(),
             place: template
-                .command
-                .in_place()
+                .in_place
+                .as_ref()
                 .map_or_else(String::new, |place| place.marker.clone()),
-            features: needed(template).to_owned(),
-            has_second_runs: template.variable(SECOND_RUNS).is_some(),
-            leased_max: template.command.running_max(),
+            features: template.features.join(" "),
+            needs: template.needs().without(Capabilities::OF_MASTERS),
+            has_second_runs: template.speculation,
+            leased_max: template.running_max,
             needs_permits: false,
-            group: 0,
+            group: None,
         }
     }
 }
@@ -90,6 +101,8 @@ pub(super) struct WatchedAttempt {
 #[derive(Debug)]
 pub(super) struct Class {
     pub spec: Arc<ClassSpec>,
+    /// What a child's release must be able to do for any of its tasks.
+    pub needs: Capabilities,
     pub category: u32,
     /// The number of its master.
     pub master: u32,
@@ -190,6 +203,7 @@ impl ClassTable {
         self.by_spec.insert(spec.clone(), number);
         self.classes[number as usize] = Some(Class {
             spec,
+            needs: Capabilities::NONE,
             category,
             master,
             users: 1,

@@ -1,6 +1,6 @@
 //! Explains why a task waits, for `muster explain`.
 
-use muster_proto::{Resources, TaskKey, Time};
+use muster_proto::{Capabilities, Resources, TaskKey, Time};
 
 use super::Scheduler;
 use super::child::Child;
@@ -16,6 +16,11 @@ pub enum WaitReason {
     NothingFits {
         /// The shape that lacks the fewest kinds of resource; of equals the largest.
         nearest: Option<Resources>,
+    },
+    /// Children that it fits are of an earlier release, and no other one can run it.
+    EarlierRelease {
+        /// What that release lacks.
+        missing: Capabilities,
     },
     /// No child that it fits sees the directory in which it runs.
     NoDirectory,
@@ -74,7 +79,12 @@ impl Scheduler {
         }
         let is_excluded = |child: &Child| child.excluded.contains(&number);
         if placeable().all(|child| child.slots(request) == 0 || is_excluded(child)) {
-            return Some(if !class.spec.place.is_empty() {
+            let fitting = placeable().filter(|child| child.slots(request) > 0);
+            let missing = fitting.map(|child| class.needs.without(child.capabilities));
+            let missing: Capabilities = missing.collect();
+            return Some(if missing != Capabilities::NONE {
+                WaitReason::EarlierRelease { missing }
+            } else if !class.spec.place.is_empty() {
                 WaitReason::NoDirectory
             } else if !class.spec.features.is_empty() {
                 WaitReason::NoFeatures

@@ -117,7 +117,8 @@ impl World {
                     leased_max: (n % 4 == 0).then_some(3),
                     submitter: String::new(),
                     needs_permits: false,
-                    group: 0,
+                    group: None,
+                    needs: muster_proto::Capabilities::NONE,
                 }),
                 resources,
             ));

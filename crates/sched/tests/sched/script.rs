@@ -296,7 +296,8 @@ impl World {
             leased_max: value("at_most=").map(|word| word.parse().unwrap()),
             submitter: String::new(),
             needs_permits: false,
-            group: 0,
+            group: None,
+            needs: muster_proto::Capabilities::NONE,
         });
         for name in range(names) {
             self.tasks.push((name.clone(), class));

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use muster_proto::allocation::{self, AllocationMode};
+use muster_proto::allocation::AllocationMode;
+use muster_proto::submit::SubmitKey;
 use muster_proto::task::{
     Algorithm, Command, Dependency, DependencyKind, InputFile, InputKind, OutputFile,
-    OutputLocation, OutputNeed, Policy, ReturnWhen, SECOND_RUNS, TaskBody, Template,
+    OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody, Template,
 };
 use muster_proto::task::{Argv, FileRef};
 use muster_proto::{MasterId, Peer, RelPath, Resources, Role, Span, TaskId, Time};
@@ -287,7 +288,6 @@ impl TopologyBuilder {
         let failure_permille = *rng.pick(&[0, 0, 100, 500]);
         let template = Template {
             command: Command::Exec(Argv::new(&["play"]).unwrap_or_default()),
-            environment: draw_environment(self.tasks_made),
             inputs: draw_inputs(rng, "t"),
             outputs: (0..outputs).map(optional_output).collect(),
             resources: draw_request(rng, largest),
@@ -302,6 +302,7 @@ impl TopologyBuilder {
             // One category per submit: in a shared one, tasks much slower than the rest would be aborted as
             // stragglers each time.
             category: format!("c{}", self.tasks_made),
+            ..draw_settings(self.tasks_made)
         };
         let mut tasks = Vec::new();
         for _ in 0..rng.between(1, profile.tasks_max) {
@@ -321,32 +322,33 @@ impl TopologyBuilder {
             let tries = 1 + u64::from(template.policy.retries) + second_tries;
             self.total_work += Span(2 * play.run_time_us * tries);
             self.longest_run = self.longest_run.max(Span(play.run_time_us));
-            let mut inputs = draw_inputs(rng, "b");
+            let inputs = draw_inputs(rng, "b");
             // From a generator of its own, so that the other draws stay as they are.
-            inputs.extend(draw_dependency(&mut Rng::new(self.tasks_made).fork(2)));
+            let dependency = draw_dependency(&mut Rng::new(self.tasks_made).fork(2));
             tasks.push(TaskBody {
                 argv: play.to_argv().unwrap_or_default(),
                 inputs: inputs.into(),
-                outputs: Box::default(),
+                dependencies: dependency.into_iter().collect(),
+                ..TaskBody::default()
             });
         }
         (template, tasks)
     }
 }
 
-/// Draws the environment of a submit, which no other has. Some submits have speculative execution,
-/// and some an allocation by their category.
-fn draw_environment(submit: u64) -> Vec<(String, String)> {
+/// Draws the settings of a submit, with an environment that no other has. Some submits have
+/// speculative execution, and some an allocation by their category.
+fn draw_settings(submit: u64) -> Template {
     let mut rng = Rng::new(submit).fork(3);
-    let mut environment = vec![("SUBMIT".to_owned(), submit.to_string())];
-    if rng.permille(500) {
-        environment.push((SECOND_RUNS.to_owned(), "1".to_owned()));
+    let speculation = rng.permille(500);
+    let mode = rng.permille(500).then(|| rng.pick(&AllocationMode::ALL).0);
+    Template {
+        environment: vec![("SUBMIT".to_owned(), submit.to_string())],
+        speculation,
+        allocation: mode.unwrap_or_default(),
+        submit: Some(SubmitKey(u128::from(submit).to_le_bytes())),
+        ..Template::default()
     }
-    if rng.permille(500) {
-        let (_, mode) = *rng.pick(&AllocationMode::ALL);
-        environment.push((allocation::VARIABLE.to_owned(), mode.to_owned()));
-    }
-    environment
 }
 
 /// Draws the memory of a task. Some exceed their request or allocation, and get a second try.
@@ -362,8 +364,10 @@ fn draw_memory(rng: &mut Rng) -> u64 {
 const USUAL_MEMORY_BYTES: u64 = 400 << 20;
 
 /// Makes some tasks wait for earlier ones. The user puts tasks that exist in the place of these numbers.
-fn draw_dependency(rng: &mut Rng) -> Option<InputFile> {
-    let name = RelPath::new(".after").ok().filter(|_| rng.permille(60))?;
+fn draw_dependency(rng: &mut Rng) -> Option<Dependency> {
+    if !rng.permille(60) {
+        return None;
+    }
     let first = rng.between(1, 40);
     let kinds = [
         DependencyKind::Ended,
@@ -371,12 +375,11 @@ fn draw_dependency(rng: &mut Rng) -> Option<InputFile> {
         DependencyKind::Succeeded,
         DependencyKind::Failed,
     ];
-    let dependency = Dependency {
+    Some(Dependency {
         first: TaskId(first),
         last: TaskId(first + rng.below(3)),
-        kind: *rng.pick(&kinds),
-    };
-    Some(InputFile::after(name, dependency))
+        kind: rng.pick(&kinds).clone(),
+    })
 }
 
 fn pick_some(actors: &[ActorId], rng: &mut Rng) -> Vec<ActorId> {

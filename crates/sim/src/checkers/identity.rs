@@ -55,8 +55,7 @@ impl IdentityChecker {
         else {
             return Some("command");
         };
-        let inputs = template.inputs.iter().chain(&body.inputs);
-        let files = inputs.filter(|input| input.dependency().is_none());
+        let files = template.inputs.iter().chain(&body.inputs);
         let has_files = files.map(|input| &input.file.digest).eq(&run.inputs);
         let found = &run.template;
         let parts = [
@@ -66,6 +65,11 @@ impl IdentityChecker {
             ),
             ("inputs", has_files && found.inputs == template.inputs),
             ("environment", found.environment == template.environment),
+            (
+                "settings",
+                (found.speculation, found.allocation, found.submit)
+                    == (template.speculation, template.allocation, template.submit),
+            ),
             ("outputs", found.outputs == template.outputs),
             ("policy", found.policy == template.policy),
         ];

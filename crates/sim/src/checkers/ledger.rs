@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_master::MasterEvent;
 use muster_proto::machine::{FetchResult, Record};
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, RunResult};
-use muster_proto::task::{Dependency, InputFile, TaskBody};
+use muster_proto::task::{Dependency, TaskBody};
 use muster_proto::wire::{Ack, Assign, CancelTasks, Frame, StopTasks, Submit, Submitted};
 use muster_proto::{AttemptId, Digest, TaskId, TaskKey, Time};
 
@@ -223,10 +223,7 @@ impl OutcomeChecker {
 
     fn submit_sent(&mut self, user: ActorId, submit: &Submit) {
         let uid = |body: &TaskBody| ChaosTask::from_argv(&body.argv).task_uid;
-        let waits = |body: &TaskBody| {
-            let dependencies = body.inputs.iter().filter_map(InputFile::dependency);
-            dependencies.collect()
-        };
+        let waits = |body: &TaskBody| body.dependencies.to_vec();
         self.submits
             .entry((user, submit.sequence))
             .or_insert_with(|| PendingSubmit {

@@ -128,7 +128,8 @@ impl RecordedRun {
             | StatePart::Unsuccessful(_)
             | StatePart::Identity(..)
             | StatePart::DependentInCopy(_)
-            | StatePart::Ends(_) => {}
+            | StatePart::Ends(_)
+            | StatePart::Submit(_) => {}
         }
     }
 

@@ -508,5 +508,6 @@ fn work_template(n: usize, work: &WorkSpec) -> Template {
             ..Policy::default()
         },
         category: work.category.clone(),
+        ..Template::default()
     }
 }

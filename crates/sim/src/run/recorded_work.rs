@@ -174,6 +174,7 @@ mod tests {
                     ..Policy::default()
                 },
                 category: "c".to_owned(),
+                ..Template::default()
             },
             tasks: lengths
                 .iter()

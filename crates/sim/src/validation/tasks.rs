@@ -57,7 +57,7 @@ impl WorkloadTasks {
             bodies.push(TaskBody {
                 argv: command(&seconds(*length), own.is_some()),
                 inputs: inputs.transpose()?.into_iter().collect(),
-                outputs: Box::default(),
+                ..TaskBody::default()
             });
         }
         Ok(WorkloadTasks {
@@ -78,6 +78,7 @@ pub fn template(category: String) -> Template {
         resources: Resources::cores(1),
         policy: Policy::default(),
         category,
+        ..Template::default()
     }
 }
 

@@ -342,9 +342,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Stores the inputs of a submit, as a user's client does before it submits.
     pub(super) fn store_inputs(&mut self, master: ActorId, frame: &Frame) {
         if let Frame::Submit(submit) = frame {
-            let own = submit.tasks.iter().flat_map(|task| &task.inputs);
-            let inputs = submit.template.inputs.iter().chain(own);
-            for input in inputs.filter(|input| input.dependency().is_none()) {
+            let own = submit.tasks.iter().flat_map(|task| task.files());
+            let inputs = submit.template.files().chain(own);
+            for input in inputs {
                 self.put_content(master, input.file.digest, input.file.bytes);
                 self.cancel_deletion(master, input.file.digest);
             }

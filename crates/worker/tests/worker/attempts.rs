@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use muster_proto::features::VARIABLE;
 use muster_proto::limits::LINGER;
 use muster_proto::machine::{FetchResult, Input};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, ReturnedFile};
@@ -453,8 +452,7 @@ fn a_task_is_refused_unless_all_its_features_are_here() {
     let (mut harness, link) = Harness::linked();
     let needing = |features: &str| {
         let mut template = template(1, &[]);
-        let variable = (VARIABLE.to_owned(), features.to_owned());
-        template.environment.push(variable);
+        template.features = features.split(' ').map(str::to_owned).collect();
         template
     };
     harness.assign(link, &needing("matlab"), &[first(1)]);

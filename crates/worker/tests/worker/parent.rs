@@ -34,6 +34,7 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
             host: "node07".to_owned(),
             shapes: vec![(shape, 1)],
             processor_level: 0,
+            capabilities: muster_proto::Capabilities::ALL,
         })
     );
     assert!(
@@ -177,6 +178,7 @@ fn only_the_parent_can_assign_and_cancel() {
             host: String::new(),
             shapes: Vec::new(),
             processor_level: 0,
+            capabilities: muster_proto::Capabilities::ALL,
         },
     );
     assert_eq!(harness.closed.last(), Some(&(link, CloseCode::Protocol)));

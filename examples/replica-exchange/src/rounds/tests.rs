@@ -78,5 +78,6 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
         },
         attempts: 1,
         site: "site-a".into(),
+        output_dir: None,
     }
 }

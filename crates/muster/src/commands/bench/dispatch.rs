@@ -286,5 +286,6 @@ fn template(command: Command) -> Template {
         resources: Resources::cores(1),
         policy: Policy::default(),
         category: "bench".to_owned(),
+        ..Template::default()
     }
 }

@@ -234,6 +234,7 @@ mod tests {
             kind: check,
             attempts,
             site: site.into(),
+            output_dir: None,
         }
     }
 

@@ -71,6 +71,7 @@ impl TopologyBuilder {
             },
             policy: Policy::default(),
             category: format!("c{}", master.0),
+            ..Template::default()
         };
         let tasks = (0..(slots * CONTENTION_TIME.0 / run_time_us).max(1)).map(|_| {
             self.tasks_made += 1;
@@ -84,8 +85,8 @@ impl TopologyBuilder {
             self.total_work += Span(2 * run_time_us);
             TaskBody {
                 argv: play.to_argv().unwrap_or_default(),
-                inputs: Box::default(),
-                outputs: Box::default(),
+
+                ..TaskBody::default()
             }
         });
         let tasks: Vec<TaskBody> = tasks.collect();

@@ -135,6 +135,7 @@ fn events() -> Vec<MasterEvent> {
             ..Policy::default()
         },
         category: "fit".to_owned(),
+        ..Template::default()
     };
     let ran = |worker: &str, seconds: u64, result| OutcomeKind::Ran {
         attempt_no: AttemptNo {
@@ -154,6 +155,7 @@ fn events() -> Vec<MasterEvent> {
         kind: check,
         attempts,
         site: "campus".into(),
+        output_dir: None,
     };
     vec![
         MasterEvent::Opened(Opened {
@@ -167,6 +169,7 @@ fn events() -> Vec<MasterEvent> {
             contents: Some(Arc::new(template)),
             first: TaskId(1),
             tasks: vec![TaskBody::default(); 6],
+            part: None,
         }),
         MasterEvent::Accounted(vec![
             outcome(1, 1, ran("w1", 2, Ok(()))),

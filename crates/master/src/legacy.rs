@@ -1,0 +1,132 @@
+//! The records of a master's journal that earlier releases wrote in another form. They are only read.
+
+use muster_proto::legacy::frames::convert;
+use muster_proto::legacy::outcome::{Outcome, RESULT_SCHEMA, read_measurements};
+use muster_proto::legacy::task::{TaskBody, Template};
+use muster_proto::machine::InvalidRecord;
+use muster_proto::record::read;
+use muster_proto::tagged::take;
+use muster_proto::{Digest, Peer, Span, TaskId, TemplateId};
+use serde::Deserialize;
+
+use crate::{
+    Counters, MadeOutputs, MasterEvent, OpenTask, Session, SiteOutput, StatePart, Submitted,
+};
+
+/// The earlier form of [`StatePart`].
+#[derive(Deserialize)]
+enum Part {
+    Counters(Counters),
+    Templates(Vec<(TemplateId, Template)>),
+    Open(OpenTasks),
+    Undelivered(Vec<Outcome>),
+    Failed(OpenTasks),
+    Retried(Vec<(TaskId, TaskId)>),
+    Sessions(Vec<(u64, Session)>),
+    SiteOutputs(Vec<(Digest, SiteOutput)>),
+    SurplusCopies(Vec<(Peer, Digest)>),
+    Makers(Box<Template>, Vec<(TaskId, TaskBody, Span, Vec<Digest>)>),
+    Recomputing(Vec<(TaskId, Vec<Digest>)>),
+    Unsuccessful(Vec<TaskId>),
+}
+
+type OpenTasks = Vec<(TaskId, TemplateId, TaskBody)>;
+
+/// The last schema of records with tasks.
+const TASK_SCHEMA: u8 = 4;
+
+/// Decodes such a record. All others are of a later release.
+pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent, InvalidRecord> {
+    Ok(match (kind, schema) {
+        (2, 1..=TASK_SCHEMA) => {
+            let (session, sequence, template, contents, first, tasks): (
+                _,
+                _,
+                _,
+                Option<Template>,
+                _,
+                Vec<TaskBody>,
+            ) = read(payload)?;
+            let (contents, tasks) = (contents.map(Into::into), convert(tasks));
+            MasterEvent::Submitted(Submitted {
+                session,
+                sequence,
+                template,
+                contents,
+                first,
+                tasks,
+                part: None,
+            })
+        }
+        (3, 1..=RESULT_SCHEMA) => {
+            let (mut outcomes, rest): (Vec<Outcome>, _) = take(payload)?;
+            let results = outcomes.iter_mut().filter_map(Outcome::result_mut);
+            read_measurements(schema.into(), rest, results)?;
+            MasterEvent::Accounted(convert(outcomes))
+        }
+        (11, 1..=RESULT_SCHEMA) => {
+            let (mut part, rest): (Part, _) = take(payload)?;
+            let outcomes = if let Part::Undelivered(outcomes) = &mut part {
+                &mut outcomes[..]
+            } else {
+                &mut []
+            };
+            let results = outcomes.iter_mut().filter_map(Outcome::result_mut);
+            read_measurements(schema.into(), rest, results)?;
+            MasterEvent::Restored(part.into())
+        }
+        // These have only outputs of tasks, whose form as inputs has not changed.
+        (13, 1..=TASK_SCHEMA) => {
+            let (task, saved) = read(payload)?;
+            MasterEvent::Continued(task, saved)
+        }
+        (14, 1..=TASK_SCHEMA) => MasterEvent::Ready(read(payload)?),
+        _ => return Err(InvalidRecord::Newer { kind, schema }),
+    })
+}
+
+impl From<Part> for StatePart {
+    fn from(part: Part) -> StatePart {
+        let open_tasks = |tasks: OpenTasks| {
+            let open = |(task, template, body): (_, _, TaskBody)| {
+                (
+                    task,
+                    OpenTask {
+                        template,
+                        body: body.into(),
+                    },
+                )
+            };
+            tasks.into_iter().map(open).collect()
+        };
+        match part {
+            Part::Counters(counters) => StatePart::Counters(counters),
+            Part::Templates(templates) => {
+                let templates = templates.into_iter();
+                StatePart::Templates(templates.map(|(id, old)| (id, old.into())).collect())
+            }
+            Part::Open(tasks) => StatePart::Open(open_tasks(tasks)),
+            Part::Undelivered(outcomes) => StatePart::Undelivered(convert(outcomes)),
+            Part::Failed(tasks) => StatePart::Failed(open_tasks(tasks)),
+            Part::Retried(tasks) => StatePart::Retried(tasks),
+            Part::Sessions(sessions) => StatePart::Sessions(sessions),
+            Part::SiteOutputs(outputs) => StatePart::SiteOutputs(outputs),
+            Part::SurplusCopies(copies) => StatePart::SurplusCopies(copies),
+            Part::Makers(template, makers) => {
+                let makers = makers.into_iter().map(|(task, body, wall, outputs)| {
+                    (
+                        task,
+                        MadeOutputs {
+                            body: body.into(),
+                            wall,
+                            outputs,
+                        },
+                    )
+                });
+                StatePart::Makers((*template).into(), makers.collect())
+            }
+            Part::Recomputing(tasks) => StatePart::Recomputing(tasks),
+            Part::Unsuccessful(tasks) => StatePart::Unsuccessful(tasks),
+        }
+    }
+}

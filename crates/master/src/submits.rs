@@ -1,0 +1,306 @@
+//! The submits that a master knows: who has submitted which tasks together, and when.
+//!
+//! A client names its submit by a key in the template. Tasks that are open, undelivered or kept for
+//! a retry always keep their submit. Of the others, the oldest are forgotten.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::limits::{BATCH_MAX, SUBMITS_BYTES_MAX};
+use muster_proto::submit::{RowRun, Rows, SubmitKey};
+use muster_proto::task_set::TaskRange;
+use muster_proto::wire::{QuerySubmit, SubmitInfo, SubmitRecord};
+use muster_proto::{LinkId, Span, TaskId, TemplateId, Time};
+use muster_sched::send_after;
+use serde::{Deserialize, Serialize};
+
+use crate::{DurableState, Effect, Master};
+
+/// What the tasks of one frame add to their submit. A part of the journal's format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubmitPart {
+    /// The time in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The client's note, if the submit begins anew.
+    pub begins: Option<Vec<u8>>,
+    /// The rows of the tasks.
+    pub rows: Vec<Rows>,
+}
+
+/// A submit with some of its tasks, as a compaction writes it. A part of the journal's format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedSubmit {
+    /// The person, unless it was the owner.
+    pub person: Option<String>,
+    /// The submit.
+    pub record: SubmitRecord,
+    /// The row after the last that it has had.
+    pub next_row: u64,
+    /// The table's size from which old submits are forgotten.
+    pub sweep_bytes: usize,
+}
+
+/// The table of submits.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Submits {
+    submits: BTreeMap<SubmitName, Submit>,
+    /// The tasks of all submits, by the first of each run.
+    runs: BTreeMap<TaskId, (SubmitName, RowRun)>,
+    /// An estimate of the table's memory.
+    bytes: usize,
+    /// The size from which old submits are forgotten, if that exceeds [`SUBMITS_BYTES_MAX`].
+    sweep_bytes: usize,
+}
+
+/// A key, and the person who chose it.
+type SubmitName = (SubmitKey, Option<String>);
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Submit {
+    at_ms: u64,
+    note: Vec<u8>,
+    next_row: u64,
+    /// The first task of each of its runs.
+    runs: BTreeSet<TaskId>,
+}
+
+impl Master {
+    /// Sends a user one of the user's own submits.
+    pub(crate) fn send_submit(&self, link: LinkId, query: QuerySubmit, out: &mut Vec<Effect>) {
+        let person = self
+            .watchers
+            .get(&link)
+            .and_then(|it| it.person.name.clone());
+        let submits = &self.state.submits;
+        let name = match query.key {
+            Some(key) => Some((key, person)),
+            None => {
+                let mut names = submits.runs_in(query.range).map(|(name, _)| name);
+                names.find(|(_, submitter)| *submitter == person).cloned()
+            }
+        };
+        let record = name.and_then(|name| submits.record(&name, query.range));
+        out.push(send_after(self.lsn, link, SubmitInfo { record }));
+    }
+
+    /// Says which submit a task belongs to.
+    pub(crate) fn describe_submit(&self, now: Time, task: TaskId) -> Option<String> {
+        let submits = &self.state.submits;
+        let (name, run) = submits.runs_in((task, task)).next()?;
+        let submit = submits.submits.get(name)?;
+        let count: u64 = submit
+            .runs
+            .iter()
+            .map(|first| submits.runs[first].1.count)
+            .sum();
+        let age = Span(
+            self.wall_ms(now)
+                .saturating_sub(submit.at_ms)
+                .saturating_mul(1_000),
+        );
+        let (row, first) = (run.row_of(task)? + 1, submit.runs.first()?);
+        Some(format!(
+            "is number {row} of a submit of {count} task(s) from {first} on, made {age} ago"
+        ))
+    }
+}
+
+impl DurableState {
+    /// Adds `count` tasks from `first` on to the submit that their template names.
+    pub(crate) fn add_to_submit(
+        &mut self,
+        template: TemplateId,
+        (first, count): (TaskId, u64),
+        part: &SubmitPart,
+    ) {
+        let template = self.templates.get(&template).map(|shared| &shared.template);
+        let Some(name) = template.and_then(|it| Some((it.submit?, it.submitter.clone()))) else {
+            return;
+        };
+        self.submits.add(&name, (first, count), part);
+        if self.submits.bytes > self.submits.sweep_bytes.max(SUBMITS_BYTES_MAX) {
+            let failed: BTreeSet<TaskId> = self.failed.iter().map(|(task, _)| task).collect();
+            self.submits.forget_oldest(&name, |(first, last)| {
+                self.open.range(first..=last).next().is_some()
+                    || self.undelivered.range(first..=last).next().is_some()
+                    || failed.range(first..=last).next().is_some()
+            });
+        }
+    }
+}
+
+impl Submits {
+    /// Gives `new` the submit and the row of `task`, which it runs again.
+    pub fn add_retry(&mut self, task: TaskId, new: TaskId) {
+        let found = self.runs_in((task, task)).next();
+        if let Some((name, row)) =
+            found.and_then(|(name, run)| Some((name.clone(), run.row_of(task)?)))
+        {
+            self.add_run(
+                &name,
+                RowRun {
+                    first: new,
+                    row,
+                    count: 1,
+                    digest: 0,
+                },
+            );
+        }
+    }
+
+    /// Returns the table in parts that fit records.
+    pub fn save(&self) -> impl Iterator<Item = SavedSubmit> {
+        self.submits.iter().flat_map(|(name, submit)| {
+            let mut firsts: Vec<TaskId> = submit.runs.iter().copied().step_by(BATCH_MAX).collect();
+            firsts.extend(submit.runs.is_empty().then_some(TaskId(0)));
+            firsts.into_iter().filter_map(|first| {
+                Some(SavedSubmit {
+                    person: name.1.clone(),
+                    record: self.record(name, (first, TaskId(u64::MAX)))?,
+                    next_row: submit.next_row,
+                    sweep_bytes: self.sweep_bytes,
+                })
+            })
+        })
+    }
+
+    /// Adds a part that [`Submits::save`] has returned.
+    pub fn restore(&mut self, saved: &SavedSubmit) {
+        let SubmitRecord {
+            key,
+            at_ms,
+            note,
+            runs,
+        } = &saved.record;
+        let name = (*key, saved.person.clone());
+        if !self.submits.contains_key(&name) {
+            self.begin(&name, *at_ms, note.clone());
+        }
+        runs.iter().for_each(|run| self.add_run(&name, *run));
+        self.submits.entry(name).or_default().next_row = saved.next_row;
+        self.sweep_bytes = saved.sweep_bytes;
+    }
+
+    fn add(&mut self, name: &SubmitName, (mut first, count): (TaskId, u64), part: &SubmitPart) {
+        if part.begins.is_some() || !self.submits.contains_key(name) {
+            self.begin(name, part.at_ms, part.begins.clone().unwrap_or_default());
+        }
+        let next =
+            (part.rows.is_empty() && count > 0).then(|| (self.submits[name].next_row, count, 0));
+        let rows = part
+            .rows
+            .iter()
+            .map(|it| (it.row, u64::from(it.count), it.digest));
+        for (row, count, digest) in rows.chain(next) {
+            self.add_run(
+                name,
+                RowRun {
+                    first,
+                    row,
+                    count,
+                    digest,
+                },
+            );
+            first.0 += count;
+        }
+    }
+
+    fn begin(&mut self, name: &SubmitName, at_ms: u64, note: Vec<u8>) {
+        self.remove(name);
+        self.bytes += SUBMIT_BYTES + note.len();
+        self.submits.insert(
+            name.clone(),
+            Submit {
+                at_ms,
+                note,
+                ..Submit::default()
+            },
+        );
+    }
+
+    /// Adds tasks that follow all others of a submit.
+    fn add_run(&mut self, name: &SubmitName, run: RowRun) {
+        let Some(submit) = self.submits.get_mut(name) else {
+            return;
+        };
+        submit.next_row = submit.next_row.max(run.row + run.count);
+        let last = submit
+            .runs
+            .last()
+            .and_then(|first| self.runs.get_mut(first));
+        if !last.is_some_and(|(_, last)| last.join(run)) {
+            submit.runs.insert(run.first);
+            self.runs.insert(run.first, (name.clone(), run));
+            self.bytes += RUN_BYTES;
+        }
+    }
+
+    fn remove(&mut self, name: &SubmitName) {
+        if let Some(submit) = self.submits.remove(name) {
+            self.bytes -= SUBMIT_BYTES + submit.note.len() + RUN_BYTES * submit.runs.len();
+            for first in submit.runs {
+                self.runs.remove(&first);
+            }
+        }
+    }
+
+    /// Forgets the oldest tasks that are not `is_live`, until the table has half of its limit. The
+    /// next sweep comes when it has doubled, so that an addition costs O(log n) on average.
+    fn forget_oldest(&mut self, newest: &SubmitName, is_live: impl Fn(TaskRange) -> bool) {
+        let empty = self
+            .submits
+            .iter()
+            .filter(|(name, it)| it.runs.is_empty() && *name != newest);
+        let empty: Vec<SubmitName> = empty.map(|(name, _)| name.clone()).collect();
+        let ended = self.runs.values().filter(|(_, run)| !is_live(run.range()));
+        for first in ended.map(|(_, run)| run.first).collect::<Vec<_>>() {
+            if self.bytes <= SUBMITS_BYTES_MAX / 2 {
+                break;
+            }
+            if let Some((name, _)) = self.runs.remove(&first)
+                && let Some(submit) = self.submits.get_mut(&name)
+            {
+                self.bytes -= RUN_BYTES;
+                submit.runs.remove(&first);
+                if submit.runs.is_empty() && name != *newest {
+                    self.remove(&name);
+                }
+            }
+        }
+        empty.iter().for_each(|name| self.remove(name));
+        self.sweep_bytes = 2 * self.bytes;
+    }
+
+    /// Returns the runs that have tasks of a range, in order.
+    fn runs_in(&self, (first, last): TaskRange) -> impl Iterator<Item = &(SubmitName, RowRun)> {
+        let before = self.runs.range(..=first).next_back();
+        let before = before.filter(|(_, (_, run))| first <= run.range().1);
+        let from = before.map_or(first, |(from, _)| *from);
+        let runs = self.runs.range(from..).map(|(_, run)| run);
+        runs.take_while(move |(_, run)| run.first <= last)
+    }
+
+    /// Returns a submit with its first runs that have tasks of a range.
+    fn record(&self, name: &SubmitName, (first, last): TaskRange) -> Option<SubmitRecord> {
+        let submit = self.submits.get(name)?;
+        let from = submit.runs.range(..=first).next_back().copied();
+        let runs = submit
+            .runs
+            .range(from.unwrap_or(first)..)
+            .map(|it| self.runs[it].1);
+        let runs = runs.skip_while(|run| run.range().1 < first);
+        Some(SubmitRecord {
+            key: name.0,
+            at_ms: submit.at_ms,
+            note: submit.note.clone(),
+            runs: runs
+                .take_while(|run| run.first <= last)
+                .take(BATCH_MAX)
+                .collect(),
+        })
+    }
+}
+
+/// The memory of a submit without its note and its runs.
+const SUBMIT_BYTES: usize = 256;
+/// The memory of a run.
+const RUN_BYTES: usize = 128;

@@ -1,0 +1,77 @@
+//! Tasks go only to children whose release can run them.
+
+use std::sync::Arc;
+
+use muster_proto::legacy::capabilities_of;
+use muster_proto::task::{Argv, SLOT_MARK, TaskBody, Template};
+use muster_proto::wire::{Offer, Submit};
+use muster_proto::{LinkId, TaskId};
+use muster_testkit::samples::offer;
+
+use crate::harness::{Harness, template};
+
+#[test]
+fn a_task_waits_for_a_release_that_can_run_it_and_explain_says_so() {
+    let with_feature = Template {
+        features: vec!["matlab".to_owned()],
+        ..template(0)
+    };
+    let argv = Argv::new(&["echo".to_owned(), SLOT_MARK.to_string()]).expect("good words");
+    let with_slot = TaskBody {
+        argv,
+        ..TaskBody::default()
+    };
+    for (needing, body, named) in [
+        (with_feature, TaskBody::default(), "--feature"),
+        (template(0), with_slot, "{%}"),
+    ] {
+        for is_connected_first in [true, false] {
+            let mut harness = Harness::new();
+            let mut worker = is_connected_first.then(|| add_worker(&mut harness, "old", 1));
+            let (user, template_of_task) = (harness.add_user(), Arc::new(needing.clone()));
+            let tasks = vec![body.clone()];
+            harness.receive(
+                user,
+                Submit {
+                    session: 99,
+                    sequence: 1,
+                    template: template_of_task,
+                    tasks,
+                    ..Submit::default()
+                },
+            );
+            harness.submit_tasks(template(0), 1);
+            let old = *worker.get_or_insert_with(|| add_worker(&mut harness, "old", 1));
+            assert_eq!(assigned(&mut harness, old), [TaskId(2)]);
+            let said = harness.explain(1).pop().expect("a state");
+            assert!(
+                said.contains("earlier release") && said.contains(named),
+                "{said}"
+            );
+            let later = add_worker(&mut harness, "later", 8);
+            assert_eq!(assigned(&mut harness, later), [TaskId(1)]);
+        }
+    }
+}
+
+fn add_worker(harness: &mut Harness, name: &str, version: u16) -> LinkId {
+    let worker = harness.add_worker(name, 0);
+    let capabilities = capabilities_of(version);
+    harness.receive(
+        worker,
+        Offer {
+            capabilities,
+            ..offer(4)
+        },
+    );
+    harness.tick();
+    worker
+}
+
+fn assigned(harness: &mut Harness, worker: LinkId) -> Vec<TaskId> {
+    harness
+        .take_assigned(worker)
+        .into_iter()
+        .map(|(task, _)| task)
+        .collect()
+}

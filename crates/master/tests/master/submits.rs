@@ -1,0 +1,226 @@
+//! The submits that a master knows, and the limits that their tasks share.
+
+use std::sync::Arc;
+
+use muster_proto::limits::{SUBMIT_NOTE_BYTES_MAX, SUBMITS_BYTES_MAX};
+use muster_proto::submit::{OutputDir, Rows, Signature, SubmitKey};
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::wire::{Frame, QuerySubmit, RetryTasks, Submit, SubmitRecord};
+use muster_proto::{LinkId, Role, TaskId};
+
+use crate::harness::{Harness, peer, template};
+
+#[test]
+fn a_submit_has_its_tasks_and_rows_after_a_restart_and_a_retry() {
+    let mut harness = Harness::new();
+    let user = harness.add_user();
+    let begins = Some(b"note".to_vec());
+    send(
+        &mut harness,
+        user,
+        Submit {
+            begins,
+            ..part(1, 2)
+        },
+    );
+    send(&mut harness, user, part(1, 1));
+    send(&mut harness, user, part(2, 1));
+    send(
+        &mut harness,
+        user,
+        Submit {
+            rows: [9, 7]
+                .map(|row| Rows {
+                    row,
+                    count: 1,
+                    digest: row,
+                })
+                .into(),
+            ..part(1, 2)
+        },
+    );
+    let worker = harness.add_worker("w1", 2);
+    let attempt = harness.take_assigned(worker)[1];
+    harness.fail(worker, attempt);
+    harness.receive(
+        user,
+        RetryTasks {
+            tasks: vec![(TaskId(2), None)],
+        },
+    );
+    let mut harness = harness.restart();
+    let user = harness.add_user();
+    let found = query(&mut harness, user, Some(1), 1).expect("it is known");
+    assert_eq!(found.note, b"note");
+    assert_eq!(runs(&found), [(1, 0, 3), (5, 9, 1), (6, 7, 1), (7, 1, 1)]);
+    let found = query(&mut harness, user, None, 4).expect("it is known");
+    assert_eq!((found.key, runs(&found)), (key(2), vec![(4, 0, 1)]));
+    assert!(
+        harness
+            .explain(5)
+            .iter()
+            .any(|line| line.starts_with("is number 10 of a submit of 6 task(s)"))
+    );
+}
+
+#[test]
+fn a_key_names_a_submit_of_one_person_until_it_begins_anew() {
+    let mut harness = Harness::new();
+    let (owner, carol) = (
+        harness.add_user(),
+        harness.connect(&peer(Role::Submitter, "carol")),
+    );
+    send(&mut harness, owner, part(1, 2));
+    assert_eq!(query(&mut harness, carol, Some(1), 1), None);
+    assert_eq!(query(&mut harness, carol, None, 1), None);
+    let begins = Some(Vec::new());
+    send(
+        &mut harness,
+        carol,
+        Submit {
+            begins: begins.clone(),
+            ..part(1, 1)
+        },
+    );
+    assert_eq!(
+        query(&mut harness, owner, Some(1), 1).as_ref().map(runs),
+        Some(vec![(1, 0, 2)])
+    );
+    send(
+        &mut harness,
+        owner,
+        Submit {
+            begins,
+            ..part(1, 0)
+        },
+    );
+    assert_eq!(
+        query(&mut harness, owner, Some(1), 1).as_ref().map(runs),
+        Some(vec![])
+    );
+}
+
+#[test]
+fn the_tasks_of_a_submit_share_its_limit_across_sessions() {
+    let mut harness = Harness::new();
+    let user = harness.add_user();
+    for number in [1, 1, 2] {
+        let mut submit = part(number, 2);
+        Arc::make_mut(&mut submit.template).running_max = Some(1);
+        send(&mut harness, user, submit);
+    }
+    let worker = harness.add_worker("w1", 8);
+    let running = harness
+        .take_assigned(worker)
+        .into_iter()
+        .map(|(task, _)| task.0);
+    assert_eq!(Vec::from_iter(running), [1, 5]);
+}
+
+#[test]
+fn old_submits_are_forgotten_unless_the_master_has_their_tasks() {
+    let mut harness = Harness::new();
+    let user = harness.add_user();
+    send(&mut harness, user, part(0, 1));
+    let count = (SUBMITS_BYTES_MAX / SUBMIT_NOTE_BYTES_MAX) as u64 + 1;
+    for number in 1..=count {
+        let begins = Some(vec![0; SUBMIT_NOTE_BYTES_MAX]);
+        send(
+            &mut harness,
+            user,
+            Submit {
+                begins,
+                ..part(number, 1)
+            },
+        );
+        harness.cancel(user, &[(number + 1, number + 1)]);
+        harness.deliver(user, &[number + 1]);
+    }
+    let known = [0, 1, count].map(|number| query(&mut harness, user, Some(number), 1).is_some());
+    assert_eq!(known, [true, false, true]);
+}
+
+#[test]
+fn an_outcome_has_the_output_directory_of_its_task() {
+    let mut harness = Harness::new();
+    let user = harness.add_user();
+    let dir = |path: &str| {
+        let (base, path, signature) = ("/data".to_owned(), path.to_owned(), Signature([0; 16]));
+        Some(Arc::new(OutputDir {
+            base,
+            path,
+            signature,
+        }))
+    };
+    let mut submit = part(1, 2);
+    Arc::make_mut(&mut submit.template).output_dir = dir("common");
+    submit.tasks[1].output_dir = dir("own");
+    send(&mut harness, user, submit);
+    harness.cancel(user, &[(1, 2)]);
+    let harness = harness.restart();
+    let outcomes = harness.master.state().undelivered.values();
+    assert_eq!(
+        Vec::from_iter(outcomes.map(|it| it.output_dir.clone())),
+        [dir("common"), dir("own")]
+    );
+}
+
+fn key(number: u64) -> SubmitKey {
+    SubmitKey(u128::from(number).to_le_bytes())
+}
+
+/// Returns tasks of the submit with this key.
+fn part(number: u64, tasks: usize) -> Submit {
+    let template = Arc::new(Template {
+        submit: Some(key(number)),
+        ..template(0)
+    });
+    Submit {
+        template,
+        tasks: vec![TaskBody::default(); tasks],
+        ..Submit::default()
+    }
+}
+
+/// Sends tasks in a session of their own.
+fn send(harness: &mut Harness, user: LinkId, submit: Submit) {
+    let session = harness.lsn().0 + 100;
+    harness.receive(
+        user,
+        Submit {
+            session,
+            sequence: 1,
+            ..submit
+        },
+    );
+    harness.tick();
+}
+
+fn query(
+    harness: &mut Harness,
+    user: LinkId,
+    number: Option<u64>,
+    first: u64,
+) -> Option<SubmitRecord> {
+    let range = (TaskId(first), TaskId(u64::MAX));
+    harness.receive(
+        user,
+        QuerySubmit {
+            key: number.map(key),
+            range,
+        },
+    );
+    let Some(Frame::SubmitInfo(info)) = harness.take_frames(user).pop() else {
+        panic!("no reply");
+    };
+    info.record
+}
+
+/// Returns the first task, first row and count of each run.
+fn runs(record: &SubmitRecord) -> Vec<(u64, u64, u64)> {
+    record
+        .runs
+        .iter()
+        .map(|run| (run.first.0, run.row, run.count))
+        .collect()
+}

@@ -1,0 +1,150 @@
+//! What a release can do with tasks. A task goes only to a child that has all that it needs.
+
+use std::fmt;
+use std::ops::BitOr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::task::{Command, InputFile, OutputFile, OutputNeed, TaskBody, Template};
+use crate::{HERE, RelPath, os_text};
+
+/// A set of capabilities. The number of each bit is a part of the wire format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Capabilities(u64);
+
+/// Defines the capabilities: each with its bit, and its name in messages.
+macro_rules! capabilities {
+    ($($name:ident = $bit:literal, $text:literal;)*) => {
+        impl Capabilities {
+            $(#[doc = concat!("Tasks with ", $text, ".")]
+            pub const $name: Capabilities = Capabilities(1 << $bit);)*
+            /// All that this release has.
+            pub const ALL: Capabilities = Capabilities(0 $(| 1 << $bit)*);
+            const NAMED: &[(Capabilities, &str)] = &[$((Capabilities::$name, $text),)*];
+        }
+    };
+}
+
+capabilities! {
+    IN_PLACE = 0, "--in-place";
+    STREAMS = 1, "redirected standard streams";
+    GRACE = 2, "--grace";
+    CHECKPOINT = 3, "--checkpoint";
+    SOFTWARE = 4, "--software";
+    FEATURES = 5, "--feature";
+    ESCAPED_TEXT = 6, "{%}, or text that is not UTF-8";
+    OUTER_PATHS = 7, "files named `.` or `..`";
+    PACING = 8, "--jobs or --delay";
+    DEPENDENCIES = 9, "dependencies on other tasks";
+    DIRECTORY_PATTERNS = 10, "wildcards in directories of outputs";
+    CALL_SETTINGS = 11, "options of programs for calls of functions";
+}
+
+impl Capabilities {
+    /// The empty set.
+    pub const NONE: Capabilities = Capabilities(0);
+    /// Those that only a task's master needs.
+    pub const OF_MASTERS: Capabilities = Capabilities(Self::PACING.0 | Self::DEPENDENCIES.0);
+
+    /// Returns those that `other` lacks.
+    #[must_use]
+    pub const fn without(self, other: Capabilities) -> Capabilities {
+        Capabilities(self.0 & !other.0)
+    }
+
+    /// Returns those that `other` has too.
+    #[must_use]
+    pub const fn within(self, other: Capabilities) -> Capabilities {
+        Capabilities(self.0 & other.0)
+    }
+
+    /// Whether it has all of `other`.
+    pub const fn contains(self, other: Capabilities) -> bool {
+        other.0 & !self.0 == 0
+    }
+
+    /// Returns these if `is_needed`, and otherwise none.
+    const fn when(self, is_needed: bool) -> Capabilities {
+        if is_needed { self } else { Capabilities::NONE }
+    }
+}
+
+impl BitOr for Capabilities {
+    type Output = Capabilities;
+
+    fn bitor(self, other: Capabilities) -> Capabilities {
+        Capabilities(self.0 | other.0)
+    }
+}
+
+impl FromIterator<Capabilities> for Capabilities {
+    fn from_iter<I: IntoIterator<Item = Capabilities>>(sets: I) -> Capabilities {
+        sets.into_iter().fold(Capabilities::NONE, BitOr::bitor)
+    }
+}
+
+impl fmt::Display for Capabilities {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let named = Capabilities::NAMED
+            .iter()
+            .filter(|(one, _)| self.contains(*one));
+        let mut names: Vec<&str> = named.map(|(_, name)| *name).collect();
+        names.extend((!Capabilities::ALL.contains(*self)).then_some("options of a later release"));
+        f.write_str(&names.join("; "))
+    }
+}
+
+impl Template {
+    /// Returns what a release must have to run its tasks correctly.
+    pub fn needs(&self) -> Capabilities {
+        let settings = Capabilities::IN_PLACE.when(self.in_place.is_some())
+            | Capabilities::STREAMS.when(!self.streams.is_empty())
+            | Capabilities::GRACE.when(self.grace.is_some())
+            | Capabilities::CHECKPOINT.when(self.checkpoint)
+            | Capabilities::PACING
+                .when(self.running_max.is_some() || self.start_interval.is_some());
+        let is_call = matches!(self.command, Command::Call(_));
+        let texts = self
+            .environment
+            .iter()
+            .flat_map(|(name, value)| [name, value]);
+        let texts = texts
+            .map(String::as_str)
+            .chain(self.command.argv().map(|it| it.as_str()));
+        settings
+            | Capabilities::CALL_SETTINGS.when(is_call && settings != Capabilities::NONE)
+            | Capabilities::SOFTWARE.when(self.software.is_some())
+            | Capabilities::FEATURES.when(!self.features.is_empty())
+            | texts.map(needs_of_text).collect()
+            | needs_of_files(&self.inputs, &self.outputs)
+            | self.body_needs
+    }
+}
+
+impl TaskBody {
+    /// Returns what a release must have to run it correctly, besides what its template needs.
+    pub fn needs(&self) -> Capabilities {
+        Capabilities::SOFTWARE.when(self.software.is_some())
+            | Capabilities::DEPENDENCIES.when(!self.dependencies.is_empty())
+            | needs_of_text(self.argv.as_str())
+            | needs_of_files(&self.inputs, &self.outputs)
+    }
+}
+
+fn needs_of_text(text: &str) -> Capabilities {
+    Capabilities::ESCAPED_TEXT.when(os_text::has_escapes(text))
+}
+
+fn needs_of_files(inputs: &[InputFile], outputs: &[OutputFile]) -> Capabilities {
+    let of_name = |name: &RelPath| {
+        let is_outer = name.levels_up() > 0 || name.as_str() == HERE;
+        needs_of_text(name.as_str()) | Capabilities::OUTER_PATHS.when(is_outer)
+    };
+    let of_output = |output: &OutputFile| {
+        let (directory, _) = output.name.as_str().rsplit_once('/').unwrap_or_default();
+        let is_pattern = output.need != OutputNeed::Required && directory.contains(['*', '?']);
+        of_name(&output.name) | Capabilities::DIRECTORY_PATTERNS.when(is_pattern)
+    };
+    let inputs = inputs.iter().map(|input| of_name(&input.name));
+    inputs.chain(outputs.iter().map(of_output)).collect()
+}

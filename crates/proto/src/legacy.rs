@@ -1,0 +1,48 @@
+//! The formats of earlier releases, and their conversions to and from the model.
+//!
+//! Wire versions 1 and 8 were released, and the journals of these releases have schemas up to 7.
+//! Each schema only added variants behind those of the one before, so one set of types reads all.
+//! These types are frozen. They share with the model only parts that have kept their bytes, such
+//! as paths, resources and failures; golden files guard those.
+
+pub mod frames;
+pub mod outcome;
+pub mod task;
+
+use crate::Capabilities;
+use crate::wire::VERSIONS;
+
+/// The wire version of the first release.
+pub const FIRST_VERSION: u16 = 1;
+/// The last wire version without tagged fields.
+pub const LAST_VERSION: u16 = 8;
+
+/// Returns the version that is spoken to a peer whose newest is `newest`. Versions 2 to 7 were
+/// never released, and read version 1.
+pub fn spoken_version(newest: u16) -> u16 {
+    if newest < LAST_VERSION {
+        FIRST_VERSION
+    } else {
+        newest.min(VERSIONS.1)
+    }
+}
+
+/// Returns what a peer of this version can do with tasks. Later ones tell it themselves.
+pub fn capabilities_of(version: u16) -> Capabilities {
+    match version {
+        ..LAST_VERSION => Capabilities::NONE,
+        LAST_VERSION => {
+            Capabilities::IN_PLACE
+                | Capabilities::STREAMS
+                | Capabilities::GRACE
+                | Capabilities::CHECKPOINT
+                | Capabilities::SOFTWARE
+                | Capabilities::FEATURES
+                | Capabilities::ESCAPED_TEXT
+                | Capabilities::OUTER_PATHS
+                | Capabilities::PACING
+                | Capabilities::DEPENDENCIES
+        }
+        _ => Capabilities::ALL,
+    }
+}

@@ -1,0 +1,403 @@
+//! Frames as wire versions 1 to 8 have them. Payloads are written as tuples of their fields.
+//!
+//! A peer of version 8 gets the last schema of each kind, one of version 1 the first.
+
+use super::outcome::{self, AttemptReport, Outcome, RESULT_SCHEMA};
+use super::task::{TaskBody, Template};
+use super::{LAST_VERSION, capabilities_of};
+use crate::tagged::{DecodeError, append, read, take};
+use crate::wire::{
+    Assign, Assigned, Cancel, CancelTasks, CancelWaiting, Demand, Explain, ExplainSubject, Frame,
+    FrameKind, Header, Offer, Outcomes, OutputSource, ReadOutput, Reports, Started, StatusReply,
+    Stop, StopTasks, Submit, SubmitRefusal, Submitted, WaitingTasks,
+};
+use crate::{AttemptNo, MasterId, Resources, Span, TaskId, TemplateId};
+
+/// Whether a kind has had this schema.
+pub(crate) fn has_schema(kind: FrameKind, schema: u16) -> bool {
+    (1..=last_schema(kind)).contains(&schema)
+}
+
+fn last_schema(kind: FrameKind) -> u16 {
+    let last = LAST_SCHEMAS.iter().find(|(known, _)| *known == kind);
+    last.map_or(1, |(_, schema)| *schema)
+}
+
+const LAST_SCHEMAS: [(FrameKind, u16); 8] = [
+    (FrameKind::Offer, 7),
+    (FrameKind::Assign, 4),
+    (FrameKind::Reports, RESULT_SCHEMA as u16),
+    (FrameKind::Demand, 6),
+    (FrameKind::Submit, 4),
+    (FrameKind::Outcomes, RESULT_SCHEMA as u16),
+    (FrameKind::StatusReply, 8),
+    (FrameKind::Explain, 2),
+];
+
+/// Returns the schema of a frame whose payload has kept its form.
+pub(crate) fn plain_schema(frame: &Frame) -> u16 {
+    let is_list = matches!(
+        frame,
+        Frame::Explain(Explain {
+            subject: ExplainSubject::Tasks(..)
+        })
+    );
+    if is_list { 2 } else { 1 }
+}
+
+/// Appends the payload that a peer of `version` gets for `frame`. Returns its kind and schema.
+pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (FrameKind, u16) {
+    let is_first = version < LAST_VERSION;
+    let other = substitute(frame).or_else(|| substitute_for_first(frame).filter(|_| is_first));
+    let frame = other.as_ref().unwrap_or(frame);
+    if let Frame::Offer(offer) = frame {
+        append(&(&offer.host, &offer.shapes), bytes);
+        if !is_first {
+            append(&offer.processor_level, bytes);
+        }
+    } else if let Frame::Assign(assign) = frame {
+        encode_assign(assign, is_first, bytes);
+    } else if let Frame::Submit(submit) = frame {
+        let tasks: Vec<TaskBody> = submit
+            .tasks
+            .iter()
+            .map(|it| body_for(it, is_first))
+            .collect();
+        let template = template_for(&submit.template, is_first);
+        append(&(submit.session, submit.sequence, template, tasks), bytes);
+    } else if let Frame::Reports(frame) = frame {
+        encode_reports(frame, is_first, bytes);
+    } else if let Frame::Outcomes(frame) = frame {
+        encode_outcomes(frame, is_first, bytes);
+    } else if let Frame::Demand(demand) = frame {
+        encode_demand(demand, is_first, bytes);
+    } else if let Frame::StatusReply(status) = frame {
+        encode_status(status, is_first, bytes);
+    } else {
+        frame.encode_payload(bytes);
+        return (frame.kind(), plain_schema(frame));
+    }
+    (
+        frame.kind(),
+        if is_first {
+            1
+        } else {
+            last_schema(frame.kind())
+        },
+    )
+}
+
+/// Decodes a payload of an earlier schema, from a peer of `version`.
+pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Frame, DecodeError> {
+    let Header { kind, schema, .. } = header;
+    if kind == FrameKind::Offer {
+        let ((host, shapes), rest) = take(payload)?;
+        let processor_level = read_since(7, schema, rest)?;
+        let capabilities = capabilities_of(version);
+        Ok(Offer {
+            host,
+            shapes,
+            processor_level,
+            capabilities,
+        }
+        .into())
+    } else if kind == FrameKind::Assign {
+        decode_assign(payload)
+    } else if kind == FrameKind::Submit {
+        let (session, sequence, template, tasks): (_, _, Template, Vec<TaskBody>) = read(payload)?;
+        let (template, tasks) = (template.into(), convert(tasks));
+        Ok(Submit {
+            session,
+            sequence,
+            template,
+            tasks,
+            begins: None,
+            rows: Vec::new(),
+        }
+        .into())
+    } else if kind == FrameKind::Reports {
+        let ((master, mut reports), rest): ((_, Vec<AttemptReport>), _) = take(payload)?;
+        let results = reports.iter_mut().filter_map(AttemptReport::result_mut);
+        outcome::read_measurements(schema, rest, results)?;
+        Ok(Reports {
+            master,
+            reports: convert(reports),
+        }
+        .into())
+    } else if kind == FrameKind::Outcomes {
+        let ((mut outcomes, open), rest): ((Vec<Outcome>, _), _) = take(payload)?;
+        let results = outcomes.iter_mut().filter_map(Outcome::result_mut);
+        outcome::read_measurements(schema, rest, results)?;
+        Ok(Outcomes {
+            outcomes: convert(outcomes),
+            open,
+        }
+        .into())
+    } else if kind == FrameKind::Demand {
+        decode_demand(schema, payload)
+    } else if kind == FrameKind::StatusReply {
+        decode_status(schema, payload)
+    } else {
+        let (frame, rest) = Frame::decode_payload(kind, payload)?;
+        read::<()>(rest).map(|()| frame)
+    }
+}
+
+/// Converts each element of a list.
+pub fn convert<A: Into<B>, B>(list: Vec<A>) -> Vec<B> {
+    list.into_iter().map(Into::into).collect()
+}
+
+/// Reads the last bytes of a payload: a value that the schema `since` has added, or nothing.
+fn read_since<'de, T: Default + serde::Deserialize<'de>>(
+    since: u16,
+    schema: u16,
+    rest: &'de [u8],
+) -> Result<T, DecodeError> {
+    if schema >= since {
+        read(rest)
+    } else {
+        read::<()>(rest).map(|()| T::default())
+    }
+}
+
+/// Returns what stands for a frame that version 8 lacks.
+fn substitute(frame: &Frame) -> Option<Frame> {
+    if let Frame::CopyStarted(copy) = frame {
+        return Some(nothing_for_child(copy.master));
+    }
+    let Frame::Submitted(Submitted {
+        sequence,
+        result: Err(refusal),
+    }) = frame
+    else {
+        return None;
+    };
+    let known = match refusal {
+        SubmitRefusal::NoSpace | SubmitRefusal::Leaving | SubmitRefusal::MissingFile => *refusal,
+        SubmitRefusal::TooManyTasks(_)
+        | SubmitRefusal::TooManyBytes(_)
+        | SubmitRefusal::NoNumbers => SubmitRefusal::NoSpace,
+    };
+    Some(
+        Submitted {
+            sequence: *sequence,
+            result: Err(known),
+        }
+        .into(),
+    )
+}
+
+/// Returns what stands for a frame that version 8 has and version 1 lacks.
+#[allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "the kinds of version 8 are frozen"
+)]
+fn substitute_for_first(frame: &Frame) -> Option<Frame> {
+    Some(match frame {
+        Frame::Stop(Stop { master, attempts }) => Cancel {
+            master: *master,
+            attempts: attempts.clone(),
+        }
+        .into(),
+        Frame::CancelWaiting(CancelWaiting { ranges }) | Frame::StopTasks(StopTasks { ranges }) => {
+            CancelTasks {
+                ranges: ranges.clone(),
+            }
+            .into()
+        }
+        Frame::Drains(frame) => nothing_for_child(frame.master),
+        Frame::MasterProcess(frame) => nothing_for_child(frame.master),
+        Frame::Recall(frame) => nothing_for_child(frame.master),
+        // It does nothing at a parent.
+        Frame::TimeLeft(_) | Frame::PoolCapacity(_) | Frame::Pools(_) => Started {
+            master: MasterId(0),
+            attempts: Vec::new(),
+        }
+        .into(),
+        // The foreman answers that it does not have the output.
+        Frame::FindData(find) => Frame::from(ReadOutput {
+            ask: find.ask,
+            master: find.master,
+            task: TaskId(0),
+            source: OutputSource::Stdout,
+            from: 0,
+        }),
+        Frame::Explain(Explain {
+            subject: ExplainSubject::Tasks(first, _),
+        }) => Explain {
+            subject: ExplainSubject::Task(*first),
+        }
+        .into(),
+        _ => return None,
+    })
+}
+
+/// Returns a frame that does nothing at a child.
+fn nothing_for_child(master: MasterId) -> Frame {
+    Cancel {
+        master,
+        attempts: Vec::new(),
+    }
+    .into()
+}
+
+fn template_for(template: &crate::task::Template, is_first: bool) -> Template {
+    let mut old = Template::from(template);
+    if is_first {
+        old.reduce_to_first();
+    }
+    old
+}
+
+fn body_for(body: &crate::task::TaskBody, is_first: bool) -> TaskBody {
+    let mut old = TaskBody::from(body);
+    if is_first {
+        old.reduce_to_first();
+    }
+    old
+}
+
+type AssignedTasks = Vec<(TaskId, AttemptNo, TemplateId, TaskBody)>;
+
+fn encode_assign(assign: &Assign, is_first: bool, bytes: &mut Vec<u8>) {
+    let templates = assign.templates.iter();
+    let templates: Vec<_> = templates
+        .map(|(id, it)| (*id, template_for(it, is_first)))
+        .collect();
+    let task = |it: &Assigned| {
+        (
+            it.task,
+            it.attempt_no,
+            it.template,
+            body_for(&it.body, is_first),
+        )
+    };
+    let tasks: AssignedTasks = assign.tasks.iter().map(task).collect();
+    append(&(assign.master, assign.epoch, templates, tasks), bytes);
+}
+
+fn decode_assign(payload: &[u8]) -> Result<Frame, DecodeError> {
+    let (master, epoch, templates, tasks): (_, _, Vec<(TemplateId, Template)>, AssignedTasks) =
+        read(payload)?;
+    let templates = templates
+        .into_iter()
+        .map(|(id, old)| (id, old.into()))
+        .collect();
+    let tasks = tasks
+        .into_iter()
+        .map(|(task, attempt_no, template, body)| Assigned {
+            task,
+            attempt_no,
+            template,
+            body: body.into(),
+        });
+    Ok(Assign {
+        master,
+        epoch,
+        templates,
+        tasks: tasks.collect(),
+    }
+    .into())
+}
+
+fn encode_reports(frame: &Reports, is_first: bool, bytes: &mut Vec<u8>) {
+    let mut reports: Vec<AttemptReport> = frame.reports.iter().map(Into::into).collect();
+    if is_first {
+        reports.iter_mut().for_each(AttemptReport::reduce_to_first);
+    }
+    append(&(frame.master, &reports), bytes);
+    if !is_first {
+        outcome::append_measurements(
+            reports.iter_mut().filter_map(AttemptReport::result_mut),
+            bytes,
+        );
+    }
+}
+
+fn encode_outcomes(frame: &Outcomes, is_first: bool, bytes: &mut Vec<u8>) {
+    let mut outcomes: Vec<Outcome> = frame.outcomes.iter().map(Into::into).collect();
+    if is_first {
+        outcomes.iter_mut().for_each(Outcome::reduce_to_first);
+    }
+    append(&(&outcomes, frame.open), bytes);
+    if !is_first {
+        outcome::append_measurements(outcomes.iter_mut().filter_map(Outcome::result_mut), bytes);
+    }
+}
+
+fn encode_demand(demand: &Demand, is_first: bool, bytes: &mut Vec<u8>) {
+    let tasks = demand.tasks.iter();
+    let (tasks, features): (Vec<_>, Vec<_>) = tasks
+        .map(|it| ((it.resources, it.span, it.count), &it.features))
+        .unzip();
+    append(&tasks, bytes);
+    if !is_first {
+        append(&(&demand.drained, features), bytes);
+    }
+}
+
+fn decode_demand(schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
+    let (tasks, rest): (Vec<(Resources, Span, u64)>, _) = take(payload)?;
+    let (drained, rest) = if schema >= 4 {
+        take(rest)?
+    } else {
+        (Vec::new(), rest)
+    };
+    let features: Vec<String> = read_since(6, schema, rest)?;
+    if schema >= 6 && features.len() != tasks.len() {
+        return Err(DecodeError::Malformed);
+    }
+    let mut features = features.into_iter();
+    let tasks = tasks
+        .into_iter()
+        .map(|(resources, span, count)| WaitingTasks {
+            resources,
+            span,
+            count,
+            features: features.next().unwrap_or_default(),
+        });
+    Ok(Demand {
+        tasks: tasks.collect(),
+        drained,
+    }
+    .into())
+}
+
+fn encode_status(status: &StatusReply, is_first: bool, bytes: &mut Vec<u8>) {
+    append(
+        &(status.epoch, status.rss_bytes, status.tasks, &status.losses),
+        bytes,
+    );
+    append(
+        &(&status.links, &status.notes, &status.cache, &status.sites),
+        bytes,
+    );
+    if !is_first {
+        append(&(status.failed, status.master, &status.pools), bytes);
+    }
+}
+
+fn decode_status(schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
+    let ((epoch, rss_bytes, tasks, losses, links, notes, cache, sites), rest) = take(payload)?;
+    let ((failed, master), rest) = if schema >= 3 {
+        take(rest)?
+    } else {
+        (Default::default(), rest)
+    };
+    let pools = read_since(8, schema, rest)?;
+    Ok(StatusReply {
+        epoch,
+        rss_bytes,
+        tasks,
+        losses,
+        links,
+        notes,
+        cache,
+        sites,
+        failed,
+        master,
+        pools,
+    }
+    .into())
+}

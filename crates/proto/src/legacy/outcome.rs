@@ -1,0 +1,329 @@
+//! Results as wire versions 1 to 8 and their journals have them.
+//!
+//! From schema 7 on, a list of further measurements follows a payload, with one for each result.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::outcome::{
+    self as model, CapturedStream, Failure, Loss, Resource, ResourceUsage, ReturnedFile,
+};
+use crate::tagged::{self, DecodeError};
+use crate::task::OutputLocation;
+use crate::{AttemptNo, RelPath, Span, TaskId};
+
+/// The last schema of payloads with results.
+pub const RESULT_SCHEMA: u8 = 7;
+
+/// The earlier form of [`model::RunResult`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct RunResult {
+    result: Result<(), Failure>,
+    worker: String,
+    wall: Span,
+    cpu: Span,
+    rss_bytes_max: u64,
+    stdout: CapturedStream,
+    stderr: CapturedStream,
+    outputs: Vec<ReturnedFile>,
+    #[serde(skip)]
+    more: MoreMeasured,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct MoreMeasured {
+    read_bytes: u64,
+    written_bytes: u64,
+    disk_bytes: u64,
+    processor_level: u8,
+}
+
+/// The measurements that exports of journals have.
+#[derive(Debug, Serialize)]
+pub(crate) struct Measured {
+    wall: Span,
+    cpu: Span,
+    rss_bytes_max: u64,
+}
+
+impl From<&ResourceUsage> for Measured {
+    fn from(
+        &ResourceUsage {
+            wall,
+            cpu,
+            rss_bytes_max,
+            ..
+        }: &ResourceUsage,
+    ) -> Measured {
+        Measured {
+            wall,
+            cpu,
+            rss_bytes_max,
+        }
+    }
+}
+
+/// The earlier form of [`model::AttemptReport`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct AttemptReport {
+    task: TaskId,
+    attempt_no: AttemptNo,
+    end: AttemptEnd,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum AttemptEnd {
+    Ran(Box<RunResult>),
+    Lost(Loss),
+}
+
+/// The earlier form of [`model::Outcome`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Outcome {
+    task: TaskId,
+    kind: OutcomeKind,
+    attempts: u32,
+    site: Arc<str>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum OutcomeKind {
+    Ran(AttemptNo, Box<RunResult>),
+    GivenUp(Failure),
+    Cancelled,
+}
+
+/// Reads the bytes that follow a payload of `schema` into its `results`.
+///
+/// # Errors
+/// They are not what that schema has there.
+pub fn read_measurements<'a>(
+    schema: u16,
+    rest: &[u8],
+    results: impl Iterator<Item = &'a mut RunResult>,
+) -> Result<(), DecodeError> {
+    if schema < RESULT_SCHEMA.into() {
+        return tagged::read(rest);
+    }
+    let mut list = tagged::read::<Vec<MoreMeasured>>(rest)?.into_iter();
+    for result in results {
+        result.more = list.next().ok_or(DecodeError::Malformed)?;
+    }
+    list.next().map_or(Ok(()), |_| Err(DecodeError::Malformed))
+}
+
+/// Appends the bytes that follow a payload of [`RESULT_SCHEMA`] with these `results`.
+pub(super) fn append_measurements<'a>(
+    results: impl Iterator<Item = &'a mut RunResult>,
+    bytes: &mut Vec<u8>,
+) {
+    let list: Vec<MoreMeasured> = results.map(|result| result.more).collect();
+    tagged::append(&list, bytes);
+}
+
+impl RunResult {
+    fn reduce_to_first(&mut self) {
+        if let Err(failure) = &mut self.result {
+            reduce_failure(failure);
+        }
+        self.outputs.retain(|output| output.location.is_kept());
+        for output in &mut self.outputs {
+            if output.location != OutputLocation::Site {
+                output.location = OutputLocation::Master;
+            }
+        }
+    }
+}
+
+impl AttemptReport {
+    pub(super) fn result_mut(&mut self) -> Option<&mut RunResult> {
+        match &mut self.end {
+            AttemptEnd::Ran(ran) => Some(ran),
+            AttemptEnd::Lost(_) => None,
+        }
+    }
+
+    /// Replaces what wire version 1 cannot read by the nearest that it can.
+    pub(super) fn reduce_to_first(&mut self) {
+        match &mut self.end {
+            AttemptEnd::Ran(ran) => ran.reduce_to_first(),
+            AttemptEnd::Lost(loss) => {
+                *loss = match *loss {
+                    Loss::NotServed => Loss::NotStaged,
+                    Loss::DiskFull => Loss::NoSpace,
+                    Loss::HostFault => Loss::WorkerFault,
+                    known @ (Loss::Evicted
+                    | Loss::LinkLost
+                    | Loss::Forgotten
+                    | Loss::FastAbort
+                    | Loss::WorkerFault
+                    | Loss::NoSpace
+                    | Loss::NotStaged) => known,
+                }
+            }
+        }
+    }
+}
+
+impl Outcome {
+    /// Returns its result, if it has one.
+    pub fn result_mut(&mut self) -> Option<&mut RunResult> {
+        match &mut self.kind {
+            OutcomeKind::Ran(_, ran) => Some(ran),
+            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
+        }
+    }
+
+    /// Replaces what wire version 1 cannot read by the nearest that it can.
+    pub(super) fn reduce_to_first(&mut self) {
+        match &mut self.kind {
+            OutcomeKind::Ran(_, ran) if ran.result == Err(Failure::Cancelled) => {
+                self.kind = OutcomeKind::Cancelled;
+            }
+            OutcomeKind::Ran(_, ran) => ran.reduce_to_first(),
+            OutcomeKind::GivenUp(failure) => reduce_failure(failure),
+            OutcomeKind::Cancelled => {}
+        }
+    }
+}
+
+fn reduce_failure(failure: &mut Failure) {
+    *failure = match &*failure {
+        Failure::Exhausted {
+            resource: Resource::Memory | Resource::Processes,
+            ..
+        } => Failure::Signal(SIGKILL),
+        Failure::OutputUnchanged(name) => Failure::OutputMissing(name.clone()),
+        Failure::NoInterpreter(_) => Failure::NotFound,
+        Failure::Cancelled => Failure::Signal(SIGTERM),
+        // Such a client shows it as "input (of t3, which it needs) is missing".
+        Failure::Dependency(task) => RelPath::new(&format!("(of {task}, which it needs)"))
+            .map_or(Failure::LostTooOften, Failure::InputMissing),
+        Failure::Exit(_)
+        | Failure::Signal(_)
+        | Failure::TimeLimit
+        | Failure::NotFound
+        | Failure::NotExecutable
+        | Failure::CannotStart(_)
+        | Failure::InputMissing(_)
+        | Failure::OutputMissing(_)
+        | Failure::TooMuchOutput
+        | Failure::LostTooOften
+        | Failure::Exhausted {
+            resource: Resource::Disk | Resource::Files,
+            ..
+        }
+        | Failure::BadArchive { .. } => return,
+    };
+}
+
+impl From<&model::RunResult> for Box<RunResult> {
+    fn from(ran: &model::RunResult) -> Box<RunResult> {
+        let used = ran.measured;
+        Box::new(RunResult {
+            result: ran.result.clone(),
+            worker: ran.worker.clone(),
+            wall: used.wall,
+            cpu: used.cpu,
+            rss_bytes_max: used.rss_bytes_max,
+            stdout: ran.stdout.clone(),
+            stderr: ran.stderr.clone(),
+            outputs: ran.outputs.clone(),
+            more: MoreMeasured {
+                read_bytes: used.read_bytes,
+                written_bytes: used.written_bytes,
+                disk_bytes: used.disk_bytes,
+                processor_level: used.processor_level,
+            },
+        })
+    }
+}
+
+impl From<RunResult> for Arc<model::RunResult> {
+    fn from(old: RunResult) -> Arc<model::RunResult> {
+        Arc::new(model::RunResult {
+            result: old.result,
+            worker: old.worker,
+            measured: ResourceUsage {
+                wall: old.wall,
+                cpu: old.cpu,
+                rss_bytes_max: old.rss_bytes_max,
+                read_bytes: old.more.read_bytes,
+                written_bytes: old.more.written_bytes,
+                disk_bytes: old.more.disk_bytes,
+                processor_level: old.more.processor_level,
+            },
+            stdout: old.stdout,
+            stderr: old.stderr,
+            outputs: old.outputs,
+        })
+    }
+}
+
+impl From<&model::AttemptReport> for AttemptReport {
+    fn from(report: &model::AttemptReport) -> AttemptReport {
+        AttemptReport {
+            task: report.task,
+            attempt_no: report.attempt_no,
+            end: match &report.end {
+                model::AttemptEnd::Ran(ran) => AttemptEnd::Ran((&**ran).into()),
+                model::AttemptEnd::Lost(loss) => AttemptEnd::Lost(*loss),
+            },
+        }
+    }
+}
+
+impl From<AttemptReport> for model::AttemptReport {
+    fn from(old: AttemptReport) -> model::AttemptReport {
+        model::AttemptReport {
+            task: old.task,
+            attempt_no: old.attempt_no,
+            end: match old.end {
+                AttemptEnd::Ran(ran) => model::AttemptEnd::Ran((*ran).into()),
+                AttemptEnd::Lost(loss) => model::AttemptEnd::Lost(loss),
+            },
+        }
+    }
+}
+
+impl From<&model::Outcome> for Outcome {
+    fn from(outcome: &model::Outcome) -> Outcome {
+        Outcome {
+            task: outcome.task,
+            kind: match &outcome.kind {
+                model::OutcomeKind::Ran { attempt_no, ran } => {
+                    OutcomeKind::Ran(*attempt_no, (&**ran).into())
+                }
+                model::OutcomeKind::GivenUp(failure) => OutcomeKind::GivenUp(failure.clone()),
+                model::OutcomeKind::Cancelled => OutcomeKind::Cancelled,
+            },
+            attempts: outcome.attempts,
+            site: Arc::clone(&outcome.site),
+        }
+    }
+}
+
+impl From<Outcome> for model::Outcome {
+    fn from(old: Outcome) -> model::Outcome {
+        model::Outcome {
+            task: old.task,
+            kind: match old.kind {
+                OutcomeKind::Ran(attempt_no, ran) => model::OutcomeKind::Ran {
+                    attempt_no,
+                    ran: (*ran).into(),
+                },
+                OutcomeKind::GivenUp(failure) => model::OutcomeKind::GivenUp(failure),
+                OutcomeKind::Cancelled => model::OutcomeKind::Cancelled,
+            },
+            attempts: old.attempts,
+            site: old.site,
+            output_dir: None,
+        }
+    }
+}
+
+/// What the system ends a process with that takes too much.
+const SIGKILL: i32 = 9;
+/// The signal by which programs are told to exit.
+const SIGTERM: i32 = 15;

@@ -1,0 +1,327 @@
+//! Tasks as wire versions 1 to 8 and their journals have them.
+//!
+//! There, six settings are environment variables, dependencies and software are inputs, and the
+//! other settings are parts of the command.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::allocation::AllocationMode;
+use crate::task::{
+    self as model, Argv, BATCH_JOB_BYTES_MAX, FileAttributes, FileRef, GRACE_DEFAULT, InPlace,
+    OutputFile, OutputNeed, Policy, variables,
+};
+use crate::{Digest, RelPath, Resources, Span, TaskId};
+
+/// The earlier form of [`model::Template`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Template {
+    command: Command,
+    environment: Vec<(String, String)>,
+    inputs: Vec<InputFile>,
+    outputs: Vec<OutputFile>,
+    resources: Resources,
+    policy: Policy,
+    category: String,
+}
+
+/// The earlier form of [`model::TaskBody`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TaskBody {
+    words: Argv,
+    inputs: Vec<InputFile>,
+    outputs: Vec<OutputFile>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Command {
+    Exec(Argv),
+    Noop,
+    Call(Argv),
+    Program(ProgramSettings),
+    Extended {
+        settings: ProgramSettings,
+        options: Vec<ProgramOption>,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct ProgramSettings {
+    argv: Argv,
+    grace: Span,
+    streams: Vec<String>,
+    in_place: Option<InPlace>,
+    running_max: Option<u32>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum ProgramOption {
+    StartInterval(Span),
+    Checkpoint,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct InputFile {
+    name: RelPath,
+    file: FileRef,
+    form: InputKind,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum InputKind {
+    Data,
+    Program,
+    Archive,
+    File(FileAttributes),
+    Software,
+    After {
+        first: TaskId,
+        last: TaskId,
+        kind: DependencyKind,
+    },
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum DependencyKind {
+    Succeeded,
+    Failed,
+    Ended,
+    Output,
+}
+
+impl Template {
+    /// Replaces what wire version 1 cannot read. Tasks for which that matters are not sent there.
+    pub(super) fn reduce_to_first(&mut self) {
+        if let Command::Program(settings) | Command::Extended { settings, .. } = &self.command {
+            self.command = Command::Exec(settings.argv.clone());
+        }
+        reduce_files(&mut self.inputs, &mut self.outputs);
+    }
+}
+
+impl TaskBody {
+    /// Replaces what wire version 1 cannot read.
+    pub(super) fn reduce_to_first(&mut self) {
+        reduce_files(&mut self.inputs, &mut self.outputs);
+    }
+}
+
+fn reduce_files(inputs: &mut [InputFile], outputs: &mut [OutputFile]) {
+    for input in inputs {
+        input.form = match input.form {
+            InputKind::File(attributes) if attributes.is_executable() => InputKind::Program,
+            InputKind::File(_) | InputKind::Software | InputKind::After { .. } => InputKind::Data,
+            form @ (InputKind::Data | InputKind::Program | InputKind::Archive) => form,
+        };
+    }
+    for output in outputs
+        .iter_mut()
+        .filter(|it| it.need == OutputNeed::Present)
+    {
+        output.need = OutputNeed::Required;
+    }
+}
+
+impl From<&model::Template> for Template {
+    fn from(template: &model::Template) -> Template {
+        Template {
+            command: match &template.command {
+                model::Command::Exec(argv) => program_of(argv.clone(), template),
+                model::Command::Noop => Command::Noop,
+                model::Command::Call(argv) => Command::Call(argv.clone()),
+            },
+            environment: template.variables(),
+            inputs: inputs_of(&template.inputs, template.software.as_deref()),
+            outputs: template.outputs.clone(),
+            resources: template.resources,
+            policy: template.policy.clone(),
+            category: template.category.clone(),
+        }
+    }
+}
+
+/// Returns the first variant that holds the settings of a program.
+fn program_of(argv: Argv, template: &model::Template) -> Command {
+    let is_plain = template.grace.is_none()
+        && template.streams.is_empty()
+        && template.in_place.is_none()
+        && template.running_max.is_none();
+    let interval = template.start_interval.map(ProgramOption::StartInterval);
+    let checkpoint = template.checkpoint.then_some(ProgramOption::Checkpoint);
+    let options: Vec<ProgramOption> = interval.into_iter().chain(checkpoint).collect();
+    let settings = ProgramSettings {
+        argv,
+        grace: template.grace_time(),
+        streams: template.streams.clone(),
+        in_place: template.in_place.clone(),
+        running_max: template.running_max,
+    };
+    match (options.is_empty(), is_plain) {
+        (false, _) => Command::Extended { settings, options },
+        (true, false) => Command::Program(settings),
+        (true, true) => Command::Exec(settings.argv),
+    }
+}
+
+impl From<Template> for Arc<model::Template> {
+    fn from(old: Template) -> Arc<model::Template> {
+        let files = body_of(old.inputs);
+        let mut template = model::Template {
+            inputs: files.inputs.into(),
+            software: files.software,
+            outputs: old.outputs,
+            resources: old.resources,
+            policy: old.policy,
+            category: old.category,
+            ..model::Template::default()
+        };
+        set_command(&mut template, old.command);
+        for (name, value) in old.environment {
+            set_variable(&mut template, name, value);
+        }
+        Arc::new(template)
+    }
+}
+
+fn set_command(template: &mut model::Template, command: Command) {
+    let (settings, options) = match command {
+        Command::Exec(argv) => return template.command = model::Command::Exec(argv),
+        Command::Noop => return template.command = model::Command::Noop,
+        Command::Call(argv) => return template.command = model::Command::Call(argv),
+        Command::Program(settings) => (settings, Vec::new()),
+        Command::Extended { settings, options } => (settings, options),
+    };
+    template.command = model::Command::Exec(settings.argv);
+    template.grace = Some(settings.grace).filter(|grace| *grace != GRACE_DEFAULT);
+    template.streams = settings.streams;
+    template.in_place = settings.in_place;
+    template.running_max = settings.running_max;
+    for option in options {
+        match option {
+            ProgramOption::StartInterval(interval) => template.start_interval = Some(interval),
+            ProgramOption::Checkpoint => template.checkpoint = true,
+        }
+    }
+}
+
+/// Sets the setting that a variable stands for, or else adds it to the environment.
+fn set_variable(template: &mut model::Template, name: String, value: String) {
+    match name.as_str() {
+        variables::SUBMITTER => template.submitter = Some(value),
+        variables::SPECULATION => template.speculation = true,
+        variables::ALLOCATION => {
+            template.allocation = AllocationMode::named(&value).unwrap_or_default()
+        }
+        variables::FEATURES => {
+            template.features = value.split_ascii_whitespace().map(str::to_owned).collect();
+        }
+        variables::KEEP_FAILED => {
+            let seconds = value.parse::<u64>().ok();
+            template.keep_failed = seconds.map(|seconds| Span(seconds.saturating_mul(1_000_000)));
+        }
+        // Other tasks have only inherited it from a job.
+        variables::BATCH_JOB if template.checkpoint && value.len() <= BATCH_JOB_BYTES_MAX => {
+            template.batch_job = Some(value);
+        }
+        _ => template.environment.push((name, value)),
+    }
+}
+
+impl From<&model::TaskBody> for TaskBody {
+    fn from(body: &model::TaskBody) -> TaskBody {
+        let mut inputs = inputs_of(&body.inputs, body.software.as_deref());
+        inputs.extend(
+            body.dependencies
+                .iter()
+                .enumerate()
+                .map(input_of_dependency),
+        );
+        TaskBody {
+            words: body.argv.clone(),
+            inputs,
+            outputs: body.outputs.to_vec(),
+        }
+    }
+}
+
+impl From<TaskBody> for model::TaskBody {
+    fn from(old: TaskBody) -> model::TaskBody {
+        model::TaskBody {
+            argv: old.words,
+            outputs: old.outputs.into(),
+            ..body_of(old.inputs)
+        }
+    }
+}
+
+fn inputs_of(inputs: &[model::InputFile], software: Option<&model::InputFile>) -> Vec<InputFile> {
+    let input = |input: &model::InputFile, form| InputFile {
+        name: input.name.clone(),
+        file: input.file,
+        form,
+    };
+    let form_of = |kind| match kind {
+        model::InputKind::Data => InputKind::Data,
+        model::InputKind::Program => InputKind::Program,
+        model::InputKind::Archive => InputKind::Archive,
+        model::InputKind::File(attributes) => InputKind::File(attributes),
+    };
+    let inputs = inputs.iter().map(|it| input(it, form_of(it.kind)));
+    inputs
+        .chain(software.map(|it| input(it, InputKind::Software)))
+        .collect()
+}
+
+fn input_of_dependency((place, dependency): (usize, &model::Dependency)) -> InputFile {
+    let kind = match dependency.kind {
+        model::DependencyKind::Succeeded => DependencyKind::Succeeded,
+        model::DependencyKind::Failed => DependencyKind::Failed,
+        model::DependencyKind::Ended => DependencyKind::Ended,
+        model::DependencyKind::Output(_) => DependencyKind::Output,
+    };
+    let numbered = || RelPath::new(&format!(".after-{place}")).expect("a plain word is a path");
+    let (first, last) = (dependency.first, dependency.last);
+    InputFile {
+        name: dependency.output().cloned().unwrap_or_else(numbered),
+        file: FileRef {
+            digest: Digest([0; 32]),
+            bytes: 0,
+        },
+        form: InputKind::After { first, last, kind },
+    }
+}
+
+/// Sorts inputs into files, software and dependencies.
+fn body_of(inputs: Vec<InputFile>) -> model::TaskBody {
+    let mut body = model::TaskBody::default();
+    let mut files = Vec::with_capacity(inputs.len());
+    for InputFile { name, file, form } in inputs {
+        let kind = match form {
+            InputKind::Data => model::InputKind::Data,
+            InputKind::Program => model::InputKind::Program,
+            InputKind::Archive => model::InputKind::Archive,
+            InputKind::File(attributes) => model::InputKind::File(attributes),
+            InputKind::Software if body.software.is_none() => {
+                let kind = model::InputKind::Data;
+                body.software = Some(Box::new(model::InputFile { name, file, kind }));
+                continue;
+            }
+            InputKind::Software => model::InputKind::Data,
+            InputKind::After { first, last, kind } => {
+                let kind = match kind {
+                    DependencyKind::Succeeded => model::DependencyKind::Succeeded,
+                    DependencyKind::Failed => model::DependencyKind::Failed,
+                    DependencyKind::Ended => model::DependencyKind::Ended,
+                    DependencyKind::Output => model::DependencyKind::Output(name),
+                };
+                body.dependencies
+                    .push(model::Dependency { first, last, kind });
+                continue;
+            }
+        };
+        files.push(model::InputFile { name, file, kind });
+    }
+    body.inputs = files.into();
+    body
+}

@@ -1,0 +1,86 @@
+//! Submits: the tasks that one person has submitted together, and where their results go.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::TaskId;
+use crate::task_set::TaskRange;
+
+/// Names a submit among those of one person. The client chooses it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SubmitKey(pub [u8; 16]);
+
+/// Proves to a computer that it has written some bytes itself. A master cannot make one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Signature(pub [u8; 16]);
+
+/// The directory that receives the outputs of a task. Its texts are [`crate::os_text`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutputDir {
+    /// The absolute working directory of the submit.
+    pub base: String,
+    /// The directory as it was given: absolute, or relative to `base`.
+    pub path: String,
+    /// The submitting computer's signature of both. Only that computer uses an absolute path.
+    pub signature: Signature,
+}
+
+impl OutputDir {
+    /// An upper bound of its bytes on the wire.
+    pub fn weight(&self) -> usize {
+        self.base.len() + self.path.len() + 48
+    }
+}
+
+/// The rows of an ensemble that the next tasks of a frame are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rows {
+    /// The first row, counted from 0.
+    pub row: u64,
+    /// Their number; at least one.
+    pub count: u32,
+    /// The client's digest of these tasks, by which it recognises them later; or 0.
+    pub digest: u64,
+}
+
+/// Consecutive tasks of a submit that are consecutive rows of its ensemble.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowRun {
+    /// The first task.
+    pub first: TaskId,
+    /// Its row, counted from 0.
+    pub row: u64,
+    /// The number of tasks; at least one.
+    pub count: u64,
+    /// As [`Rows::digest`]. Runs with one are not joined.
+    pub digest: u64,
+}
+
+impl RowRun {
+    /// Returns its first and last task.
+    pub fn range(&self) -> TaskRange {
+        (
+            self.first,
+            TaskId(self.first.0.saturating_add(self.count.saturating_sub(1))),
+        )
+    }
+
+    /// Returns the row of a task, if it is one of these.
+    pub fn row_of(&self, task: TaskId) -> Option<u64> {
+        let place = task
+            .0
+            .checked_sub(self.first.0)
+            .filter(|at| *at < self.count)?;
+        self.row.checked_add(place)
+    }
+
+    /// Appends the tasks of `next` if they continue these. Returns whether they do.
+    pub fn join(&mut self, next: RowRun) -> bool {
+        let continues = (self.digest, next.digest) == (0, 0)
+            && self.first.0.checked_add(self.count) == Some(next.first.0)
+            && self.row.checked_add(self.count) == Some(next.row);
+        if continues {
+            self.count += next.count;
+        }
+        continues
+    }
+}

@@ -1,0 +1,317 @@
+//! Tagged fields: how a type of the wire or of a journal gains a field without a new version.
+//!
+//! Such a type is its fixed fields in postcard, then a list of `(name, is_required, bytes)`. The
+//! list has only the fields that differ from their default. A reader skips a field that it does not
+//! know, unless it is required: then it refuses the value, and names the field.
+
+use std::cell::Cell;
+
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::limits::NAME_BYTES_MAX;
+use crate::wire::bounded_decoder;
+
+/// Implements `Serialize` and `Deserialize` for a struct. Each of its fields must be listed.
+///
+/// `fixed` fields are frozen with a release. A new field is `required` if a reader that dropped it
+/// would give a wrong result, and otherwise `ignorable`. Its name in Rust is its name in the format.
+///
+/// JSON has the fields by name. With `json`, the fields of that type stand for the fixed ones.
+#[macro_export]
+macro_rules! tagged_fields {
+    ($name:ident {
+        fixed: [$($fixed:ident $(as $fixed_name:literal)?),* $(,)?],
+        required: [$($required:ident),* $(,)?],
+        ignorable: [$($ignorable:ident),* $(,)?],
+        $(json: $json:ty,)?
+    }) => {
+        #[allow(unused_imports, unused_mut, clippy::match_single_binding, reason = "some types have no tagged field yet")]
+        const _: () = {
+            use serde::de::{Error as _, SeqAccess, Visitor};
+            use serde::ser::{SerializeMap, SerializeTuple};
+            use $crate::tagged::{FieldRef, Fields, is_default};
+
+            const LENGTH: usize = [$(stringify!($fixed),)* "tagged"].len();
+
+            /// The fields of a value by name, in JSON.
+            struct Named<'a> {
+                value: &'a $name,
+                has_fixed: bool,
+            }
+
+            impl serde::Serialize for Named<'_> {
+                fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                    let $name { $($fixed,)* $($required,)* $($ignorable,)* } = self.value;
+                    let mut map = serializer.serialize_map(None)?;
+                    if self.has_fixed {
+                        $(map.serialize_entry([$($fixed_name,)? stringify!($fixed)][0], $fixed)?;)*
+                    }
+                    $(if !is_default($required) {
+                        map.serialize_entry(stringify!($required), $required)?;
+                    })*
+                    $(if !is_default($ignorable) {
+                        map.serialize_entry(stringify!($ignorable), $ignorable)?;
+                    })*
+                    map.end()
+                }
+            }
+
+            impl serde::Serialize for $name {
+                fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                    $(if serializer.is_human_readable() {
+                        let tagged = Named { value: self, has_fixed: false };
+                        let both = $crate::tagged::Merged(<$json>::from(self), tagged);
+                        return both.serialize(serializer);
+                    })?
+                    if serializer.is_human_readable() {
+                        return Named { value: self, has_fixed: true }.serialize(serializer);
+                    }
+                    let $name { $($fixed,)* $($required,)* $($ignorable,)* } = self;
+                    let fields = Fields::default()
+                        $(.with(stringify!($required), true, $required))*
+                        $(.with(stringify!($ignorable), false, $ignorable))*;
+                    let mut tuple = serializer.serialize_tuple(LENGTH)?;
+                    $(tuple.serialize_element($fixed)?;)*
+                    tuple.serialize_element(&fields)?;
+                    tuple.end()
+                }
+            }
+
+            struct Reader;
+
+            impl<'de> Visitor<'de> for Reader {
+                type Value = $name;
+
+                fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                    f.write_str(stringify!($name))
+                }
+
+                fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<$name, A::Error> {
+                    let cut = || A::Error::invalid_length(0, &self);
+                    let mut value = $name {
+                        $($fixed: parts.next_element()?.ok_or_else(cut)?,)*
+                        $($required: Default::default(),)*
+                        $($ignorable: Default::default(),)*
+                    };
+                    let fields: Vec<FieldRef<'de>> = parts.next_element()?.ok_or_else(cut)?;
+                    for field in fields {
+                        match field.name {
+                            $(stringify!($required) => value.$required = field.read::<_, A::Error>()?,)*
+                            $(stringify!($ignorable) => value.$ignorable = field.read::<_, A::Error>()?,)*
+                            _ => field.skip::<A::Error>()?,
+                        }
+                    }
+                    Ok(value)
+                }
+            }
+
+            impl<'de> serde::Deserialize<'de> for $name {
+                fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                    deserializer.deserialize_tuple(LENGTH, Reader)
+                }
+            }
+        };
+    };
+}
+
+/// The reason why bytes are not a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DecodeError {
+    /// They do not decode.
+    Malformed,
+    /// They have a required field of this name, which this release does not know.
+    UnknownField(String),
+}
+
+/// Decodes a value from the start of untrusted bytes. Returns it and the bytes behind it.
+///
+/// # Errors
+/// See [`DecodeError`].
+pub fn take<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<(T, &'de [u8]), DecodeError> {
+    match bounded_decoder::take(bytes) {
+        Ok((value, left)) => Ok((value, &bytes[bytes.len() - left..])),
+        Err(_) => Err(REFUSED
+            .take()
+            .map_or(DecodeError::Malformed, DecodeError::UnknownField)),
+    }
+}
+
+/// Decodes a value that ends with the bytes.
+///
+/// # Errors
+/// See [`DecodeError`].
+pub fn read<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, DecodeError> {
+    match take(bytes)? {
+        (value, []) => Ok(value),
+        (_, _) => Err(DecodeError::Malformed),
+    }
+}
+
+/// Appends a value to `bytes`.
+///
+/// # Panics
+/// If it cannot be serialized, which plain data always can.
+pub fn append<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) {
+    let appended = postcard::to_extend(value, std::mem::take(bytes));
+    *bytes = appended.expect("plain data always serializes");
+}
+
+/// The tagged fields behind a type that has none in this release.
+#[derive(Debug)]
+pub struct NoFields {}
+
+tagged_fields!(NoFields {
+    fixed: [],
+    required: [],
+    ignorable: [],
+});
+
+/// The tagged fields of a value that is written.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Fields(Vec<(&'static str, bool, Vec<u8>)>);
+
+impl Fields {
+    #[must_use]
+    #[inline]
+    pub fn with<T: Default + PartialEq + Serialize>(
+        mut self,
+        name: &'static str,
+        is_required: bool,
+        value: &T,
+    ) -> Fields {
+        if !is_default(value) {
+            let mut bytes = Vec::new();
+            append(value, &mut bytes);
+            self.0.push((name, is_required, bytes));
+        }
+        self
+    }
+}
+
+impl Serialize for Fields {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.0.serialize(serializer)
+    }
+}
+
+/// A tagged field of a value that is read.
+#[doc(hidden)]
+#[derive(Debug, Deserialize)]
+pub struct FieldRef<'a> {
+    pub name: &'a str,
+    is_required: bool,
+    bytes: &'a [u8],
+}
+
+impl<'de> FieldRef<'de> {
+    pub fn read<T: Deserialize<'de>, E: serde::de::Error>(&self) -> Result<T, E> {
+        match bounded_decoder::take(self.bytes) {
+            Ok((value, 0)) => Ok(value),
+            Ok(_) | Err(_) => Err(E::custom("a malformed field")),
+        }
+    }
+
+    pub fn skip<E: serde::de::Error>(&self) -> Result<(), E> {
+        if !self.is_required {
+            return Ok(());
+        }
+        let name = self.name.escape_debug().take(NAME_BYTES_MAX);
+        REFUSED.set(Some(name.collect()));
+        Err(E::custom("an unknown field"))
+    }
+}
+
+/// The fields of two values as one object of JSON.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Merged<A, B>(pub A, pub B);
+
+impl<A: Serialize, B: Serialize> Serialize for Merged<A, B> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct Both<A, B> {
+            #[serde(flatten)]
+            one: A,
+            #[serde(flatten)]
+            other: B,
+        }
+        Both {
+            one: &self.0,
+            other: &self.1,
+        }
+        .serialize(serializer)
+    }
+}
+
+#[doc(hidden)]
+#[inline]
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+thread_local! {
+    /// The field that has just ended a decoding. Errors of postcard carry no text.
+    static REFUSED: Cell<Option<String>> = const { Cell::new(None) };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, Default, PartialEq)]
+    struct Today {
+        number: u32,
+    }
+    tagged_fields!(Today {
+        fixed: [number],
+        required: [],
+        ignorable: [],
+    });
+
+    #[derive(Debug, Default, PartialEq)]
+    struct Later {
+        number: u32,
+        nodes: Option<u32>,
+        comment: String,
+    }
+    tagged_fields!(Later {
+        fixed: [number],
+        required: [nodes],
+        ignorable: [comment],
+    });
+
+    fn bytes_of(value: &impl Serialize) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        append(value, &mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn a_reader_skips_an_ignorable_field_and_names_a_required_one() {
+        let mut later = Later {
+            number: 7,
+            nodes: None,
+            comment: "new".to_owned(),
+        };
+        assert_eq!(read(&bytes_of(&[&later])), Ok([Today { number: 7 }]));
+        later.nodes = Some(2);
+        let bytes = bytes_of(&later);
+        assert_eq!(
+            read::<Today>(&bytes),
+            Err(DecodeError::UnknownField("nodes".to_owned()))
+        );
+        assert_eq!(read::<Today>(&bytes[..3]), Err(DecodeError::Malformed));
+        assert_eq!(read(&bytes), Ok(later));
+    }
+
+    #[test]
+    fn a_field_that_the_writer_lacks_has_its_default() {
+        let later = Later {
+            number: 7,
+            ..Later::default()
+        };
+        assert_eq!(bytes_of(&later), [7, 0]);
+        assert_eq!(read(&bytes_of(&Today { number: 7 })), Ok(later));
+    }
+}

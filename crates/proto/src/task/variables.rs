@@ -1,0 +1,47 @@
+//! The variables by which a task sees its settings. They have no effect on the settings.
+
+use super::Template;
+use crate::allocation::AllocationMode;
+
+/// The person who submitted the task, if that person was invited.
+pub const SUBMITTER: &str = "MUSTER_SUBMITTER";
+/// The seconds for which its sandbox is kept if it fails.
+pub const KEEP_FAILED: &str = "MUSTER_KEEP_FAILED";
+/// The features that it needs, with spaces between them.
+pub const FEATURES: &str = "MUSTER_FEATURES";
+/// The name of its allocation mode, unless that is `fixed`.
+pub const ALLOCATION: &str = "MUSTER_ALLOCATION";
+/// `1` if it has speculative execution.
+pub const SPECULATION: &str = "MUSTER_SECOND_RUNS";
+/// The description of its batch job.
+pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
+
+impl Template {
+    /// Returns the user's variables and those that show the settings. The user cannot set those.
+    pub fn variables(&self) -> Vec<(String, String)> {
+        let is_fixed = self.allocation == AllocationMode::Fixed;
+        let settings = [
+            (
+                KEEP_FAILED,
+                self.keep_failed
+                    .map(|time| time.0.div_ceil(1_000_000).to_string()),
+            ),
+            (SPECULATION, self.speculation.then(|| "1".to_owned())),
+            (
+                ALLOCATION,
+                (!is_fixed).then(|| self.allocation.name().to_owned()),
+            ),
+            (
+                FEATURES,
+                (!self.features.is_empty()).then(|| self.features.join(" ")),
+            ),
+            (BATCH_JOB, self.batch_job.clone()),
+            (SUBMITTER, self.submitter.clone()),
+        ];
+        let mut variables = self.environment.clone();
+        variables.retain(|(name, _)| settings.iter().all(|(setting, _)| setting != name));
+        let set = settings.into_iter();
+        variables.extend(set.filter_map(|(name, value)| Some((name.to_owned(), value?))));
+        variables
+    }
+}

@@ -1,0 +1,42 @@
+//! The frames by which a user asks for an own submit.
+
+use serde::{Deserialize, Serialize};
+
+use crate::submit::{RowRun, SubmitKey};
+use crate::tagged_fields;
+use crate::task_set::TaskRange;
+
+/// Asks for one of the sender's own submits. The reply is [`SubmitInfo`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QuerySubmit {
+    /// Its key. Without one, it is the first submit that has a task of the range.
+    pub key: Option<SubmitKey>,
+    /// The tasks that are of interest.
+    pub range: TaskRange,
+}
+
+/// The reply to [`QuerySubmit`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubmitInfo {
+    /// None if the master knows no such submit.
+    pub record: Option<SubmitRecord>,
+}
+
+/// A submit, as its master knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SubmitRecord {
+    /// Its key.
+    pub key: SubmitKey,
+    /// The time at which it began, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The bytes that its client has left with it.
+    pub note: Vec<u8>,
+    /// Its tasks, in order. A frame has the first `limits::BATCH_MAX` runs that touch the range.
+    pub runs: Vec<RowRun>,
+}
+
+tagged_fields!(SubmitRecord {
+    fixed: [key, at_ms, note, runs],
+    required: [],
+    ignorable: [],
+});

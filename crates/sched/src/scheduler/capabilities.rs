@@ -1,0 +1,45 @@
+//! Keeps tasks away from children whose release cannot run them correctly.
+
+use muster_proto::Capabilities;
+
+use super::{ChildId, Scheduler};
+
+impl Scheduler {
+    /// Sets what a child's release can do. It counts from the child's next offer on.
+    pub fn set_capabilities(&mut self, child: ChildId, capabilities: Capabilities) {
+        if let Some(number) = self.children.find(child) {
+            self.children.get_mut(number).capabilities = capabilities;
+        }
+    }
+
+    /// Excludes a child from the classes whose needs it lacks. O(1) for a child of this release.
+    pub(super) fn exclude_unsupported(&mut self, child: u32) {
+        let child = self.children.get_mut(child);
+        if !child.capabilities.contains(Capabilities::ALL) {
+            let has = child.capabilities;
+            let unsupported = self
+                .classes
+                .iter()
+                .filter(|(_, class)| !has.contains(class.needs));
+            child.excluded.extend(unsupported.map(|(number, _)| number));
+        }
+    }
+
+    /// Adds to the needs of a class. O(children) if they are new.
+    pub(super) fn add_needs(&mut self, class: u32, needs: Capabilities) {
+        let known = &mut self.classes.get_mut(class).needs;
+        if known.contains(needs) {
+            return;
+        }
+        *known = *known | needs;
+        let lacking = self
+            .children
+            .iter()
+            .filter(|child| !child.capabilities.contains(needs));
+        for child in lacking.map(|child| child.id).collect::<Vec<_>>() {
+            if let Some(number) = self.children.find(child) {
+                self.children.get_mut(number).excluded.insert(class);
+            }
+        }
+    }
+}
