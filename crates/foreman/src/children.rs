@@ -2,7 +2,7 @@
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Inventory;
-use muster_proto::{AttemptId, LinkId, Peer, TaskKey, Time};
+use muster_proto::{AttemptId, LinkId, TaskKey, Time};
 use muster_sched::ChildId;
 
 use crate::leases::LeaseStage;
@@ -53,7 +53,7 @@ impl Foreman {
     fn may_adopt(&self, attempt: AttemptId) -> bool {
         self.awaited.is_some()
             && !self.leases.contains_key(&attempt.key)
-            && !self.arriving.contains_key(&attempt)
+            && !self.arrivals.contains(attempt)
             && !self.spool.results.contains_key(&attempt)
     }
 
@@ -61,14 +61,14 @@ impl Foreman {
     fn give_up_held(&mut self, key: TaskKey, child: ChildId, loss: Loss) {
         let link = self.children.link_of(child);
         let of_child = self
-            .arriving
+            .arrivals
             .iter()
             .filter(|(attempt, result)| attempt.key == key && result.child == child);
         let (current, stale): (Vec<_>, Vec<_>) = of_child
             .map(|(attempt, result)| (*attempt, result.link))
             .partition(|(_, from)| Some(*from) == link);
         for (attempt, _) in stale {
-            if let Some(result) = self.arriving.remove(&attempt) {
+            if let Some(result) = self.arrivals.remove(attempt) {
                 self.unpin_arrived(&result);
             }
         }
@@ -80,12 +80,12 @@ impl Foreman {
         let is_held = match lease.map(|lease| (&lease.stage, lease.attempt_no)) {
             Some((LeaseStage::Leased { child: holder }, _)) => *holder == child,
             Some((LeaseStage::Arriving, attempt_no)) => {
-                !self.arriving.contains_key(&AttemptId { key, attempt_no })
+                !self.arrivals.contains(AttemptId { key, attempt_no })
             }
             Some((LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Ready, _))
             | None => false,
         };
-        if is_held && !self.go_on_with_second_run(key) {
+        if is_held && !self.promote_speculative_run(key) {
             self.lose_lease(key, loss);
         }
     }
@@ -93,7 +93,6 @@ impl Foreman {
     /// Gives up the leases of children whose grace is over.
     pub(crate) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
         for expired in self.children.expire(now, &mut self.sched) {
-            self.offers.remove(expired.child);
             self.forget_offer(expired.child);
             for key in expired.held {
                 self.give_up_held(key, expired.child, Loss::LinkLost);
@@ -113,12 +112,8 @@ impl Foreman {
         for peer in awaited.absent(&self.children) {
             self.record(SpoolEvent::Cleared(peer), out);
         }
-        let connected = self.parents.iter();
-        let connected: Vec<(LinkId, Peer)> = connected
-            .filter_map(|(peer, parent)| Some((parent.link?, peer.clone())))
-            .collect();
-        for (link, peer) in connected {
-            self.send_inventory(link, &peer, out);
+        for (peer, link) in self.parents.connected() {
+            self.send_inventory(link, peer, out);
         }
     }
 }

@@ -19,7 +19,7 @@ impl Foreman {
         result: FetchResult,
         out: &mut Vec<Effect>,
     ) {
-        if !self.parent_by_link.contains_key(&link) {
+        if !self.parents.contains(link) {
             return self.finish_output_fetch(link, digest, result, out);
         }
         self.is_disk_full = result == FetchResult::DiskFull;
@@ -51,7 +51,7 @@ impl Foreman {
         }
         if self.is_disk_full && self.cache.bytes_of(digest).is_none() {
             // Nothing needs the file any more: the part that has arrived is deleted.
-            let gate = Gate::Durable(self.lsn);
+            let gate = Gate::Durable(self.journal.last());
             out.push(Output::Forget { digest, gate });
         }
     }
@@ -92,7 +92,7 @@ impl Foreman {
             task.is_some_and(|task| task.input_name(digest).is_some())
         };
         let needing = self.leases.iter().filter(|(_, lease)| needs_it(lease));
-        let linked = needing.filter_map(|(key, _)| Some((*key, self.link_to(key.master)?)));
+        let linked = needing.filter_map(|(key, _)| Some((*key, self.parents.link_to(key.master)?)));
         let link = linked.min().map(|(_, link)| link);
         self.cache.replace_missing(digest, link, out);
     }
@@ -100,8 +100,9 @@ impl Foreman {
     /// Whether the peer of `link` can say for certain that a task's input does not exist. Only the task's own master can:
     /// another master has other files, and a foreman may have lost its files.
     fn is_authoritative(&self, link: LinkId, key: TaskKey) -> bool {
-        let peer = self.parent_by_link.get(&link);
-        self.link_to(key.master) == Some(link) && peer.is_some_and(|peer| peer.role == Role::Master)
+        let peer = self.parents.peer_at(link);
+        self.parents.link_to(key.master) == Some(link)
+            && peer.is_some_and(|peer| peer.role == Role::Master)
     }
 
     /// Notes that an input of a lease has arrived. With the last one the lease is ready.
@@ -131,7 +132,7 @@ impl Foreman {
             Some(name) if result == FetchResult::Absent => {
                 self.end_lease(key);
                 let failure = Err(Failure::InputMissing(name));
-                let ran = RunResult::without_run(self.name.clone(), failure);
+                let ran = RunResult::without_run(self.config.name.clone(), failure);
                 self.report(key, attempt_no, AttemptEnd::Ran(Arc::new(ran)));
             }
             Some(_) | None => self.lose_lease(key, Loss::NotStaged),

@@ -159,7 +159,7 @@ impl Foreman {
             let (key, child) = (placement.key, placement.child);
             if let Some(lease) = self.leases.get_mut(&key) {
                 lease.stage = LeaseStage::Leased { child };
-                self.attempt_count += 1;
+                self.attempts.add_lease();
                 batches.entry((child, key.master)).or_default().push(key);
             }
         }
@@ -198,7 +198,7 @@ impl Foreman {
             let lease = leases.get(&TaskKey { master, task })?;
             Some(Arc::clone(&lease.assigned()?.template))
         };
-        let after = self.assign_after;
+        let after = self.journal.assign_after();
         self.children
             .assign(child, assignment, template_of, after, out);
     }
@@ -211,7 +211,7 @@ impl Foreman {
             .unrecorded_lessee(child, |peer| lessees.contains(peer));
         if let Some(peer) = lessee {
             self.record(SpoolEvent::Leased(peer), out);
-            self.assign_after = self.lsn;
+            self.journal.hold_assignments();
         }
     }
 
@@ -289,7 +289,7 @@ impl Foreman {
     /// Ends a lease, and releases its inputs.
     pub(crate) fn end_lease(&mut self, key: TaskKey) -> Option<Lease> {
         self.sched.remove(key);
-        self.end_second_run(key);
+        self.end_speculative_run(key);
         let lease = self.leases.remove(&key)?;
         self.admission.unpark(key);
         if let Some(task) = lease.assigned()
@@ -303,7 +303,7 @@ impl Foreman {
     /// Ends a lease whose attempt was lost, and reports that to the parent.
     pub(crate) fn lose_lease(&mut self, key: TaskKey, loss: Loss) {
         if let Some(lease) = self.end_lease(key) {
-            *self.losses.entry(loss).or_default() += 1;
+            self.attempts.add_loss(loss);
             self.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
         }
     }
@@ -326,16 +326,16 @@ impl Foreman {
         self.leases
             .iter()
             .for_each(|(key, lease)| self.check_lease(*key, lease));
-        for attempt in self.arriving.keys() {
+        for (attempt, _) in self.arrivals.iter() {
             assert!(
                 !self.spool.results.contains_key(attempt),
                 "{attempt} is arriving or spooled, not both"
             );
         }
         for (master, peer) in &self.spool.masters {
-            let link = self.parents.get(peer).and_then(|parent| parent.link);
+            let link = self.parents.link_of(peer);
             assert_eq!(
-                self.link_to(*master),
+                self.parents.link_to(*master),
                 link,
                 "{master:?} is reached over the link of the parent that brings its tasks"
             );
@@ -352,10 +352,7 @@ impl Foreman {
             LeaseStage::Arriving => {
                 let attempt_no = lease.attempt_no;
                 let attempt = AttemptId { key, attempt_no };
-                assert!(
-                    self.arriving.contains_key(&attempt),
-                    "{attempt} is arriving"
-                );
+                assert!(self.arrivals.contains(attempt), "{attempt} is arriving");
             }
         }
     }

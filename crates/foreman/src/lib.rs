@@ -18,6 +18,7 @@
 //!
 //! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a master.
 
+mod arrivals;
 mod children;
 mod demand;
 mod event;
@@ -26,6 +27,7 @@ mod leases;
 mod legacy;
 mod master_copies;
 mod offers;
+mod parent_links;
 mod parents;
 mod recall;
 mod results;
@@ -48,20 +50,20 @@ use std::collections::BTreeMap;
 
 use muster_proto::limits::SETTLE;
 use muster_proto::machine::{Deadline, Gate, Input, Machine, Output, Relation};
-use muster_proto::outcome::Loss;
 use muster_proto::task::FileRef;
 use muster_proto::wire::{CloseCode, ExplainSubject, Frame};
-use muster_proto::{AttemptId, LinkId, Lsn, MasterId, Peer, Role, TaskKey, Time, WallStart};
+use muster_proto::{LinkId, Lsn, MasterId, Role, TaskKey, Time, WallStart};
 use muster_sched::{
-    Admission, ArrivingResult, AwaitedInventories, Cache, ChildRegistry, DemandShares, Gates,
-    Linger, Outbox, PoolTable, RecallTimer, ResultFetches, Scheduler, UserQueries, send_now,
+    Admission, AttemptCounts, AwaitedInventories, Cache, ChildRegistry, JournalPosition, Outbox,
+    PoolTracker, RecallTimer, Scheduler, UserQueries, send_now,
 };
 
+use crate::arrivals::Arrivals;
 use crate::leases::LeaseMap;
 use crate::master_copies::MasterCopies;
 use crate::offers::ChildOffers;
-use crate::parents::{KnownMaster, ParentState};
-use crate::site_rules::FullOffers;
+use crate::parent_links::ParentLinks;
+use crate::parents::KnownMaster;
 
 /// A request of a foreman to its driver.
 pub type Effect = Output<SpoolEvent, LocalRequest>;
@@ -86,54 +88,41 @@ pub struct ForemanConfig {
 /// The state machine of a foreman.
 #[derive(Debug)]
 pub struct Foreman {
-    name: String,
-    wall: WallStart,
+    config: ForemanConfig,
+    /// What the site allows.
+    rules: SiteRules,
+
     spool: Spool,
-    /// The last record given to the journal.
-    lsn: Lsn,
-    /// Assignments wait until this record is durable: it says which parent brought the tasks, and which child may hold them.
-    assign_after: Lsn,
-    parents: BTreeMap<Peer, ParentState>,
-    /// Whether a parent has connected since the last offer.
-    has_new_parent: bool,
-    parent_by_link: BTreeMap<LinkId, Peer>,
-    /// The link to the parent that brings a master's tasks, while it is connected.
-    link_by_master: BTreeMap<MasterId, LinkId>,
+    /// Assignments wait for the records that say which parent brought the tasks, and which child
+    /// may hold them.
+    journal: JournalPosition,
+
+    parents: ParentLinks,
     masters: BTreeMap<MasterId, KnownMaster>,
     copies: MasterCopies,
+
+    children: ChildRegistry,
+    offers: ChildOffers,
+    /// After a restart, the inventories of workers that may still run tasks.
+    awaited: Option<AwaitedInventories>,
+    pools: PoolTracker,
+
     leases: LeaseMap,
     /// Whether leases have become ready since the last turn.
     has_new_leases: bool,
-    /// Results whose files are being fetched from workers, and complete ones that are not spooled.
-    arriving: BTreeMap<AttemptId, ArrivingResult>,
-    /// Results whose files are all here and that are not spooled.
-    complete: Vec<AttemptId>,
-    /// Delays complete results while there is other work, so that they are spooled together.
-    linger: Linger,
-    fetches: ResultFetches<AttemptId>,
-    cache: Cache,
     sched: Scheduler,
-    children: ChildRegistry,
-    offers: ChildOffers,
-    full_offers: FullOffers,
-    /// What the site allows.
-    rules: SiteRules,
-    /// After a restart, the inventories of workers that may still run tasks.
-    awaited: Option<AwaitedInventories>,
-    outbox: Outbox,
-    losses: BTreeMap<Loss, u64>,
-    /// Attempts leased to children since the start.
-    attempt_count: u64,
     recall_timer: RecallTimer,
-    queries: UserQueries,
-    demand_shares: DemandShares,
-    /// None where nobody reads it, as in simulations.
-    pools: Option<Box<PoolTable>>,
+    attempts: AttemptCounts,
+    arrivals: Arrivals,
+
+    cache: Cache,
     /// Whether the disk had no space for the last fetched file.
     is_disk_full: bool,
     admission: Admission<TaskKey>,
+
+    outbox: Outbox,
+    queries: UserQueries,
     is_draining: bool,
-    has_task_log: bool,
     /// Whether the next tick has effects to hand out.
     needs_tick: bool,
 }
@@ -162,42 +151,30 @@ impl Foreman {
         let lessees = spool.lessees.iter().cloned();
         let awaited = AwaitedInventories::new(lessees, now + SETTLE);
         Self {
-            name: config.name,
-            wall: config.wall,
+            rules: SiteRules::default(),
             spool,
-            lsn,
-            assign_after: Lsn(0),
-            parents: BTreeMap::new(),
-            has_new_parent: false,
-            parent_by_link: BTreeMap::new(),
-            link_by_master: BTreeMap::new(),
+            journal: JournalPosition::new(lsn),
+            parents: ParentLinks::default(),
             masters: BTreeMap::new(),
             copies: MasterCopies::default(),
-            leases: LeaseMap::default(),
-            has_new_leases: false,
-            arriving: BTreeMap::new(),
-            complete: Vec::new(),
-            linger: Linger::default(),
-            fetches: ResultFetches::default(),
-            cache,
-            sched: Scheduler::new(config.seed),
             children: ChildRegistry::default(),
             offers: ChildOffers::default(),
-            full_offers: FullOffers::default(),
-            rules: SiteRules::default(),
             awaited: (awaited.count() > 0).then_some(awaited),
-            outbox: Outbox::default(),
-            losses: BTreeMap::new(),
-            attempt_count: 0,
+            pools: PoolTracker::default(),
+            leases: LeaseMap::default(),
+            has_new_leases: false,
+            sched: Scheduler::new(config.seed),
             recall_timer: RecallTimer::default(),
-            queries: UserQueries::default(),
-            demand_shares: DemandShares::default(),
-            pools: None,
+            attempts: AttemptCounts::default(),
+            arrivals: Arrivals::default(),
+            cache,
             is_disk_full: false,
             admission: Admission::default(),
+            outbox: Outbox::default(),
+            queries: UserQueries::default(),
             is_draining: false,
-            has_task_log: config.has_task_log,
             needs_tick: true,
+            config,
         }
     }
 
@@ -209,7 +186,7 @@ impl Foreman {
     /// Whether there is no lease, no result, and no needed file; retained files may be there.
     pub fn is_idle(&self) -> bool {
         self.leases.is_empty()
-            && self.arriving.is_empty()
+            && self.arrivals.is_empty()
             && self.spool.results.is_empty()
             && self.cache.pinned_count() == 0
     }
@@ -222,7 +199,7 @@ impl Foreman {
     /// Applies an event to the spool and appends it to the journal.
     fn record(&mut self, event: SpoolEvent, out: &mut Vec<Effect>) {
         self.spool.apply(&event);
-        self.lsn.0 += 1;
+        self.journal.advance();
         out.push(Output::Record(event));
     }
 
@@ -243,11 +220,7 @@ impl Foreman {
         self.spool_complete(now, out);
         self.send_pools(out);
         self.send_offers(out);
-        let gates = Gates {
-            recorded: self.lsn,
-            assigned: self.assign_after,
-        };
-        self.outbox.flush(gates, out);
+        self.outbox.flush(self.journal.gates(), out);
         // After the reports, so that an inventory that follows them need not list their attempts.
         self.finish_restart(now, out);
         let evicted = if self.is_disk_full {
@@ -255,7 +228,7 @@ impl Foreman {
         } else {
             self.cache.evict()
         };
-        let gate = Gate::Durable(self.lsn);
+        let gate = Gate::Durable(self.journal.last());
         out.extend(
             evicted
                 .into_iter()
@@ -287,8 +260,8 @@ impl Foreman {
                     .set_time_left(now, link, left.span, &mut self.sched);
             }
             Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
-            Frame::Demand(demand) => self.note_demand(link, demand),
-            Frame::Pools(frame) => self.set_reported_pools(link, frame),
+            Frame::Demand(demand) => self.parents.set_demand(link, demand.tasks),
+            Frame::Pools(frame) => self.pools.set_reported(link, frame, &self.children),
             Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &self.children),
             Frame::Explain(explain) => match explain.subject {
@@ -343,17 +316,16 @@ impl Foreman {
         self.outbox.disconnect(link);
         self.copies.disconnect(link);
         self.queries.disconnect(link);
-        if let Some(pools) = &mut self.pools {
-            pools.disconnect(link);
+        if self.pools.disconnect(link) {
+            self.send_room(out);
         }
-        self.end_room(link, out);
-        if let Some(peer) = self.parent_by_link.remove(&link) {
-            self.disconnect_parent(link, &peer, out);
+        if self.parents.contains(link) {
+            self.disconnect_parent(link, out);
         } else {
             if let Some(child) = self.children.disconnect(now, link, &mut self.sched) {
                 self.offers.set_connected(child, false);
             }
-            self.fetches.disconnect(link);
+            self.arrivals.disconnect(link);
         }
     }
 }
@@ -410,7 +382,7 @@ impl Machine for Foreman {
             awaited.map(|awaited| awaited.deadline("the inventory after a restart is complete"));
         [
             tick,
-            self.linger.deadline(),
+            self.arrivals.deadline(),
             restart,
             self.recall_timer.deadline(),
             self.queries.deadline(),

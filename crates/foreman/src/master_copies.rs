@@ -35,7 +35,7 @@ impl Foreman {
         out: &mut Vec<Effect>,
     ) {
         let since = self.copies.known_since.get(&copy.master);
-        let known_for = now.since(since.copied().unwrap_or(self.wall.at));
+        let known_for = now.since(since.copied().unwrap_or(self.config.wall.at));
         let known = self.spool.processes.get(&copy.master);
         if let Some(raise) = known.and_then(|(epoch, _)| copy.reply(*epoch, known_for)) {
             self.copies.raising.insert(link);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_proto::limits::{SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Offer, Pools};
-use muster_proto::{Capabilities, Resources, Time};
+use muster_proto::{Capabilities, LinkId, Resources, Time};
 use muster_sched::{ChildId, send_now};
 
 use crate::{Effect, Foreman};
@@ -14,6 +14,8 @@ use crate::{Effect, Foreman};
 #[derive(Debug, Default)]
 pub(crate) struct ChildOffers {
     children: BTreeMap<ChildId, ChildOffer>,
+    /// What each child offers before the site's limit of cores is applied.
+    full: BTreeMap<ChildId, (LinkId, Offer)>,
     /// The number of workers of each shape.
     sum: BTreeMap<Resources, u64>,
     /// Whether the sum may have changed since the last offer to parents.
@@ -36,6 +38,19 @@ impl ChildOffers {
             (offer.shapes, offer.processor_level) = (offered.shapes, offered.processor_level);
             offer.capabilities = offered.capabilities;
         });
+    }
+
+    /// Keeps the whole offer of a child, for when the site's limit of cores is divided anew.
+    pub fn set_full_offer(&mut self, child: ChildId, link: LinkId, offer: Offer) {
+        self.full.insert(child, (link, offer));
+    }
+
+    /// Returns the whole offer of each child.
+    pub fn full_offers(&self) -> Vec<(ChildId, LinkId, Offer)> {
+        let offers = self.full.iter();
+        offers
+            .map(|(child, (link, offer))| (*child, *link, offer.clone()))
+            .collect()
     }
 
     /// The highest level of the processors of connected children.
@@ -69,6 +84,7 @@ impl ChildOffers {
     pub fn remove(&mut self, child: ChildId) {
         self.set_connected(child, false);
         self.children.remove(&child);
+        self.full.remove(&child);
     }
 
     fn change(&mut self, child: ChildId, change: impl FnOnce(&mut ChildOffer)) {
@@ -145,42 +161,34 @@ impl Foreman {
 
     /// Tells parents the pools of the site, if they do not know them.
     pub(crate) fn send_pools(&mut self, out: &mut Vec<Effect>) {
-        if let Some(table) = &mut self.pools
-            && (table.take_changed() || self.has_new_parent)
-        {
+        if self.pools.take_changed() || self.pools.has_table() && self.parents.needs_update() {
             let frame = Pools {
-                pools: table.summaries(),
+                pools: self.pools.summaries(),
             };
-            let links = self.parent_by_link.keys();
-            out.extend(links.map(|link| send_now(*link, frame.clone())));
+            out.extend(
+                self.parents
+                    .links()
+                    .map(|link| send_now(link, frame.clone())),
+            );
         }
     }
 
     /// Tells parents what the site can run, if they do not know it. A draining foreman offers nothing, nor does a site that is not open.
     pub(crate) fn send_offers(&mut self, out: &mut Vec<Effect>) {
         let has_changed = std::mem::take(&mut self.offers.has_changed);
-        let has_new_parent = std::mem::take(&mut self.has_new_parent);
-        if !has_changed && self.is_open() && !has_new_parent {
+        if !has_changed && self.is_open() && !self.parents.needs_update() {
             return;
         }
-        let shapes = match self.is_open() {
-            true => self.offers.to_offer(),
-            false => Vec::new(),
+        let offer = Offer {
+            host: self.config.name.clone(),
+            shapes: if self.is_open() {
+                self.offers.to_offer()
+            } else {
+                Vec::new()
+            },
+            processor_level: self.offers.processor_level(),
+            capabilities: self.offers.capabilities(),
         };
-        let processor_level = self.offers.processor_level();
-        let capabilities = self.offers.capabilities();
-        for parent in self.parents.values_mut() {
-            let Some(link) = parent.link else { continue };
-            let offer = Offer {
-                host: self.name.clone(),
-                shapes: shapes.clone(),
-                processor_level,
-                capabilities,
-            };
-            if parent.offered.as_ref() != Some(&offer) {
-                parent.offered = Some(offer.clone());
-                out.push(send_now(link, offer));
-            }
-        }
+        self.parents.send_offer(&offer, out);
     }
 }

@@ -8,8 +8,8 @@ use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss};
 use muster_proto::task::{FileRef, Template};
 use muster_proto::wire::{
-    Ack, Assign, Cancel, CloseCode, Drains, HeldAttempt, Offer, Recall, RetainFiles, Retention,
-    RetireTemplates, Stop, WaitingTasks,
+    Ack, Assign, Cancel, CloseCode, Drains, HeldAttempt, Recall, RetainFiles, Retention,
+    RetireTemplates, Stop,
 };
 use muster_proto::{
     AttemptId, AttemptNo, Digest, Epoch, LinkId, MasterId, Peer, TaskKey, TemplateId,
@@ -18,17 +18,6 @@ use muster_sched::{ClassId, send_inventory, send_now, send_results};
 
 use crate::leases::LeaseStage;
 use crate::{Effect, Foreman, SpoolEvent};
-
-/// A parent: a master, or a foreman that brings the tasks of masters.
-#[derive(Debug, Default)]
-pub(crate) struct ParentState {
-    /// Its link, while it is connected.
-    pub link: Option<LinkId>,
-    /// The offer that it was last sent.
-    pub offered: Option<Offer>,
-    /// Its tasks for which this site may start workers, as it last said.
-    pub demand: Vec<WaitingTasks>,
-}
 
 /// A master whose tasks are brought here, directly or by a foreman.
 #[derive(Debug, Default)]
@@ -46,36 +35,24 @@ pub(crate) struct KnownMaster {
 impl Foreman {
     /// Adds a parent's link, and sends it all results and attempts that are held for it.
     pub(crate) fn connect_parent(&mut self, link: LinkId, peer: Peer, out: &mut Vec<Effect>) {
-        self.parent_by_link.insert(link, peer.clone());
-        let state = ParentState {
-            link: Some(link),
-            offered: None,
-            demand: Vec::new(),
-        };
-        self.parents.insert(peer.clone(), state);
-        self.has_new_parent = true;
         let brought = self.spool.masters.iter().filter(|(_, by)| **by == peer);
-        self.link_by_master
-            .extend(brought.map(|(master, _)| (*master, link)));
+        self.parents
+            .connect(link, &peer, brought.map(|(master, _)| *master));
         self.send_results(link, &peer, out);
         self.send_inventory(link, &peer, out);
-        let links = &self.link_by_master;
-        let is_own = |task: TaskKey| links.get(&task.master) == Some(&link);
+        let is_own = |task: TaskKey| self.parents.brings(link, task.master);
         self.cache.resume_fetches(link, is_own, out);
     }
 
     /// Removes a parent's link. Tasks wait again for the files that it was sending.
-    pub(crate) fn disconnect_parent(&mut self, link: LinkId, peer: &Peer, out: &mut Vec<Effect>) {
+    pub(crate) fn disconnect_parent(&mut self, link: LinkId, out: &mut Vec<Effect>) {
         let streamed_to = self.cache.disconnect(link);
         self.stage_again(streamed_to);
-        self.link_by_master.retain(|_, known| *known != link);
-        if let Some(parent) = self.parents.get_mut(peer) {
-            parent.link.take_if(|known| *known == link);
-        }
+        self.parents.disconnect(link);
         // Tasks of other masters may wait for the same files.
-        for (master, link) in &self.link_by_master {
-            let is_own = |task: TaskKey| task.master == *master;
-            self.cache.resume_fetches(*link, is_own, out);
+        for (master, link) in self.parents.routes() {
+            let is_own = |task: TaskKey| task.master == master;
+            self.cache.resume_fetches(link, is_own, out);
         }
     }
 
@@ -83,7 +60,7 @@ impl Foreman {
     fn send_results(&self, link: LinkId, peer: &Peer, out: &mut Vec<Effect>) {
         let results = self.spool.results.iter();
         let results = results.filter(|(attempt, _)| self.is_brought_by(attempt.key.master, peer));
-        send_results(link, results, Gate::Durable(self.lsn), out);
+        send_results(link, results, Gate::Durable(self.journal.last()), out);
     }
 
     /// Sends the inventory: every lease of the masters whose tasks `peer` brings. It follows the results, behind the same
@@ -101,7 +78,7 @@ impl Foreman {
         let mut held: Vec<HeldAttempt> = held.collect();
         held.sort_unstable_by_key(|held| held.attempt);
         let settled = self.awaited.is_none();
-        send_inventory(link, held, settled, Gate::Durable(self.lsn), out);
+        send_inventory(link, held, settled, Gate::Durable(self.journal.last()), out);
     }
 
     fn is_brought_by(&self, master: MasterId, peer: &Peer) -> bool {
@@ -121,8 +98,8 @@ impl Foreman {
             templates,
             tasks,
         } = assign;
-        let new_bringer = match self.parent_by_link.get(&link) {
-            _ if self.brings(link, master) => None,
+        let new_bringer = match self.parents.peer_at(link) {
+            _ if self.parents.brings(link, master) => None,
             Some(peer) => Some(peer.clone()),
             None => {
                 let code = CloseCode::WrongRole;
@@ -142,12 +119,10 @@ impl Foreman {
             self.add_template(master, number, template);
         }
         if let Some(peer) = new_bringer {
-            let link_to_peer = self.parents.get(&peer).and_then(|parent| parent.link);
-            self.link_by_master
-                .extend(link_to_peer.map(|link| (master, link)));
+            self.parents.set_route(master, &peer);
             self.record(SpoolEvent::Met(master, peer.clone()), out);
             self.set_weight(master);
-            self.assign_after = self.lsn;
+            self.journal.hold_assignments();
             // Another parent may have brought attempts at these tasks earlier: their results go to this one now.
             self.send_results(link, &peer, out);
         }
@@ -172,14 +147,9 @@ impl Foreman {
         self.forget_tasks_of(master, number);
     }
 
-    /// Whether the peer of `link` brings the tasks of `master`. Other peers may not change them.
-    pub(crate) fn brings(&self, link: LinkId, master: MasterId) -> bool {
-        self.link_to(master) == Some(link)
-    }
-
     /// Drops results that a parent has acknowledged.
     pub(crate) fn release_acknowledged(&mut self, link: LinkId, ack: &Ack, out: &mut Vec<Effect>) {
-        if !self.brings(link, ack.master) {
+        if !self.parents.brings(link, ack.master) {
             return;
         }
         let attempts = ack.attempts.iter();
@@ -197,7 +167,7 @@ impl Foreman {
         out: &mut Vec<Effect>,
     ) {
         let master = retain.master;
-        if !self.brings(link, master) {
+        if !self.parents.brings(link, master) {
             return;
         }
         let last: BTreeMap<Digest, Retention> = retain.files.iter().copied().collect();
@@ -228,11 +198,15 @@ impl Foreman {
     /// Keeps the tasks of a master away from hosts of this site and those below. Any parent may be the first to bring its tasks.
     pub(crate) fn set_drains(&mut self, link: LinkId, drains: Drains, out: &mut Vec<Effect>) {
         let master = drains.master;
-        let is_of_other = self.link_to(master).is_some_and(|known| known != link);
-        if !self.parent_by_link.contains_key(&link) || is_of_other {
+        let is_of_other = self
+            .parents
+            .link_to(master)
+            .is_some_and(|known| known != link);
+        if !self.parents.contains(link) || is_of_other {
             return;
         }
-        self.sched.set_drains(master, &drains.windows, self.wall);
+        self.sched
+            .set_drains(master, &drains.windows, self.config.wall);
         self.has_new_leases = true;
         for link in self.children.foreman_links() {
             out.push(send_now(link, drains.clone()));
@@ -266,11 +240,11 @@ impl Foreman {
 
     /// Cancels attempts, whether they are leased, arriving or spooled.
     pub(crate) fn cancel_attempts(&mut self, link: LinkId, cancel: &Cancel, out: &mut Vec<Effect>) {
-        if !self.parent_by_link.contains_key(&link) {
+        if !self.parents.contains(link) {
             let code = CloseCode::WrongRole;
             return out.push(Output::Close { link, code });
         }
-        if !self.brings(link, cancel.master) {
+        if !self.parents.brings(link, cancel.master) {
             return;
         }
         let mut spooled = Vec::new();
@@ -289,7 +263,7 @@ impl Foreman {
 
     /// Ends attempts. Those that a child holds are reported when they have ended.
     pub(crate) fn stop_attempts(&mut self, link: LinkId, stop: &Stop) {
-        if !self.brings(link, stop.master) {
+        if !self.parents.brings(link, stop.master) {
             return;
         }
         for (task, attempt_no) in &stop.attempts {
@@ -303,7 +277,7 @@ impl Foreman {
             if let LeaseStage::Leased { child } = lease.stage
                 && let Some(link) = self.children.link_of(child)
             {
-                self.end_second_run(attempt.key);
+                self.end_speculative_run(attempt.key);
                 self.outbox.stop(link, attempt);
             } else {
                 self.cancel_lease(attempt.key);
@@ -315,7 +289,7 @@ impl Foreman {
 
     /// Returns tasks that wait for a slot.
     pub(crate) fn return_waiting(&mut self, link: LinkId, recall: &Recall) {
-        if !self.brings(link, recall.master) {
+        if !self.parents.brings(link, recall.master) {
             return;
         }
         for (task, attempt_no) in &recall.attempts {
@@ -335,7 +309,7 @@ impl Foreman {
 
     /// Forgets templates that no more tasks refer to, and tells the children.
     pub(crate) fn retire_templates(&mut self, link: LinkId, retire: &RetireTemplates) {
-        if !self.brings(link, retire.master) {
+        if !self.parents.brings(link, retire.master) {
             return;
         }
         for template in &retire.templates {
@@ -351,15 +325,10 @@ impl Foreman {
         }
     }
 
-    /// The link to the parent that brings the tasks of `master`, while it is connected.
-    pub(crate) fn link_to(&self, master: MasterId) -> Option<LinkId> {
-        self.link_by_master.get(&master).copied()
-    }
-
     /// Reports the end of an attempt to its parent. A disconnected parent learns it after the reconnect: a result from the
     /// spool, a loss from the inventory.
     pub(crate) fn report(&mut self, key: TaskKey, attempt_no: AttemptNo, end: AttemptEnd) {
-        if let Some(link) = self.link_to(key.master) {
+        if let Some(link) = self.parents.link_to(key.master) {
             let report = AttemptReport {
                 task: key.task,
                 attempt_no,

@@ -38,7 +38,7 @@ impl Foreman {
         let timer = &mut self.recall_timer;
         let is_returned = is_assigned && timer.is_returned((child, key), loss, &self.sched);
         if is_returned {
-            self.attempt_count -= 1;
+            self.attempts.undo_lease();
             self.sched.remove(key);
             self.enqueue(key, QueueEnd::Front, self.sched.busy_site(child));
         }

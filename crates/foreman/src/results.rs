@@ -12,12 +12,10 @@ use muster_proto::wire::{Reports, Started};
 use muster_proto::{AttemptId, Digest, LinkId, TaskKey, Time};
 use muster_sched::{ArrivingResult, ChildId, QueueEnd, ResultFetchEnd};
 
+use crate::arrivals::SPOOL_BATCH;
 use crate::event::{SpoolEvent, SpooledResult};
 use crate::leases::{Lease, LeaseStage};
 use crate::{Effect, Foreman};
-
-/// Results that are spooled without waiting for more: in a batch of so many, each costs little more than its bytes.
-const SPOOL_BATCH: usize = 256;
 
 impl Foreman {
     pub(crate) fn accept_reports(
@@ -45,7 +43,7 @@ impl Foreman {
                     if self.is_leased(attempt, child) && !self.take_back(child, attempt.key, loss) {
                         self.handle_loss(now, child, attempt.key, loss);
                     } else if self.sched.second_child_of(attempt.key) == Some(child) {
-                        self.end_second_run(attempt.key);
+                        self.end_speculative_run(attempt.key);
                     }
                 }
                 AttemptEnd::Ran(ran) if is_batch && self.is_complete(attempt, child, &ran) => {
@@ -67,8 +65,8 @@ impl Foreman {
         if self.sched.note_loss(now, key, loss) {
             self.update_quarantine(child);
         }
-        if self.go_on_with_second_run(key) {
-            *self.losses.entry(loss).or_default() += 1;
+        if self.promote_speculative_run(key) {
+            self.attempts.add_loss(loss);
             return;
         }
         let is_tried_here = match loss {
@@ -84,7 +82,7 @@ impl Foreman {
         };
         let lease = self.leases.get(&key);
         if is_tried_here && lease.is_some_and(|lease| lease.assigned().is_some()) {
-            *self.losses.entry(loss).or_default() += 1;
+            self.attempts.add_loss(loss);
             self.sched.remove(key);
             self.enqueue(key, QueueEnd::Front, Some(child));
         } else {
@@ -149,7 +147,7 @@ impl Foreman {
         if self.spool.results.contains_key(&attempt) {
             return self.outbox.acknowledge(link, attempt);
         }
-        let arriving = self.arriving.get(&attempt);
+        let arriving = self.arrivals.get(attempt);
         if arriving.is_some_and(|result| result.child != child) {
             // Of two runs of an attempt the first result counts.
             return self.outbox.cancel(link, attempt);
@@ -167,52 +165,38 @@ impl Foreman {
         }
         let files: BTreeMap<Digest, u64> =
             ran.files().map(|file| (file.digest, file.bytes)).collect();
-        if files.is_empty() {
-            self.complete.push(attempt);
-        }
         let result = ArrivingResult {
             child,
             link,
             ran,
             missing: files.keys().copied().collect(),
         };
-        if let Some(before) = self.arriving.insert(attempt, result) {
+        let task = self.leases.get(&attempt.key).and_then(Lease::assigned);
+        let urgency = Urgency::of(task.map_or(0, |task| task.template.policy.priority));
+        if let Some(before) = self.arrivals.insert(attempt, result, files, urgency, out) {
             self.unpin_arrived(&before);
         }
         self.children.add_arriving(child, attempt.key);
-        let task = self.leases.get(&attempt.key).and_then(Lease::assigned);
-        let urgency = Urgency::of(task.map_or(0, |task| task.template.policy.priority));
-        for (digest, bytes) in files {
-            let file = FileRef { digest, bytes };
-            self.fetches.start(link, file, urgency, Some(attempt), out);
-        }
     }
 
     /// Makes complete results durable, acknowledges them to children and reports them to parents: at once if there is no
     /// other work, otherwise after a delay in which more may come.
     pub(crate) fn spool_complete(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.complete.is_empty() || self.spool.results.len() >= RESULTS_HELD_MAX {
-            self.linger.end();
+        if !self.arrivals.has_complete() || self.spool.results.len() >= RESULTS_HELD_MAX {
+            self.arrivals.end_delay();
             return;
         }
         let counts = self.sched.counts();
         let is_busy = counts.leased + counts.ready > 0 && !self.is_draining;
-        let is_over = self.linger.is_over(now, self.complete.len());
-        if is_busy && !is_over && self.complete.len() < SPOOL_BATCH {
+        if !self.arrivals.is_batch_due(now) && is_busy {
             return;
         }
-        self.linger.end();
+        self.arrivals.end_delay();
         // Results beyond the limit of the spool stay at their workers, unacknowledged, until a parent takes some.
         let room = RESULTS_HELD_MAX.saturating_sub(self.spool.results.len());
-        let rest = self.complete.split_off(room.min(self.complete.len()));
         let mut results = Vec::new();
-        for attempt in std::mem::replace(&mut self.complete, rest) {
-            // Since it was complete, a result may have been cancelled, or reported again and lack files.
-            let result = self.arriving.get(&attempt);
-            if result.is_none_or(|result| !result.missing.is_empty()) {
-                continue;
-            }
-            let Some(result) = self.arriving.remove(&attempt) else {
+        for attempt in self.arrivals.take_batch(room) {
+            let Some(result) = self.arrivals.remove_complete(attempt) else {
                 continue;
             };
             self.children.remove_arriving(result.child, attempt.key);
@@ -256,11 +240,13 @@ impl Foreman {
         result: FetchResult,
         out: &mut Vec<Effect>,
     ) {
-        match self.fetches.finish(link, digest, result, out) {
+        match self.arrivals.finish_fetch(link, digest, result, out) {
             ResultFetchEnd::Stored(file, waiting) => {
                 self.is_disk_full = false;
                 for attempt in waiting {
-                    self.add_output(link, attempt, file);
+                    if self.arrivals.add_file(link, attempt, digest) {
+                        self.cache.insert_pinned(file);
+                    }
                 }
                 // If no result needs the file any more, the cache may evict it.
                 self.cache.insert_pinned(file);
@@ -276,20 +262,6 @@ impl Foreman {
         }
     }
 
-    /// Notes that a file of an arriving result is stored, and pins it. With the last one the result is complete.
-    fn add_output(&mut self, link: LinkId, attempt: AttemptId, file: FileRef) {
-        let result = self.arriving.get_mut(&attempt);
-        let Some(result) = result.filter(|result| result.link == link) else {
-            return;
-        };
-        if result.missing.remove(&file.digest) {
-            self.cache.insert_pinned(file);
-            if result.missing.is_empty() {
-                self.complete.push(attempt);
-            }
-        }
-    }
-
     /// Unpins the files of a result that is not arriving any more.
     pub(crate) fn unpin_arrived(&mut self, result: &ArrivingResult) {
         let files: BTreeSet<Digest> = result.ran.files().map(|file| file.digest).collect();
@@ -300,7 +272,7 @@ impl Foreman {
 
     /// Gives up a result because one of its files cannot be had: the child may drop it, and its master tries again.
     fn give_up_result(&mut self, link: LinkId, attempt: AttemptId) {
-        let result = self.arriving.get(&attempt);
+        let result = self.arrivals.get(attempt);
         if result.is_none_or(|result| result.link != link) {
             return;
         }
@@ -315,7 +287,7 @@ impl Foreman {
 
     /// Drops an arriving result, and cancels the attempt at the child that holds it.
     pub(crate) fn cancel_arriving(&mut self, attempt: AttemptId) {
-        if let Some(result) = self.arriving.remove(&attempt) {
+        if let Some(result) = self.arrivals.remove(attempt) {
             self.unpin_arrived(&result);
             self.children.remove_arriving(result.child, attempt.key);
             if self.children.link_of(result.child) == Some(result.link) {

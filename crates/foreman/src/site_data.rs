@@ -36,7 +36,7 @@ impl Foreman {
     pub(crate) fn find_data(&self, link: LinkId, find: FindData, out: &mut Vec<Effect>) {
         // Only masters pass on such requests.
         if let Some(master) = find.master
-            && self.parent_by_link.contains_key(&link)
+            && self.parents.contains(link)
         {
             out.push(Output::Local(LocalRequest::Data(DataRequest {
                 link,
@@ -62,6 +62,10 @@ impl Foreman {
             }
         }
         let ask = request.ask;
-        out.push(send_after(self.lsn, request.link, FoundData { ask, found }));
+        out.push(send_after(
+            self.journal.last(),
+            request.link,
+            FoundData { ask, found },
+        ));
     }
 }

@@ -40,20 +40,16 @@ pub enum SiteState {
     Stopped,
 }
 
-/// What the children offer, before the rules of the site.
-#[derive(Debug, Default)]
-pub(crate) struct FullOffers(BTreeMap<ChildId, (LinkId, Offer)>);
-
 impl Foreman {
     /// Applies new rules.
     pub(crate) fn set_rules(&mut self, rules: SiteRules) {
         let has_new_people = rules.people != self.rules.people;
         let has_new_limit = rules.cores_milli_max != self.rules.cores_milli_max;
         self.rules = rules;
-        self.has_new_parent = true;
+        self.parents.request_update();
         if has_new_people {
             // Masters may give the site tasks again that it has refused.
-            { self.parents.values_mut() }.for_each(|parent| parent.offered = None);
+            self.parents.forget_offers();
         }
         if has_new_limit {
             self.limit_offers();
@@ -129,16 +125,16 @@ impl Foreman {
         };
         if self.rules.cores_milli_max.is_none() {
             self.set_offer(child, link, &offer);
-            self.full_offers.0.insert(child, (link, offer));
+            self.offers.set_full_offer(child, link, offer);
             return;
         }
-        self.full_offers.0.insert(child, (link, offer));
+        self.offers.set_full_offer(child, link, offer);
         self.limit_offers();
     }
 
-    /// Forgets what a child has offered. Others may use the cores that it had.
+    /// Forgets what a lost child has offered. Others may use the cores that it had.
     pub(crate) fn forget_offer(&mut self, child: ChildId) {
-        self.full_offers.0.remove(&child);
+        self.offers.remove(child);
         if self.rules.cores_milli_max.is_some() {
             self.limit_offers();
         }
@@ -147,10 +143,7 @@ impl Foreman {
     /// Gives each child's offer to the scheduler, until the cores that the site allows are used up.
     fn limit_offers(&mut self) {
         let mut left = self.rules.cores_milli_max.unwrap_or(u64::MAX);
-        let offers: Vec<(ChildId, LinkId, Offer)> = { self.full_offers.0.iter() }
-            .map(|(child, (link, offer))| (*child, *link, offer.clone()))
-            .collect();
-        for (child, link, mut offer) in offers {
+        for (child, link, mut offer) in self.offers.full_offers() {
             offer.shapes = cut(&offer.shapes, &mut left);
             self.set_offer(child, link, &offer);
         }
@@ -159,9 +152,7 @@ impl Foreman {
     fn set_offer(&mut self, child: ChildId, link: LinkId, offer: &Offer) {
         self.children.set_offer(link, offer, &mut self.sched);
         self.offers.set_offer(child, offer.clone());
-        if let Some(pools) = &mut self.pools {
-            pools.set_offer(link, offer, &self.children);
-        }
+        self.pools.set_offer(link, offer, &self.children);
     }
 }
 

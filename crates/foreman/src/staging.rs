@@ -34,7 +34,7 @@ impl Foreman {
 
     /// Requests the inputs of a lease. It is ready if all are here.
     fn stage(&mut self, key: TaskKey, out: &mut Vec<Effect>) {
-        let link = self.link_to(key.master);
+        let link = self.parents.link_to(key.master);
         let Some(lease) = self.leases.get_mut(&key) else {
             return;
         };

@@ -1,7 +1,7 @@
 //! Reports the site's status, and passes on requests for the live output of tasks.
 
 use muster_proto::outcome::Loss;
-use muster_proto::wire::{Frame, OutputUnavailable, Pools, ReadOutput, StatusReply, TaskCounts};
+use muster_proto::wire::{Frame, OutputUnavailable, ReadOutput, StatusReply, TaskCounts};
 use muster_proto::{LinkId, TaskKey, Time};
 use muster_sched::{SiteReplies, UserAnswer, parent_link_status};
 
@@ -23,15 +23,8 @@ impl Foreman {
     /// Makes it count workers by pool, for its status and its parents.
     #[must_use]
     pub fn with_pool_table(mut self) -> Self {
-        self.pools = Some(Box::default());
+        self.pools.enable_table();
         self
-    }
-
-    /// Notes what a peer reports about pools.
-    pub(crate) fn set_reported_pools(&mut self, link: LinkId, frame: Pools) {
-        if let Some(pools) = &mut self.pools {
-            pools.set_reported(link, frame, &self.children);
-        }
     }
 
     /// The capacity of the site. Costs O(connected children).
@@ -51,7 +44,7 @@ impl Foreman {
     pub(crate) fn read_output(&mut self, link: LinkId, read: ReadOutput, out: &mut Vec<Effect>) {
         let task = read.task;
         let child = match read.master {
-            Some(master) if self.brings(link, master) => {
+            Some(master) if self.parents.brings(link, master) => {
                 self.link_to_task(TaskKey { master, task })
             }
             // Users ask masters only, and a parent may see only the tasks that it has brought.
@@ -84,7 +77,7 @@ impl Foreman {
 
     fn status(&self, now: Time, below: SiteReplies) -> StatusReply {
         let held = self.spool.results.len() as u64;
-        let leased = self.sched.counts().leased + self.arriving.len() as u64;
+        let leased = self.sched.counts().leased + self.arrivals.len() as u64;
         let open = self.leases.len() as u64;
         let tasks = TaskCounts {
             submitted: open + held,
@@ -93,12 +86,12 @@ impl Foreman {
             accounted: held,
             delivered: 0,
             undelivered: held,
-            attempts: self.attempt_count,
+            attempts: self.attempts.leased(),
         };
-        let losses = Loss::count_by_name(&self.losses);
-        let parents = self.parents.iter();
-        let parents = parents
-            .filter(|(_, parent)| parent.link.is_some())
+        let losses = Loss::count_by_name(self.attempts.losses());
+        let parents = self
+            .parents
+            .connected()
             .map(|(peer, _)| parent_link_status(peer));
         let notes = self
             .restart_note()
@@ -119,11 +112,7 @@ impl Foreman {
             notes: notes.collect(),
             cache: Box::new(self.cache.status()),
             sites: below.sites,
-            pools: self
-                .pools
-                .iter()
-                .flat_map(|pools| pools.summaries())
-                .collect(),
+            pools: self.pools.summaries(),
             ..StatusReply::default()
         }
         .cut()

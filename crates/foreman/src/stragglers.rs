@@ -1,4 +1,4 @@
-//! Attempts that take much longer than others: they are aborted, or run a second time at another child.
+//! Attempts that take much longer than others: they are aborted, or run speculatively at another child.
 
 use muster_proto::outcome::Loss;
 use muster_proto::{AttemptId, TaskKey, Time};
@@ -17,7 +17,7 @@ impl Foreman {
             self.lose_lease(straggler.key, Loss::FastAbort);
         }
         for second in stragglers.second_runs {
-            self.attempt_count += 1;
+            self.attempts.add_lease();
             self.assign(second.child, second.key.master, &[second.key], out);
         }
     }
@@ -29,17 +29,17 @@ impl Foreman {
             return;
         };
         if self.is_leased(attempt, child) {
-            self.end_second_run(key);
+            self.end_speculative_run(key);
         } else if second == child && self.has_lease(attempt) {
             if let Some(first) = self.sched.child_of(key) {
                 self.cancel_at(first, key);
             }
-            self.go_on_with_second_run(key);
+            self.promote_speculative_run(key);
         }
     }
 
-    /// Ends the first run of a task, if there is a second one. Returns whether there is.
-    pub(crate) fn go_on_with_second_run(&mut self, key: TaskKey) -> bool {
+    /// Replaces a task's original run by its speculative one. Returns whether there is one.
+    pub(crate) fn promote_speculative_run(&mut self, key: TaskKey) -> bool {
         let child = self.sched.end_first_run(key);
         if let (Some(child), Some(lease)) = (child, self.leases.get_mut(&key)) {
             lease.stage = LeaseStage::Leased { child };
@@ -47,8 +47,8 @@ impl Foreman {
         child.is_some()
     }
 
-    /// Ends the second run of a task, if there is one.
-    pub(crate) fn end_second_run(&mut self, key: TaskKey) {
+    /// Ends the speculative run of a task, if there is one.
+    pub(crate) fn end_speculative_run(&mut self, key: TaskKey) {
         if let Some(child) = self.sched.end_second_run(key) {
             self.cancel_at(child, key);
         }

@@ -25,7 +25,7 @@ impl Foreman {
     /// Adds a leased task that has run to the site's log, if there is one.
     pub(crate) fn log_task(&self, attempt: AttemptId, ran: &RunResult, out: &mut Vec<Effect>) {
         let lease = self.leases.get(&attempt.key).and_then(Lease::assigned);
-        let Some(task) = lease.filter(|_| self.has_task_log) else {
+        let Some(task) = lease.filter(|_| self.config.has_task_log) else {
             return;
         };
         let argv = match task.body.argv.is_empty() {

@@ -24,6 +24,7 @@
 mod admission;
 mod arriving;
 mod assignment;
+mod attempt_counts;
 mod broadcast_tree;
 pub mod cache;
 mod child_registry;
@@ -31,9 +32,11 @@ mod demand_shares;
 mod fan_out;
 mod forwarded_requests;
 mod inventory;
+mod journal_position;
 mod linger;
 mod outbox;
 mod pool_table;
+mod pool_tracker;
 mod recall_timer;
 mod scheduler;
 mod seq_map;
@@ -45,14 +48,17 @@ mod user_queries;
 pub use admission::Admission;
 pub use arriving::{ArrivingResult, ResultFetchEnd, ResultFetches};
 pub use assignment::Assignment;
+pub use attempt_counts::AttemptCounts;
 pub use broadcast_tree::BroadcastTrees;
 pub use cache::{Cache, FetchCompletion, InputState};
 pub use child_registry::{ChildRegistry, ExpiredChild};
 pub use demand_shares::DemandShares;
 pub use inventory::{AwaitedInventories, send_inventory, send_results};
+pub use journal_position::JournalPosition;
 pub use linger::{LINGER_DEADLINE, Linger};
 pub use outbox::{Gates, Outbox, send_after, send_now};
 pub use pool_table::PoolTable;
+pub use pool_tracker::PoolTracker;
 pub use recall_timer::RecallTimer;
 pub use scheduler::{
     ChildId, ChildKind, ClassId, ClassSpec, Counts, LimitGroup, Placement, PlacementProgress,

@@ -1,0 +1,134 @@
+//! Results on their way from children to the spool.
+
+use std::collections::BTreeMap;
+
+use muster_proto::machine::{Deadline, FetchResult, Urgency};
+use muster_proto::task::FileRef;
+use muster_proto::{AttemptId, Digest, LinkId, Time};
+use muster_sched::{ArrivingResult, Linger, ResultFetchEnd, ResultFetches};
+
+use crate::Effect;
+
+/// Results that are spooled without waiting for more: in a batch of so many, each costs little more
+/// than its bytes.
+pub(crate) const SPOOL_BATCH: usize = 256;
+
+/// Results whose files are being fetched from children, and complete ones that are not spooled.
+#[derive(Debug, Default)]
+pub(crate) struct Arrivals {
+    results: BTreeMap<AttemptId, ArrivingResult>,
+    /// Results whose files were all here at some time, in that order.
+    complete: Vec<AttemptId>,
+    /// Delays complete results while there is other work, so that they are spooled together.
+    linger: Linger,
+    fetches: ResultFetches<AttemptId>,
+}
+
+impl Arrivals {
+    /// Adds a result and starts to fetch its `files`. Returns the earlier report that it replaces.
+    pub fn insert(
+        &mut self,
+        attempt: AttemptId,
+        result: ArrivingResult,
+        files: BTreeMap<Digest, u64>,
+        urgency: Urgency,
+        out: &mut Vec<Effect>,
+    ) -> Option<ArrivingResult> {
+        if files.is_empty() {
+            self.complete.push(attempt);
+        }
+        for (digest, bytes) in files {
+            let file = FileRef { digest, bytes };
+            self.fetches
+                .start(result.link, file, urgency, Some(attempt), out);
+        }
+        self.results.insert(attempt, result)
+    }
+
+    /// Handles the end of a fetch.
+    pub fn finish_fetch(
+        &mut self,
+        link: LinkId,
+        digest: Digest,
+        result: FetchResult,
+        out: &mut Vec<Effect>,
+    ) -> ResultFetchEnd<AttemptId> {
+        self.fetches.finish(link, digest, result, out)
+    }
+
+    /// Notes that a file has come over `link`. Returns whether the result of `attempt` lacked it.
+    pub fn add_file(&mut self, link: LinkId, attempt: AttemptId, digest: Digest) -> bool {
+        let result = self.results.get_mut(&attempt);
+        let Some(result) = result.filter(|result| result.link == link) else {
+            return false;
+        };
+        let was_missing = result.missing.remove(&digest);
+        if was_missing && result.missing.is_empty() {
+            self.complete.push(attempt);
+        }
+        was_missing
+    }
+
+    /// Returns whether a result may be complete.
+    pub fn has_complete(&self) -> bool {
+        !self.complete.is_empty()
+    }
+
+    /// Returns whether the complete results fill a batch or have waited long enough. Starts the delay.
+    pub fn is_batch_due(&mut self, now: Time) -> bool {
+        self.linger.is_over(now, self.complete.len()) || self.complete.len() >= SPOOL_BATCH
+    }
+
+    /// Ends the delay of complete results.
+    pub fn end_delay(&mut self) {
+        self.linger.end();
+    }
+
+    /// Returns up to `count` attempts for [`Arrivals::remove_complete`], oldest first.
+    pub fn take_batch(&mut self, count: usize) -> Vec<AttemptId> {
+        let rest = self.complete.split_off(count.min(self.complete.len()));
+        std::mem::replace(&mut self.complete, rest)
+    }
+
+    /// Removes a result if it is still complete. It may have been cancelled, or reported again.
+    pub fn remove_complete(&mut self, attempt: AttemptId) -> Option<ArrivingResult> {
+        self.get(attempt)
+            .filter(|result| result.missing.is_empty())?;
+        self.remove(attempt)
+    }
+
+    /// Removes a result.
+    pub fn remove(&mut self, attempt: AttemptId) -> Option<ArrivingResult> {
+        self.results.remove(&attempt)
+    }
+
+    /// Forgets the fetches from a lost link.
+    pub fn disconnect(&mut self, link: LinkId) {
+        self.fetches.disconnect(link);
+    }
+
+    pub fn get(&self, attempt: AttemptId) -> Option<&ArrivingResult> {
+        self.results.get(&attempt)
+    }
+
+    pub fn contains(&self, attempt: AttemptId) -> bool {
+        self.results.contains_key(&attempt)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&AttemptId, &ArrivingResult)> {
+        self.results.iter()
+    }
+
+    pub fn len(&self) -> usize {
+        self.results.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.results.is_empty()
+    }
+
+    /// Returns the end of the delay.
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.linger.deadline()
+    }
+}

@@ -1,0 +1,149 @@
+//! The connected parents, and the link over which each master is reached.
+
+use std::collections::BTreeMap;
+
+use muster_proto::wire::{Offer, WaitingTasks};
+use muster_proto::{LinkId, MasterId, Peer};
+use muster_sched::send_now;
+
+use crate::Effect;
+
+/// The links to parents: masters, or foremen that bring the tasks of masters.
+#[derive(Debug, Default)]
+pub(crate) struct ParentLinks {
+    /// The latest link of each connected parent.
+    connected: BTreeMap<Peer, Parent>,
+    /// All links, also those that a reconnect has replaced and whose loss is not reported yet.
+    peer_by_link: BTreeMap<LinkId, Peer>,
+    /// The link to the parent that brings a master's tasks, while it is connected.
+    link_by_master: BTreeMap<MasterId, LinkId>,
+    /// Whether a parent may lack the site's present offer and pools.
+    needs_update: bool,
+}
+
+#[derive(Debug)]
+struct Parent {
+    link: LinkId,
+    /// The offer that it was last sent.
+    offered: Option<Offer>,
+    /// Its tasks for which this site may start workers, as it last said.
+    demand: Vec<WaitingTasks>,
+}
+
+impl ParentLinks {
+    /// Adds the link of a parent that brings the tasks of `masters`.
+    pub fn connect(&mut self, link: LinkId, peer: &Peer, masters: impl Iterator<Item = MasterId>) {
+        self.peer_by_link.insert(link, peer.clone());
+        let parent = Parent {
+            link,
+            offered: None,
+            demand: Vec::new(),
+        };
+        self.connected.insert(peer.clone(), parent);
+        self.link_by_master
+            .extend(masters.map(|master| (master, link)));
+        self.needs_update = true;
+    }
+
+    /// Removes a link.
+    pub fn disconnect(&mut self, link: LinkId) {
+        self.link_by_master.retain(|_, known| *known != link);
+        if let Some(peer) = self.peer_by_link.remove(&link)
+            && self.link_of(&peer) == Some(link)
+        {
+            self.connected.remove(&peer);
+        }
+    }
+
+    /// Notes that `peer` brings the tasks of `master` from now on.
+    pub fn set_route(&mut self, master: MasterId, peer: &Peer) {
+        if let Some(link) = self.link_of(peer) {
+            self.link_by_master.insert(master, link);
+        }
+    }
+
+    /// Returns whether `link` leads to a parent.
+    pub fn contains(&self, link: LinkId) -> bool {
+        self.peer_by_link.contains_key(&link)
+    }
+
+    /// Returns the parent at `link`.
+    pub fn peer_at(&self, link: LinkId) -> Option<&Peer> {
+        self.peer_by_link.get(&link)
+    }
+
+    /// Returns the latest link of a parent, while it is connected.
+    pub fn link_of(&self, peer: &Peer) -> Option<LinkId> {
+        self.connected.get(peer).map(|parent| parent.link)
+    }
+
+    /// Returns the link to the parent that brings the tasks of `master`, while it is connected.
+    pub fn link_to(&self, master: MasterId) -> Option<LinkId> {
+        self.link_by_master.get(&master).copied()
+    }
+
+    /// Returns whether the peer of `link` brings the tasks of `master`. No other may change them.
+    pub fn brings(&self, link: LinkId, master: MasterId) -> bool {
+        self.link_to(master) == Some(link)
+    }
+
+    /// Returns all links.
+    pub fn links(&self) -> impl Iterator<Item = LinkId> {
+        self.peer_by_link.keys().copied()
+    }
+
+    /// Returns each connected parent with its latest link.
+    pub fn connected(&self) -> impl Iterator<Item = (&Peer, LinkId)> {
+        self.connected
+            .iter()
+            .map(|(peer, parent)| (peer, parent.link))
+    }
+
+    /// Returns each master that can be reached, with the link to it.
+    pub fn routes(&self) -> impl Iterator<Item = (MasterId, LinkId)> {
+        self.link_by_master
+            .iter()
+            .map(|(master, link)| (*master, *link))
+    }
+
+    /// Notes the tasks of a parent for which this site may start workers.
+    pub fn set_demand(&mut self, link: LinkId, tasks: Vec<WaitingTasks>) {
+        let peer = self.peer_by_link.get(&link);
+        if let Some(parent) = peer.and_then(|peer| self.connected.get_mut(peer)) {
+            parent.demand = tasks;
+        }
+    }
+
+    /// Returns the tasks of all parents for which this site may start workers.
+    pub fn demand(&self) -> impl Iterator<Item = &WaitingTasks> {
+        self.connected.values().flat_map(|parent| &parent.demand)
+    }
+
+    /// Returns whether a parent may lack the site's present offer and pools.
+    pub fn needs_update(&self) -> bool {
+        self.needs_update
+    }
+
+    /// Notes that the site's offer may have changed.
+    pub fn request_update(&mut self) {
+        self.needs_update = true;
+    }
+
+    /// Makes the next offer go to all parents, even if it is the same as the last.
+    pub fn forget_offers(&mut self) {
+        for parent in self.connected.values_mut() {
+            parent.offered = None;
+        }
+    }
+
+    /// Sends the site's offer to the parents that do not have it.
+    pub fn send_offer(&mut self, offer: &Offer, out: &mut Vec<Effect>) {
+        self.needs_update = false;
+        for parent in self.connected.values_mut() {
+            if parent.offered.as_ref() != Some(offer) {
+                parent.offered = Some(offer.clone());
+                out.push(send_now(parent.link, offer.clone()));
+            }
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! The position of a master or foreman in its journal, which decides when messages may leave.
+
+use muster_proto::Lsn;
+
+use crate::Gates;
+
+/// The last record of a journal, and the one for which assignments wait.
+#[derive(Debug)]
+pub struct JournalPosition {
+    last: Lsn,
+    assign_after: Lsn,
+}
+
+impl JournalPosition {
+    /// Creates the position behind the records that were replayed. These are durable.
+    pub fn new(last: Lsn) -> JournalPosition {
+        JournalPosition {
+            last,
+            assign_after: Lsn(0),
+        }
+    }
+
+    /// Returns the last record that was given to the journal.
+    pub fn last(&self) -> Lsn {
+        self.last
+    }
+
+    /// Returns the record that must be durable before an assignment leaves.
+    pub fn assign_after(&self) -> Lsn {
+        self.assign_after
+    }
+
+    /// Counts a new record, and returns its number.
+    pub fn advance(&mut self) -> Lsn {
+        self.last.0 += 1;
+        self.last
+    }
+
+    /// Holds later assignments back until the last record is durable.
+    pub fn hold_assignments(&mut self) {
+        self.assign_after = self.last;
+    }
+
+    /// Returns the gates for the messages of this turn.
+    pub fn gates(&self) -> Gates {
+        Gates {
+            recorded: self.last,
+            assigned: self.assign_after,
+        }
+    }
+}
