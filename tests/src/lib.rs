@@ -85,9 +85,13 @@ mod simulated;
 #[cfg(test)]
 mod size_limits;
 #[cfg(test)]
+mod submits;
+#[cfg(test)]
 mod task_records;
 #[cfg(test)]
 mod topologies;
+#[cfg(test)]
+mod up_to_date;
 #[cfg(test)]
 mod wait;
 #[cfg(test)]

@@ -98,10 +98,7 @@ fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
     let submitted = || fixture.status("--project p")["tasks"]["submitted"].clone();
     submit(&fixture, "echo old");
     let waiting = Running::start(fixture.muster("run --on p --joblog log echo old"));
-    until_true("the run has noted its task", SOON, || {
-        let noted = fs::read_dir(fixture.path("state/job-logs"));
-        noted.is_ok_and(|mut files| files.next().is_some())
-    });
+    until_true("the run has submitted its task", SOON, || submitted() == 2);
     master.kill();
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
     fs::remove_file(master.state_dir().join("events.jsonl")).expect("the project is deleted");
@@ -158,6 +155,23 @@ fn a_workflow_adopts_no_task_whose_input_has_changed() {
             "{tasks}"
         );
     }
+}
+
+#[test]
+fn a_workflow_cancels_the_tasks_from_before_a_clean() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    fixture.write("Makeflow", "b: a\n\tcat a > b\n");
+    fixture.write("a", "old");
+    interrupt_workflow(&fixture, 1);
+    fixture.run("makeflow --clean", SOON).ended_with(0);
+    fixture.write("a", "new");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    fixture.run("makeflow --on p", LONG).ended_with(0);
+    fixture.run("wait --project p all", LONG);
+    assert_eq!(fixture.read("b"), "new");
+    fixture.run("makeflow --clean", SOON).ended_with(0);
+    assert!(!fixture.work().join("Makeflow.makeflowlog").exists());
 }
 
 #[test]

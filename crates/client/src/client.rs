@@ -14,14 +14,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
-use muster_proto::task::{FileRef, TaskBody, Template};
+use muster_proto::limits::BATCH_MAX;
+use muster_proto::task::FileRef;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::wire::{
     CancelTasks, CancelWaiting, Delivered, Demand, DrainChange, DrainWindow, Drains, Explain,
     ExplainSubject, Frame, FrameKind, Outcomes, OutputChunk, OutputSource, OutputUnavailable,
-    PoolCapacity, Pools, ReadOutput, RetryTasks, Status, StatusReply, StopTasks, Submit,
-    SubmitRefusal, allowed,
+    PoolCapacity, Pools, ReadOutput, RetryTasks, Status, StatusReply, StopTasks, allowed,
 };
 use muster_proto::{Digest, MasterId, Peer, Role, SourceUrl, TaskId};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -36,9 +35,11 @@ mod error;
 mod files;
 mod identity_check;
 mod local_store;
+mod outcome_watch;
 mod receive_files;
 mod send_files;
 mod session;
+mod submits;
 mod task_states;
 pub(crate) mod write_files;
 
@@ -46,13 +47,15 @@ pub use data_finder::DataFinder;
 pub use error::ClientError;
 pub use muster_proto::task_set::TaskRange;
 pub use muster_transfer::host_share::ShareDir;
+pub use outcome_watch::{Arrivals, OutcomeWatch};
 pub use receive_files::DownloadTarget;
-pub use task_states::taken_check_interval;
+pub use submits::NewTasks;
 pub use write_files::ResultFile;
 
 use files::FileTransfers;
 use identity_check::IdentityCheck;
 use session::{ReplySender, Session, SessionRequest};
+use submits::SubmitSequence;
 
 /// Returns the ranges of tasks that are given in the order of their numbers.
 pub fn to_ranges(tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskRange> {
@@ -81,13 +84,6 @@ pub struct Client {
     tasks: Tasks,
     user: Peer,
     address: SocketAddr,
-}
-
-/// Identifies a submit, so that the master recognises a repeated one.
-#[derive(Debug)]
-struct SubmitSequence {
-    session: u64,
-    sequence: u64,
 }
 
 /// The way in which a client reaches its master.
@@ -158,54 +154,9 @@ impl Client {
         &self.user
     }
 
-    /// Submits tasks that share `template`. They are durable at the master when this returns (M1).
-    ///
-    /// Many tasks are sent in several frames. Returns the task ids in order, in as few ranges as possible.
-    ///
-    /// # Errors
-    /// The master refused the tasks, or cannot be reached. Frames before the refused one are submitted.
-    pub async fn submit(
-        &self,
-        template: &Template,
-        tasks: Vec<TaskBody>,
-    ) -> Result<Vec<TaskRange>, ClientError> {
-        let template = Arc::new(template.clone());
-        let mut ranges: Vec<TaskRange> = Vec::new();
-        for tasks in split_into_frames(&template, tasks)? {
-            let submitted = self.submit_frame(&template, tasks).await?;
-            let (first, count) = submitted.map_err(ClientError::SubmitRefused)?;
-            let last = TaskId(first.0 + u64::from(count).saturating_sub(1));
-            match ranges.last_mut() {
-                Some((_, before)) if before.0 + 1 == first.0 => *before = last,
-                Some(_) | None => ranges.push((first, last)),
-            }
-        }
-        Ok(ranges)
-    }
-
-    /// Submits tasks that fit into one frame.
-    async fn submit_frame(
-        &self,
-        template: &Arc<Template>,
-        tasks: Vec<TaskBody>,
-    ) -> Result<Result<(TaskId, u32), SubmitRefusal>, ClientError> {
-        // The lock keeps the submits of a session in order, as the master requires.
-        let mut submits = self.submits.lock().await;
-        submits.sequence += 1;
-        let sequence = submits.sequence;
-        let frame = Frame::from(Submit {
-            session: submits.session,
-            sequence,
-            template: Arc::clone(template),
-            tasks,
-            ..Submit::default()
-        });
-        self.request(frame, |reply| ReplySender::Submitted(sequence, reply))
-            .await
-    }
-
     /// Subscribes to the outcomes of `ranges`, present and future. It ends an earlier subscription.
-    /// A range that ends at `u64::MAX` holds only the tasks of this user.
+    /// A range that ends at `u64::MAX` holds only the tasks of this user. Programs that receive
+    /// results use an [`OutcomeWatch`].
     ///
     /// # Errors
     /// The master cannot be reached or refuses.
@@ -514,35 +465,6 @@ impl OutcomeStream {
 fn session_error(failure: &OnceLock<ClientError>) -> ClientError {
     let failure = failure.get().cloned();
     failure.expect("a session ends by failing, or by a close that takes the client away")
-}
-
-/// Splits tasks into frames of at most [`BATCH_MAX`] tasks and, with the template, [`BODY_BYTES_MAX`] bytes.
-fn split_into_frames(
-    template: &Template,
-    tasks: Vec<TaskBody>,
-) -> Result<Vec<Vec<TaskBody>>, ClientError> {
-    let base = template.weight();
-    let mut frames: Vec<Vec<TaskBody>> = Vec::new();
-    let mut bytes = 0;
-    for task in tasks {
-        let weight = task.weight();
-        if base + weight > BODY_BYTES_MAX {
-            return Err(ClientError::TooLarge {
-                bytes: base + weight,
-            });
-        }
-        match frames.last_mut() {
-            Some(frame) if frame.len() < BATCH_MAX && bytes + weight <= BODY_BYTES_MAX => {
-                frame.push(task);
-                bytes += weight;
-            }
-            Some(_) | None => {
-                frames.push(vec![task]);
-                bytes = base + weight;
-            }
-        }
-    }
-    Ok(frames)
 }
 
 /// Requests queued for the session; further callers wait.

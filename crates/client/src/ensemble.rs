@@ -8,6 +8,7 @@ mod argument_names;
 pub(crate) mod directory_files;
 mod error;
 pub(crate) mod generated_files;
+mod in_submit;
 mod input;
 mod input_files;
 pub(crate) mod local_entries;
@@ -34,8 +35,10 @@ use rustix::fs::Access;
 use crate::TaskRange;
 use crate::arguments::{self, ArgumentSources, CommandPattern, PlaceholderText, Row};
 use crate::sandbox_path::{is_pattern, local_path};
+use crate::signer::Signer;
 
 pub use error::EnsembleError;
+pub use in_submit::TaskDigests;
 pub use input_files::InputFiles;
 pub use local_entries::{LocalEntries, LocalEntry};
 pub use spec::{ArgumentOptions, EnsembleSpec};
@@ -67,6 +70,8 @@ pub struct Ensemble {
     /// Tasks that a master has, behind the others.
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
+    /// The directory of each task, if they differ, with the working directory and its signer.
+    own_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
 }
 
 /// What the tasks of an ensemble wait for.
@@ -179,6 +184,7 @@ impl Ensemble {
                 ..spec.settings.clone()
             },
             dependencies: Vec::new(),
+            own_output_dirs: None,
             submitted_count: 0,
             sources,
         })
@@ -498,7 +504,7 @@ impl Ensemble {
             outputs: outputs.into(),
             dependencies: self.dependencies_of(row.number).collect(),
             software,
-            output_dir: None,
+            output_dir: self.output_dir_of(row, &sandbox_row),
         })
     }
 
@@ -535,6 +541,12 @@ impl Ensemble {
     /// Returns the command line of the task at `at`, counted from 0; empty past the end.
     pub fn command_of(&self, at: u64) -> Vec<String> {
         let row = self.sandbox_row(at);
+        row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
+    }
+
+    /// Returns the same with its arguments as they were given, not by their names in the sandbox.
+    pub fn given_command_of(&self, at: u64) -> Vec<String> {
+        let row = self.sources.row(at);
         row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
     }
 

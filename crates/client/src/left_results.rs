@@ -86,7 +86,11 @@ impl LeftResults {
         let mut places: HashMap<String, Vec<u64>> = HashMap::new();
         if !self.results.is_empty() {
             for at in (0..ensemble.task_count().min(SEARCHED_TASKS_MAX)).rev() {
-                if let Ok(argv) = Argv::new(&ensemble.command_of(at)) {
+                let command = ensemble.command_of(at);
+                // Files of two directories may have one name in their sandboxes.
+                if command == ensemble.given_command_of(at)
+                    && let Ok(argv) = Argv::new(&command)
+                {
                     places.entry(argv.as_str().to_owned()).or_default().push(at);
                 }
             }

@@ -28,6 +28,7 @@ pub mod result_places;
 pub mod running_runs;
 pub mod sandbox_path;
 pub mod scratch;
+pub mod signer;
 pub mod status_json;
 mod stream_contents;
 pub mod submit_ensemble;
@@ -38,8 +39,8 @@ mod user_credentials;
 pub mod work_queue;
 
 pub use client::{
-    Client, ClientError, ClientOptions, DownloadTarget, OutcomeStream, ResultFile, ShareDir,
-    TaskRange, taken_check_interval, to_ranges,
+    Arrivals, Client, ClientError, ClientOptions, DownloadTarget, NewTasks, OutcomeStream,
+    OutcomeWatch, ResultFile, ShareDir, TaskRange, to_ranges,
 };
 pub use embedded_master::{EmbeddedMaster, EmbeddedMasterOptions};
 pub use master_use::MasterUse;

@@ -85,10 +85,10 @@ impl ResultPlaces {
         }
     }
 
-    /// Begins a command that returns results of tasks which were submitted at this time, in seconds since 1970.
-    pub fn since(seconds: i64) -> ResultPlaces {
+    /// Begins a command that returns results of tasks which were submitted at this time, in seconds and nanoseconds since 1970.
+    pub fn since(time: (i64, i64)) -> ResultPlaces {
         ResultPlaces {
-            since: Some((seconds, 0)),
+            since: Some(time),
             inner: Mutex::default(),
         }
     }

@@ -12,8 +12,8 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::dirs;
-use crate::ensemble::{Ensemble, EnsembleError, InputFiles, Prepared, ReadableTasks};
-use crate::{Client, ClientError, TaskRange};
+use crate::ensemble::{Ensemble, EnsembleError, InputFiles, Prepared, ReadableTasks, TaskDigests};
+use crate::{Client, ClientError, NewTasks, TaskRange};
 use muster_proto::diagnostic::CommandError;
 
 /// A submitted part of an ensemble.
@@ -27,6 +27,15 @@ pub struct SubmittedPart {
     pub unreadable: Vec<(u64, String)>,
 }
 
+/// What the master keeps of an ensemble's tasks, if they have the key of a submit.
+#[derive(Debug, Default)]
+pub struct SubmitOptions {
+    /// The note with which the submit begins anew. Without one, the tasks are added to it.
+    pub begins: Option<Vec<u8>>,
+    /// Whether each task has its digest.
+    pub has_digests: bool,
+}
+
 /// Submits all of `ensemble` that a master does not have, or stops early once `stop` is true, and sends each submitted part to `submitted`. A
 /// submit in progress is completed, the transfer of files is not.
 ///
@@ -34,12 +43,19 @@ pub struct SubmittedPart {
 /// A file that all tasks need cannot be read, or the master cannot be reached or refuses.
 pub async fn submit_ensemble(
     client: &Client,
-    ensemble: &Arc<Ensemble>,
+    (ensemble, options): (&Arc<Ensemble>, SubmitOptions),
     stop: watch::Receiver<bool>,
     submitted: mpsc::Sender<SubmittedPart>,
 ) -> Result<(), CommandError> {
     let all = watch::Sender::new(u64::MAX);
-    submit_windowed(client, ensemble, stop, submitted, all.subscribe()).await
+    submit_windowed(
+        client,
+        (ensemble, options),
+        stop,
+        submitted,
+        all.subscribe(),
+    )
+    .await
 }
 
 /// Like [`submit_ensemble`], but a part waits until its first row is below `window_end`. No part
@@ -49,7 +65,7 @@ pub async fn submit_ensemble(
 /// See [`submit_ensemble`].
 pub async fn submit_windowed(
     client: &Client,
-    ensemble: &Arc<Ensemble>,
+    (ensemble, mut options): (&Arc<Ensemble>, SubmitOptions),
     mut stop: watch::Receiver<bool>,
     submitted: mpsc::Sender<SubmittedPart>,
     mut window_end: watch::Receiver<u64>,
@@ -115,7 +131,8 @@ pub async fn submit_windowed(
             template_sent = clock.now();
             client.put_files(&template.files).await?;
         }
-        for part in submit_part(client, &template.value, prepared.value).await? {
+        let tasks = (&template.value, prepared.value);
+        for part in submit_part(client, (ensemble, &mut options), tasks).await? {
             // A receiver that is gone has set `stop` as well.
             let _sent = submitted.send(part).await;
         }
@@ -127,15 +144,29 @@ pub async fn submit_windowed(
 /// Submits the tasks of a part. Consecutive rows are returned together.
 async fn submit_part(
     client: &Client,
-    template: &Template,
-    tasks: ReadableTasks,
+    (ensemble, options): (&Ensemble, &mut SubmitOptions),
+    (template, tasks): (&Template, ReadableTasks),
 ) -> Result<Vec<SubmittedPart>, ClientError> {
     let ReadableTasks { tasks, unreadable } = tasks;
     let (rows, bodies): (Vec<u64>, Vec<_>) = tasks.into_iter().unzip();
-    let ranges = match bodies.is_empty() {
-        true => Vec::new(),
-        false => client.submit(template, bodies).await?,
+    let digests = options.has_digests.then(|| TaskDigests::of(template));
+    let known = rows
+        .iter()
+        .zip(&bodies)
+        .filter(|_| template.submit.is_some());
+    let known = known.map(|(at, body)| {
+        (
+            ensemble.number_of(*at) - 1,
+            digests.as_ref().map_or(0, |it| it.digest(body)),
+        )
+    });
+    let begins = options.begins.take_if(|_| !bodies.is_empty());
+    let tasks = NewTasks {
+        rows: known.collect(),
+        bodies,
+        begins,
     };
+    let ranges = client.submit_rows(template, tasks).await?;
     let ids = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
     let mut parts: Vec<SubmittedPart> = Vec::new();
     let mut next = None;

@@ -12,6 +12,7 @@ mod nesting;
 mod nesting_check;
 mod project;
 mod source;
+mod up_to_date;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -138,6 +139,7 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
         failures: Vec::new(),
         at_workers: 0,
         is_at_project: vec![false; makeflow.rules.len()],
+        source_stamps: BTreeMap::new(),
         task_keys: BTreeMap::new(),
         reporter,
     };

@@ -61,7 +61,7 @@ async fn complete(
         .all_of
         .as_deref()
         .map(|name| (name, LastWait::read(selection.master, name)));
-    let mut exit = receiver.receive_all(&selection.watched).await?;
+    let mut exit = receiver.receive_all(selection).await?;
     let received = receiver.received();
     let others = selection
         .awaited

@@ -60,15 +60,16 @@ impl Property {
 }
 
 impl TaskFilter {
-    /// Parses a state, a category after `@`, or a selection of tasks at the master `name`.
+    /// Parses a state, a category after `@`, or a selection of tasks at a master.
     ///
     /// # Errors
     /// The text is none of them, or there was no last submit.
-    pub fn parse(text: &str, name: &str) -> Result<TaskFilter, CommandError> {
+    pub fn parse(text: &str, master: &MasterAddressArgs) -> Result<TaskFilter, CommandError> {
+        let name = &master.name()?;
         let property = Property::parse(text);
         let selector = match property {
             Some(_) => TaskSelector::All,
-            None => TaskSelector::parse(text)?,
+            None => TaskSelector::parse_at(text, master)?,
         };
         let ranges = selector.ranges(name)?;
         let last = (selector == TaskSelector::Last).then(|| LastSubmit::read(name));
@@ -196,7 +197,7 @@ pub fn print_tasks(
     text: &str,
     format: ListFormat,
 ) -> Result<ExitCode, CommandError> {
-    let filter = TaskFilter::parse(text, &master.name()?)?;
+    let filter = TaskFilter::parse(text, master)?;
     let mut out = io::BufWriter::new(io::stdout().lock());
     let mut write = |text: String| match out.write_all(text.as_bytes()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {

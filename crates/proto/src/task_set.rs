@@ -58,6 +58,23 @@ impl TaskSet {
         self.ranges.insert(first, last);
     }
 
+    /// Removes a task. Returns whether it was there.
+    pub fn remove(&mut self, TaskId(task): TaskId) -> bool {
+        let before = self.ranges.range(..=task).next_back();
+        let Some((&first, &last)) = before.filter(|(_, last)| task <= **last) else {
+            return false;
+        };
+        if first < task {
+            self.ranges.insert(first, task - 1);
+        } else {
+            self.ranges.remove(&first);
+        }
+        if task < last {
+            self.ranges.insert(task + 1, last);
+        }
+        true
+    }
+
     /// Removes and returns the first range.
     pub fn pop_first(&mut self) -> Option<TaskRange> {
         let (first, last) = self.ranges.pop_first()?;

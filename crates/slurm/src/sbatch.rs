@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_client::{Client, TaskRange};
+use muster_client::{Client, OutcomeWatch, TaskRange};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::os_text;
 use muster_proto::task::TaskBody;
@@ -197,12 +197,8 @@ fn task_bodies(
 /// Returns the greatest exit code of the jobs.
 async fn wait(client: &Client, tasks: TaskRange) -> Result<u8> {
     records::check_not_lost(client, [tasks.0.0].into_iter()).await?;
-    let mut outcomes = client.watch(vec![tasks]).await?;
-    while outcomes
-        .next()
-        .await?
-        .is_some_and(|outcomes| outcomes.open > 0)
-    {}
+    let mut watch = OutcomeWatch::of(client, [tasks]);
+    while watch.next_outcomes().await?.is_some() {}
     let jobs = list_from(client, tasks.0.0)
         .await?
         .into_iter()

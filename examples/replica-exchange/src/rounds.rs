@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use muster_client::FileError;
-use muster_client::{Client, DownloadTarget, TaskRange};
+use muster_client::{Client, ClientError, DownloadTarget, OutcomeWatch, TaskRange};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::{RelPath, TaskId};
@@ -147,17 +147,18 @@ impl<'a> Rounds<'a> {
         // The new tasks refer to the states of the round before, so that round may be acknowledged.
         self.client.mark_delivered(&self.undelivered).await?;
         self.undelivered = ids(&ranges);
-        let mut watching = self.client.watch(ranges.clone()).await?;
+        let mut watching = OutcomeWatch::of(self.client, ranges);
         let mut outcomes: Vec<Outcome> = Vec::new();
         while outcomes.len() < tasks.len() {
             tokio::select! {
-                more = watching.next() => match more? {
-                    Some(more) => {
-                        more.outcomes.iter().for_each(|outcome| self.record_outcome(outcome));
-                        outcomes.extend(more.outcomes);
+                more = watching.next() => {
+                    let mut more = more?;
+                    if let Some((task, _)) = more.taken.pop_first() {
+                        return Err(ClientError::ResultTaken { task }.into());
                     }
-                    None => watching = self.client.watch(ranges.clone()).await?,
-                },
+                    more.outcomes.iter().for_each(|outcome| self.record_outcome(outcome));
+                    outcomes.extend(more.outcomes);
+                }
                 _ = self.polls.tick() => self.poll(rounds).await?,
             }
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::wire::SubmitRefusal;
-use muster_proto::{Digest, Peer, TaskId};
+use muster_proto::{Capabilities, Digest, Peer, TaskId};
 use muster_transport::endpoint::{CloseReason, DialError};
 
 /// The reason why a request to a master failed.
@@ -57,6 +57,16 @@ pub enum ClientError {
     Version {
         /// The master's address.
         address: SocketAddr,
+    },
+    /// The master's release cannot run the tasks correctly.
+    #[error(
+        "the master at {address} is of an earlier release, which cannot run tasks with {missing}: upgrade it"
+    )]
+    EarlierRelease {
+        /// The master's address.
+        address: SocketAddr,
+        /// What it lacks.
+        missing: Capabilities,
     },
     /// The master refused the tasks.
     #[error("the master did not take the tasks: {0}")]
@@ -112,7 +122,7 @@ impl Diagnostic for ClientError {
             ClientError::NotValidToday { .. } => "MU0315",
             ClientError::OtherProject { .. } => "MU0316",
             ClientError::NotAllowed(_) => "MU0317",
-            ClientError::Version { .. } => "MU0303",
+            ClientError::Version { .. } | ClientError::EarlierRelease { .. } => "MU0303",
             ClientError::SubmitRefused(_) => "MU0304",
             ClientError::TasksLost { .. } => "MU0319",
             ClientError::ResultTaken { .. } => "MU0320",
@@ -130,7 +140,9 @@ impl Diagnostic for ClientError {
             | ClientError::Refused { .. }
             | ClientError::NotValidToday { .. }
             | ClientError::OtherProject { .. } => ExitCode::Unreachable,
-            ClientError::Version { .. } => ExitCode::VersionMismatch,
+            ClientError::Version { .. } | ClientError::EarlierRelease { .. } => {
+                ExitCode::VersionMismatch
+            }
             ClientError::SubmitRefused(_)
             | ClientError::TasksLost { .. }
             | ClientError::ResultTaken { .. }

@@ -22,6 +22,7 @@ struct Relied {
     numbering: Option<Numbering>,
     /// The greatest number that the client has used. It may name no task.
     used: TaskId,
+    version: u16,
     /// The epoch of the master, if it is of wire version 8 or earlier.
     earlier_release_epoch: Option<u32>,
 }
@@ -55,9 +56,14 @@ impl IdentityCheck {
         self.lock().numbering.as_ref().map(read)
     }
 
-    /// Whether the master is of wire version 8 or earlier.
-    pub fn is_earlier_release(&self) -> bool {
-        self.lock().earlier_release_epoch.is_some()
+    /// Notes the wire version of a new connection.
+    pub fn set_version(&self, version: u16) {
+        self.lock().version = version;
+    }
+
+    /// Returns the wire version of the last connection.
+    pub fn version(&self) -> u16 {
+        self.lock().version
     }
 
     /// Takes the numbers that a master has sent, if they include the tasks that are relied on.

@@ -11,7 +11,7 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow, FoundData, Frame,
     Outcomes, OutputChunk, OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange,
-    Status, StatusReply, SubmitRefusal, Submitted, VERSIONS, Watch,
+    Status, StatusReply, SubmitRecord, SubmitRefusal, Submitted, VERSIONS, Watch,
 };
 use muster_proto::{Role, TaskId, Time};
 use quinn::SendStream;
@@ -56,6 +56,8 @@ pub(super) enum ReplySender {
     Queue(oneshot::Sender<Option<QueueInfo>>),
     /// The states of tasks; none if the release of the master does not tell them.
     States(oneshot::Sender<Option<Vec<StateRange>>>),
+    /// A submit; none if the master does not know it.
+    Submit(oneshot::Sender<Option<SubmitRecord>>),
     /// To a status request.
     Status(oneshot::Sender<StatusReply>),
     /// To a request for a task's history.
@@ -181,6 +183,7 @@ impl Session {
                 Ok(link) => match exchange_hello(&link, LinkSide::Dialer).await {
                     Ok((sending, frames)) => {
                         self.version = frames.version();
+                        self.identity.set_version(self.version);
                         return Ok((link, sending, frames));
                     }
                     Err(HelloError::Version { .. }) => {
@@ -312,6 +315,9 @@ impl Session {
             SessionRequest::Frame(_, ReplySender::States(sender)) if !self.has_incarnations() => {
                 sender.send(None).ok();
             }
+            SessionRequest::Frame(_, ReplySender::Submit(sender)) if !self.has_incarnations() => {
+                sender.send(None).ok();
+            }
             SessionRequest::Frame(frame, reply) => {
                 let start = bytes.len();
                 frame.encode_for(self.version, bytes);
@@ -364,6 +370,13 @@ impl Session {
         }
     }
 
+    fn answer_record(&mut self, record: Option<SubmitRecord>) {
+        let is_submit = |reply: &ReplySender| matches!(reply, ReplySender::Submit(_));
+        if let Some(ReplySender::Submit(sender)) = self.take_reply(is_submit) {
+            sender.send(record).ok();
+        }
+    }
+
     fn answer_drain(&mut self, windows: Vec<DrainWindow>) {
         let is_drain = |reply: &ReplySender| matches!(reply, ReplySender::Drained(_));
         if let Some(ReplySender::Drained(sender)) = self.take_reply(is_drain) {
@@ -407,6 +420,7 @@ impl Session {
         // Sending a reply fails if the caller has stopped waiting.
         match frame {
             Frame::Submitted(submitted) => self.answer_submit(&submitted),
+            Frame::SubmitInfo(info) => self.answer_record(info.record),
             Frame::TaskStates(states) => self.answer_states(states.ranges),
             Frame::Cancelled(cancelled) => {
                 let is_cancel = |reply: &ReplySender| matches!(reply, ReplySender::Cancelled(_));
@@ -461,7 +475,6 @@ impl Session {
             | Frame::QueueInfo(_)
             | Frame::QueryStates(_)
             | Frame::QuerySubmit(_)
-            | Frame::SubmitInfo(_)
             | Frame::Submit(_)
             | Frame::Watch(_)
             | Frame::Delivered(_)

@@ -1,21 +1,19 @@
 //! Asks a master which tasks exist, and what their states are.
 
-use std::time::Duration;
-
 use muster_proto::certificates::PEOPLE;
+use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::{IssuedRange, Numbering, TaskIdentity};
 use muster_proto::task_record::TaskState;
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{
     DescribeQueue, Explain, ExplainSubject, KnownState, QueryStates, QueueInfo, QueueSize,
     StateRange,
 };
 use muster_proto::{Role, TaskId};
 use tokio::sync::oneshot;
-use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
 use super::session::{ReplySender, SessionRequest};
-use super::{Client, ClientError, OutcomeStream, TaskRange};
+use super::{Client, ClientError, TaskRange};
 
 impl Client {
     /// Returns the task numbers that the master has issued.
@@ -127,26 +125,35 @@ impl Client {
         Ok(states)
     }
 
-    /// Returns those of the `awaited` tasks whose outcomes another command has taken, so that they
-    /// never come. It finds none while outcomes wait in `stream`, or while the master is away.
+    /// Returns those of `tasks` that are open or whose outcomes wait. None if the master's release
+    /// does not tell it.
     ///
     /// # Errors
-    /// The master refuses, or is gone for good.
-    pub async fn find_taken(
-        &self,
-        stream: &OutcomeStream,
-        awaited: &TaskSet,
-    ) -> Result<TaskSet, ClientError> {
-        let states = timeout(TAKEN_CHECK_TIMEOUT, self.durable_states(awaited)).await;
-        // Outcomes that were sent before the reply have arrived before it.
-        let states = states
-            .unwrap_or(Ok(None))?
-            .filter(|_| stream.receiver.is_empty());
-        let taken = states
-            .into_iter()
-            .flatten()
-            .filter(|found| found.state != KnownState::Open && !found.is_undelivered);
-        Ok(taken.map(|found| found.range).collect())
+    /// The master cannot be reached or refuses.
+    pub async fn pending(&self, tasks: &TaskSet) -> Result<Option<TaskSet>, ClientError> {
+        let is_pending =
+            |found: &StateRange| found.is_undelivered || found.state == KnownState::Open;
+        let states = self.durable_states(tasks).await?;
+        Ok(states.map(|states| {
+            states
+                .into_iter()
+                .filter(is_pending)
+                .map(|it| it.range)
+                .collect()
+        }))
+    }
+
+    /// Cancels tasks that others have replaced, and drops their results.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn discard(&self, tasks: &TaskSet) -> Result<(), ClientError> {
+        for ranges in Vec::from_iter(tasks.ranges()).chunks(RANGES_MAX) {
+            self.cancel(ranges.to_vec()).await?;
+            let tasks: Vec<TaskId> = ranges.iter().copied().flat_map(tasks_of).collect();
+            self.mark_delivered(&tasks).await?;
+        }
+        Ok(())
     }
 
     /// Returns those of `tasks` that other people have submitted, if the master is of wire version 8
@@ -159,7 +166,7 @@ impl Client {
         tasks: &[TaskId],
     ) -> Result<TaskSet, ClientError> {
         let mut others = TaskSet::default();
-        if self.user.role != Role::User || !self.identity.is_earlier_release() {
+        if self.user.role != Role::User || self.keeps_submits() {
             return Ok(others);
         }
         let own_name = (self.user.site == PEOPLE).then_some(self.user.name.as_str());
@@ -222,15 +229,5 @@ fn known_state(state: TaskState) -> KnownState {
     }
 }
 
-/// Returns the timer for [`Client::find_taken`].
-pub fn taken_check_interval() -> Interval {
-    let mut timer = interval(Duration::from_secs(5));
-    timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    timer.reset();
-    timer
-}
-
 /// Requests for the history of a task that are unanswered at a time.
 const EXPLAINS_AT_ONCE_MAX: usize = 64;
-/// The longest that this check holds up the outcomes of its caller.
-const TAKEN_CHECK_TIMEOUT: Duration = Duration::from_secs(2);

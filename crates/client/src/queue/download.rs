@@ -75,6 +75,7 @@ impl Downloader {
                     | ClientError::ResultTaken { .. }
                     | ClientError::SubmitRefused(_)
                     | ClientError::TooLarge { .. }
+                    | ClientError::EarlierRelease { .. }
                     | ClientError::InputChanged { .. } => return Err(error),
                 }
             }

@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_proto::limits::{BATCH_MAX, RANGES_MAX};
-use muster_proto::outcome::Outcome;
 use muster_proto::task::Template;
 use muster_proto::task_record::TaskState;
 use muster_proto::task_set::tasks_of;
@@ -22,7 +21,7 @@ use super::{
     PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, ReplySender,
 };
 use crate::url_inputs::UrlInputs;
-use crate::{Client, ClientError, MasterUse, OutcomeStream, taken_check_interval, to_ranges};
+use crate::{Client, ClientError, MasterUse, OutcomeWatch, to_ranges};
 
 /// A connected queue.
 pub(super) struct QueueSession<'a> {
@@ -229,7 +228,11 @@ impl QueueSession<'_> {
                 self.state.add_new_ids(ids);
                 self.state.register(&numbers, &ranges);
             }
-            Err(error @ (ClientError::SubmitRefused(_) | ClientError::TooLarge { .. })) => {
+            Err(
+                error @ (ClientError::SubmitRefused(_)
+                | ClientError::TooLarge { .. }
+                | ClientError::EarlierRelease { .. }),
+            ) => {
                 for number in &numbers {
                     self.state.fail_task(*number, "refused", error.to_string());
                 }
@@ -276,58 +279,29 @@ impl QueueSession<'_> {
 
     /// Receives outcomes and downloads their files. Returns only with an error.
     async fn receive_outcomes(&self) -> Result<(), QueueError> {
-        let mut stream = match self.master_use {
-            MasterUse::Exclusive => {
-                let all = vec![(TaskId(1), TaskId(u64::MAX))];
-                Some(self.client.watch(all).await?)
-            }
-            MasterUse::Shared => None,
-        };
-        // An outcome may arrive before its task is registered here.
-        let mut unmatched: Vec<Outcome> = Vec::new();
-        let mut watched = Vec::new();
-        let mut look_for_taken = taken_check_interval();
+        let mut watch = OutcomeWatch::new(&self.client, self.master_use);
         loop {
-            let mut are_all_sent = false;
-            tokio::select! {
-                outcomes = next_outcomes(&mut stream) => {
-                    let (outcomes, open) = outcomes?;
-                    are_all_sent = open == 0;
-                    unmatched.extend(outcomes);
-                }
-                _ = look_for_taken.tick(), if self.master_use == MasterUse::Shared => {
-                    if let Some(stream) = &stream {
-                        let awaited = self.state.open_tasks(None).into_iter().collect();
-                        self.state.end_taken(&self.client.find_taken(stream, &awaited).await?);
-                    }
-                }
+            let arrivals = tokio::select! {
+                arrivals = watch.next() => arrivals?,
                 () = self.state.tasks_registered.notified() => {
-                    if self.master_use == MasterUse::Shared {
-                        let mut ranges = self.state.open_tasks(None);
-                        ranges.truncate(RANGES_MAX);
-                        watched.clone_from(&ranges);
-                        stream = Some(self.client.watch(ranges).await?);
-                    }
+                    watch.add(self.state.take_unwatched());
+                    continue;
                 }
-            }
-            let mut matched = Vec::new();
-            unmatched.retain(|outcome| match self.state.end_task(outcome.task) {
-                Some((record, destinations)) => {
-                    matched.push(OutcomeToDownload {
-                        record,
-                        destinations,
-                        outcome: outcome.clone(),
-                    });
-                    false
-                }
-                // At a shared master, it is a task of another program.
-                None => self.master_use == MasterUse::Exclusive,
+            };
+            self.state.end_taken(&arrivals.taken);
+            let ended = arrivals.outcomes.into_iter().filter_map(|outcome| {
+                let (record, destinations) = self.state.end_task(outcome.task)?;
+                Some(OutcomeToDownload {
+                    record,
+                    destinations,
+                    outcome,
+                })
             });
-            let ended = self.downloader.download(&self.client, matched).await?;
+            let ended = self
+                .downloader
+                .download(&self.client, ended.collect())
+                .await?;
             self.state.add_ended(ended);
-            if are_all_sent {
-                self.state.end_delivered(&watched);
-            }
         }
     }
 
@@ -359,19 +333,6 @@ impl QueueSession<'_> {
             self.client.mark_delivered(&tasks).await?;
         }
         Ok(())
-    }
-}
-
-/// Waits for outcomes, and the number of those to come; forever if there is no stream or another one has replaced it.
-async fn next_outcomes(
-    stream: &mut Option<OutcomeStream>,
-) -> Result<(Vec<Outcome>, u64), QueueError> {
-    match stream {
-        Some(stream) => match stream.next().await? {
-            Some(outcomes) => Ok((outcomes.outcomes, outcomes.open)),
-            None => std::future::pending().await,
-        },
-        None => std::future::pending().await,
     }
 }
 

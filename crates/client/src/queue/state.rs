@@ -1,6 +1,6 @@
 //! The state that the program's threads share with the thread of the connection.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{Sender, SyncSender};
@@ -121,8 +121,8 @@ struct StateFields {
     awaited: AwaitedTasks,
     /// Numbers that got their ids since these were last taken. None if nobody takes them.
     new_ids: Option<Vec<(u64, TaskIdentity)>>,
-    /// Tasks of an earlier process that this one has taken over.
-    adopted: BTreeSet<TaskId>,
+    /// Tasks whose outcomes the connection does not watch yet.
+    unwatched: Vec<TaskRange>,
 }
 
 impl Default for StateFields {
@@ -145,7 +145,7 @@ impl Default for StateFields {
             logged: BTreeMap::new(),
             awaited: AwaitedTasks::default(),
             new_ids: None,
-            adopted: BTreeSet::new(),
+            unwatched: Vec::new(),
         }
     }
 }
@@ -202,6 +202,10 @@ impl QueueState {
         state.earlier_open = open;
         state.earlier_untaken = open;
         state.logged = logged;
+        if open > 0 {
+            state.unwatched.push((TaskId(1), last_earlier));
+            self.tasks_registered.notify_one();
+        }
     }
 
     /// Reserves the number of the next task.
@@ -242,8 +246,7 @@ impl QueueState {
         Ok(())
     }
 
-    /// Takes over tasks that an earlier process has submitted, under new numbers. All at once: if the master were asked for some of them
-    /// first, its answer could be taken for one about all.
+    /// Takes over tasks that an earlier process has submitted, under new numbers.
     pub fn adopt(&self, adopted: Vec<(u64, TaskId, Vec<OutputDestination>)>) {
         let mut state = self.lock();
         for (number, task, destinations) in adopted {
@@ -256,31 +259,15 @@ impl QueueState {
             };
             state.tasks.insert(number, open_task);
             state.numbers.insert(task, number);
-            state.adopted.insert(task);
+            state.unwatched.push((task, task));
         }
         drop(state);
         self.tasks_registered.notify_one();
     }
 
-    /// Ends those adopted tasks whose outcomes an earlier process has received. Called when the master has sent all outcomes of
-    /// these tasks.
-    pub(super) fn end_delivered(&self, ranges: &[TaskRange]) {
-        let is_sent = |task: &TaskId| {
-            let mut ranges = ranges.iter();
-            ranges.any(|(first, last)| first <= task && task <= last)
-        };
-        let mut state = self.lock();
-        let adopted = std::mem::take(&mut state.adopted);
-        let (sent, left): (BTreeSet<TaskId>, _) = adopted.into_iter().partition(is_sent);
-        state.adopted = left;
-        let numbers: Vec<u64> = sent
-            .iter()
-            .filter_map(|task| state.numbers.remove(task))
-            .collect();
-        drop(state);
-        for number in numbers {
-            self.fail_task(number, "delivered", String::new());
-        }
+    /// Removes and returns the tasks that were registered or adopted since the last call.
+    pub(super) fn take_unwatched(&self) -> Vec<TaskRange> {
+        std::mem::take(&mut self.lock().unwatched)
     }
 
     /// Ends tasks whose outcomes another command has taken.
@@ -309,6 +296,7 @@ impl QueueState {
                 open_task.task = Some(task);
             }
         }
+        state.unwatched.extend(ranges);
         drop(state);
         self.tasks_registered.notify_one();
     }

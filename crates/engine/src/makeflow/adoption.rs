@@ -12,17 +12,16 @@ use muster_client::find_master::CONNECT_TIMEOUT;
 use muster_client::sandbox_path::{local_path, parse_sandbox_path};
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task::InputFile;
-use muster_proto::task_set::{TaskSet, tasks_of};
-use muster_proto::wire::{KnownState, QueueSize};
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::QueueSize;
 use muster_proto::{RelPath, TaskId};
 use muster_workflow::makeflow::log::{FORGET_TASKS, LoggedTask, fingerprint};
 use muster_workflow::makeflow::{Rule, RuleFile};
 
 use super::engine::Engine;
-use super::file_log::changed_us;
+use super::up_to_date::{changed_us, source_stamp};
 use crate::jobs::Job;
 
 /// The task of an earlier run that a rule takes over.
@@ -61,6 +60,9 @@ impl Engine<'_> {
         }
         for number in adopted.keys() {
             self.schedule.start(*number);
+            let rule = &self.makeflow.rules[*number as usize];
+            self.source_stamps
+                .insert(*number, source_stamp(self.makeflow, self.graph, rule));
             self.is_at_project[*number as usize] = true;
         }
         self.at_workers += adopted.len();
@@ -111,26 +113,15 @@ impl Engine<'_> {
             .filter_map(|task| identify(task, &numbering));
         let own: TaskSet = own.map(|it| (it.task, it.task)).collect();
         client.rely_on(&own);
-        let pending: TaskSet = match client.durable_states(&own).await? {
-            Some(states) => states
-                .iter()
-                .filter(|found| found.is_undelivered || found.state == KnownState::Open)
-                .map(|found| found.range)
-                .collect(),
-            None => own,
-        };
+        let pending = client.pending(&own).await?.unwrap_or(own);
         let adopted = self.choose(logged, &numbering, &pending)?;
         self.replace_logged_tasks(logged, &adopted)?;
         let kept: TaskSet = adopted
             .values()
             .map(|it| (it.task.task, it.task.task))
             .collect();
-        let outdated: Vec<_> = pending.ranges().flat_map(|it| kept.absent_in(it)).collect();
-        for ranges in outdated.chunks(RANGES_MAX) {
-            client.cancel(ranges.to_vec()).await?;
-            let tasks: Vec<TaskId> = ranges.iter().copied().flat_map(tasks_of).collect();
-            client.mark_delivered(&tasks).await?;
-        }
+        let outdated = pending.ranges().flat_map(|it| kept.absent_in(it));
+        client.discard(&outdated.collect()).await?;
         let remote = (0..)
             .zip(&self.makeflow.rules)
             .filter(|(_, rule)| !rule.is_local);

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use muster_client::FileError;
 use muster_client::sandbox_path::local_path;
+use muster_workflow::makeflow::log::{self, LoggedTask};
 use muster_workflow::makeflow::{Graph, Makeflow};
 
 /// What is removed.
@@ -57,9 +58,35 @@ pub fn clean(
         }
     }
     if what == CleanWhat::All {
-        remove(log)?;
+        remove_log(log)?;
     }
     Ok(count)
+}
+
+/// Removes the log, except the tasks that may still be at a master. They lose their keys, so that
+/// the next run cancels them.
+fn remove_log(path: &Path) -> Result<(), FileError> {
+    let logged = log::read(&String::from_utf8_lossy(
+        &fs::read(path).unwrap_or_default(),
+    ));
+    let open = logged
+        .tasks
+        .into_iter()
+        .filter(|(rule, _)| !logged.finished.contains(rule));
+    let key = Some("cleaned".to_owned());
+    let lines: String = open
+        .map(|(rule, task)| {
+            LoggedTask {
+                key: key.clone(),
+                ..task
+            }
+            .line(rule)
+        })
+        .collect();
+    if lines.is_empty() {
+        return remove(path).map(drop);
+    }
+    fs::write(path, lines).map_err(|error| FileError::new(path, error))
 }
 
 /// The directory with what a failed rule has written.

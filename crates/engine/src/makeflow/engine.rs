@@ -10,14 +10,15 @@ use muster_client::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::escape::escape_control;
-use muster_workflow::makeflow::log::{RuleState, fingerprint};
+use muster_workflow::makeflow::log::{RuleState, SourceStamp, fingerprint};
 use muster_workflow::makeflow::{Graph, Makeflow, Schedule};
 use rustix::process::Signal;
 
 use super::MakeflowOptions;
 use super::clean::{failed_directory, remove};
-use super::file_log::FileLog;
+use super::file_log::{FileLog, now_us};
 use super::nesting::Nesting;
+use super::up_to_date::source_stamp;
 use crate::Reporter;
 use crate::jobs::{JobEnd, JobEvent, JobManager, LocalJobs};
 
@@ -41,6 +42,8 @@ pub struct Engine<'a> {
     pub is_at_project: Vec<bool>,
     /// The keys of submitted rules whose tasks are not in the log yet.
     pub task_keys: BTreeMap<u32, String>,
+    /// What the running rules have read.
+    pub source_stamps: BTreeMap<u32, SourceStamp>,
     pub reporter: &'a dyn Reporter,
 }
 
@@ -129,6 +132,8 @@ impl Engine<'_> {
         self.schedule.start(number);
         let rule = &self.makeflow.rules[number as usize];
         let job = self.job(number, rule, is_local)?;
+        self.source_stamps
+            .insert(number, source_stamp(self.makeflow, self.graph, rule));
         for output in &rule.outputs {
             let path = local_path(self.makeflow.name(output));
             if let Some(parent) = path
@@ -207,7 +212,15 @@ impl Engine<'_> {
         if self.tries[number as usize] > 0 {
             remove(&failed_directory(number as usize))?;
         }
-        let mut lines = format!("# DONE {number} {:x}\n", fingerprint(self.makeflow, rule));
+        let fingerprint = fingerprint(self.makeflow, rule);
+        let mut lines = format!("# DONE {number} {fingerprint:x}\n");
+        if let Some(mut stamp) = self.source_stamps.remove(&number) {
+            // A rule that runs here may itself write into a directory that it reads.
+            if self.manager.is_none() || rule.is_local {
+                stamp.read_us = now_us();
+            }
+            lines += &stamp.line(fingerprint);
+        }
         for file in unneeded {
             let name = self.makeflow.files.name(file);
             remove(&local_path(name))?;

@@ -3,20 +3,19 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
 use muster_client::FileError;
-use muster_client::sandbox_path::local_path;
 use muster_proto::os_text;
 use muster_transport::clock::wall_ms;
-use muster_workflow::makeflow::log::{self, Logged, LoggedTask, RuleState, fingerprint};
+use muster_workflow::makeflow::log::{self, Logged, LoggedTask, RuleState};
 use muster_workflow::makeflow::{Graph, Makeflow};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::nesting::Nesting;
+use super::up_to_date::complete_rules;
 
 /// The log of a run.
 #[derive(Debug)]
@@ -54,7 +53,7 @@ impl FileLog {
         let mut log = FileLog {
             path: path.to_owned(),
             file: file.map_err(failed)?,
-            complete: complete_rules(makeflow, graph, &logged),
+            complete: complete_rules(makeflow, graph, &logged, path),
             tasks: logged.tasks,
         };
         // The last line may be cut.
@@ -115,72 +114,9 @@ impl FileLog {
     }
 }
 
-fn now_us() -> u64 {
+/// Returns microseconds since 1970.
+pub fn now_us() -> u64 {
     wall_ms() * 1_000
-}
-
-/// The time of the last change of a file in microseconds since 1970.
-pub fn changed_us(name: &str) -> Option<u64> {
-    let found = fs::metadata(local_path(name)).ok()?;
-    let micros = i128::from(found.mtime()) * 1_000_000 + i128::from(found.mtime_nsec()) / 1_000;
-    u64::try_from(micros).ok()
-}
-
-/// Returns which rules are up to date. A rule is if the log says that the same rule has succeeded,
-/// the rules that it needs are up to date, and neither its outputs nor its source files have changed
-/// since.
-fn complete_rules(makeflow: &Makeflow, graph: &Graph, logged: &Logged) -> Vec<bool> {
-    let mut complete = vec![false; makeflow.rules.len()];
-    if logged.complete.is_empty() {
-        return complete;
-    }
-    let mut changed: Vec<Option<Option<u64>>> = vec![None; makeflow.files.len()];
-    // The time of each file is read once.
-    let mut changed = |file: u32| {
-        *changed[file as usize].get_or_insert_with(|| changed_us(makeflow.files.name(file)))
-    };
-    for number in graph.order() {
-        let rule = &makeflow.rules[number as usize];
-        let done = match logged.done.is_empty() {
-            true => logged.complete.get(&number),
-            false => logged.done.get(&fingerprint(makeflow, rule)),
-        };
-        let needed = &graph.needed[number as usize];
-        let Some(done) = done.filter(|_| needed.iter().all(|rule| complete[*rule as usize])) else {
-            continue;
-        };
-        let done = done + SLACK_US;
-        let is_removed = |file: u32| logged.removed.contains(makeflow.files.name(file));
-        let mut is_same = |file: u32, may_be_removed: bool| match changed(file) {
-            Some(at) => at <= done,
-            None => may_be_removed && is_removed(file),
-        };
-        let outputs = rule.outputs.iter().all(|output| is_same(output.file, true));
-        // Inputs that rules have made were compared with those.
-        let inputs = rule.inputs.iter().all(|input| {
-            graph.maker_of(makeflow, input.file).is_some() || is_same(input.file, false)
-        });
-        complete[number as usize] = outputs && inputs;
-    }
-    make_removed_again(makeflow, graph, &mut complete);
-    complete
-}
-
-/// Runs rules again whose files were removed when none needed them, and are needed now.
-fn make_removed_again(makeflow: &Makeflow, graph: &Graph, complete: &mut [bool]) {
-    for number in graph.order().into_iter().rev() {
-        let is_needed = graph.followers[number as usize]
-            .iter()
-            .any(|follower| !complete[*follower as usize]);
-        let mut outputs = makeflow.rules[number as usize].outputs.iter();
-        let is_there = |name: &str| local_path(name).exists();
-        if complete[number as usize]
-            && is_needed
-            && !outputs.all(|output| is_there(makeflow.name(output)))
-        {
-            complete[number as usize] = false;
-        }
-    }
 }
 
 /// Ends processes of rules that a killed run has left.
@@ -205,6 +141,3 @@ fn end_left_jobs(makeflow: &Makeflow, logged: &Logged) {
         }
     }
 }
-
-/// Files have the time of a coarser clock.
-const SLACK_US: u64 = 10_000;

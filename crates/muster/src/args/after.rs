@@ -74,8 +74,8 @@ impl AfterArgs {
         let numbering = master.with_client(async |client| Ok(client.numbering().await?))?;
         // In the order in which they are named, which counts for --after-each.
         let ranges_of = |text: &str| -> Result<Vec<TaskRange>, CommandError> {
+            let named = TaskSelector::parse_at(text, master)?.ranges(name)?;
             let existing = existing_tasks(text, name, &numbering)?;
-            let named = TaskSelector::parse(text)?.ranges(name)?;
             let mut ends = named.iter().map(|(_, last)| *last);
             // `all` are those that exist now.
             if let Some(task) = ends.find(|last| last.0 != u64::MAX && !existing.contains(*last)) {

@@ -8,6 +8,7 @@ use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;
 use muster_proto::task_set::TaskSet;
 
+use super::MasterAddressArgs;
 use crate::submitted::{LastSubmit, LastWait};
 
 /// A selection of tasks.
@@ -63,10 +64,22 @@ impl TaskSelector {
                 );
             }
             if ranges.len() > RANGES_MAX {
-                return Err(wrong());
+                return Err(BadSelector::TooManyRanges);
             }
         }
         Ok(TaskSelector::Ranges(ranges))
+    }
+
+    /// Parses a selection at a master, which is asked if the last submit has not ended.
+    ///
+    /// # Errors
+    /// As [`TaskSelector::parse`] and [`LastSubmit::find`].
+    pub fn parse_at(text: &str, master: &MasterAddressArgs) -> Result<TaskSelector, CommandError> {
+        let selector = TaskSelector::parse(text)?;
+        if selector == TaskSelector::Last {
+            LastSubmit::find(master)?;
+        }
+        Ok(selector)
     }
 
     /// Returns the selected ranges at the master `name`.
@@ -192,6 +205,11 @@ pub enum BadSelector {
         /// The text.
         text: String,
     },
+    /// The text selects more separate tasks and ranges than a frame holds.
+    #[error(
+        "a selection has at most {RANGES_MAX} separate numbers and ranges; each step of a range counts"
+    )]
+    TooManyRanges,
     /// The text selects several tasks where one is wanted.
     #[error("{text:?} is not one task: write 17 or t17")]
     NotOne {
@@ -230,6 +248,11 @@ pub enum BadSelector {
     /// Tasks of a command's own federation cannot wait for those of a master.
     #[error("only tasks of a running master can be waited for: name its project by --on")]
     NoMaster,
+    /// The last submit has not ended, and the master has no task of it.
+    #[error(
+        "the master has no task of the last submit: that has just begun or was interrupted, or the master has lost them"
+    )]
+    EmptyLast,
     /// There is no last submit.
     #[error("no tasks were submitted to {name} from this host, so `last` selects none")]
     NoLast {
@@ -242,17 +265,23 @@ impl Diagnostic for BadSelector {
     fn code(&self) -> &'static str {
         match self {
             BadSelector::Syntax { .. }
+            | BadSelector::TooManyRanges
             | BadSelector::NotOne { .. }
             | BadSelector::Unknown { .. }
             | BadSelector::NoCategory { .. }
             | BadSelector::NoMaster => "MU0311",
-            BadSelector::Lost { .. } | BadSelector::Skipped { .. } => "MU0319",
+            BadSelector::Lost { .. } | BadSelector::Skipped { .. } | BadSelector::EmptyLast => {
+                "MU0319"
+            }
             BadSelector::NoLast { .. } => "MU0312",
         }
     }
 
     fn exit_code(&self) -> ExitCode {
-        if matches!(self, BadSelector::Lost { .. } | BadSelector::Skipped { .. }) {
+        if matches!(
+            self,
+            BadSelector::Lost { .. } | BadSelector::Skipped { .. } | BadSelector::EmptyLast
+        ) {
             ExitCode::Failed
         } else {
             ExitCode::Usage

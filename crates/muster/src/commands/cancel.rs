@@ -23,7 +23,7 @@ pub struct CancelArgs {
 pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let master = args.master.with_runs();
     let (name, text) = (master.name()?, args.selector.join(","));
-    let tasks = TaskFilter::parse(&text, &name)?;
+    let tasks = TaskFilter::parse(&text, &master)?;
     let (count, is_limited) = master.with_client(async |client| {
         check_not_reissued(&text, &name, &client.numbering().await?)?;
         let mut count = 0;

@@ -14,7 +14,8 @@ use muster_client::ensemble::{Ensemble, EnsembleSpec};
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_client::result_places::ResultPlaces;
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
-use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, submit_ensemble};
+use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmitOptions, submit_ensemble};
+use muster_client::{ClientError, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Policy, Template};
@@ -199,22 +200,27 @@ async fn run_task(
 ) -> Result<u8, CommandError> {
     let (sender, mut fed) = mpsc::channel(SUBMITTED_PARTS_MAX);
     let stop = watch::Sender::new(false);
-    submit_ensemble(client, ensemble, stop.subscribe(), sender).await?;
+    submit_ensemble(
+        client,
+        (ensemble, SubmitOptions::default()),
+        stop.subscribe(),
+        sender,
+    )
+    .await?;
     let part = fed.recv().await.unwrap_or_default();
     if let Some((_, error)) = part.unreadable.first() {
         eprintln!("muster: {}", escape_control(error));
         return Ok(OWN_FAILURE);
     }
-    let mut watching = client.watch(part.ranges.clone()).await?;
+    let mut watching = OutcomeWatch::of(client, part.ranges.clone());
     let mut stopping = std::pin::pin!(client.stop(part.ranges.clone()));
     let (mut is_interrupted, mut is_stopped) = (false, false);
     let outcome = loop {
         tokio::select! {
-            outcomes = watching.next() => {
-                let outcomes = outcomes?.map(|outcomes| outcomes.outcomes);
-                if let Some(outcome) = outcomes.into_iter().flatten().next() {
-                    break outcome;
-                }
+            arrivals = watching.next() => {
+                let mut arrivals = arrivals?;
+                let task = arrivals.taken.pop_first().unwrap_or_default().0;
+                break arrivals.outcomes.pop().ok_or(ClientError::ResultTaken { task })?;
             }
             () = interrupt.received() => {
                 if is_interrupted {

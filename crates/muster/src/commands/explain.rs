@@ -50,7 +50,7 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
             format!("{digest}\n{}", to_text(&lines))
         }
         Subject::Tasks => {
-            let tasks = TaskFilter::parse(&args.subject, &master.name()?)?;
+            let tasks = TaskFilter::parse(&args.subject, &master)?;
             master.with_client(async |client| {
                 let ranges = tasks.ranges(client).await?;
                 explain_tasks(client, &ranges).await

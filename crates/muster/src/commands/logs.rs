@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use muster_client::FileError;
 use muster_client::scratch::{Cleanup, command_scratch};
-use muster_client::{Client, DownloadTarget};
+use muster_client::{Client, DownloadTarget, OutcomeWatch};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::OUTPUT_CHUNK_BYTES_MAX;
 use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, RunResult};
@@ -50,7 +50,7 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         None => OutputSource::Stdout,
     };
     let name = master.name()?;
-    let ranges = TaskSelector::parse(&args.task)?.ranges(&name)?;
+    let ranges = TaskSelector::parse_at(&args.task, &master)?.ranges(&name)?;
     let [(task, last)] = ranges[..] else {
         return Err(not_one(&args.task).into());
     };
@@ -196,14 +196,11 @@ impl Reader<'_> {
     }
 
     async fn outcome(&self) -> Result<Option<Outcome>, CommandError> {
-        let mut watching = self.client.watch(vec![(self.task, self.task)]).await?;
-        while let Some(mut outcomes) = watching.next().await? {
-            let outcome = outcomes.outcomes.pop();
-            if outcome.is_some() || outcomes.open == 0 {
-                return Ok(outcome);
-            }
-        }
-        Ok(None)
+        let mut watch = OutcomeWatch::of(self.client, [(self.task, self.task)]);
+        Ok(watch
+            .next_outcomes()
+            .await?
+            .and_then(|mut found| found.pop()))
     }
 
     fn complete_output<'r>(&self, ran: &'r RunResult) -> Option<CompleteOutput<'r>> {

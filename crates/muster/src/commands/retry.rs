@@ -21,7 +21,6 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::QueueSize;
 use muster_proto::{MasterId, TaskId};
 use muster_report::escape::escape_control;
-use serde_json::Value;
 
 use crate::args::{MasterAddressArgs, TaskSelector, describe_tasks, existing_tasks, format_ranges};
 use crate::output::{print, shell_quote};
@@ -46,10 +45,10 @@ pub struct RetryArgs {
 pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
     let name = args.master.name()?;
     let text = args.tasks.join(",");
-    let filter = TaskFilter::parse(&text, &name)?;
+    let filter = TaskFilter::parse(&text, &args.master)?;
     let (master, submits, mut tasks) = args.master.with_client(async |client| {
         let numbering = client.numbering().await?;
-        let (submits, submitted_again) = RememberedSubmits::of_master(&name).read(&numbering);
+        let (mut submits, submitted_again) = RememberedSubmits::of_master(&name).read(&numbering);
         let mut tasks = select(client, (&text, &filter), &name, &numbering).await?;
         if filter.is_by_state() {
             tasks.retain(|task, record| {
@@ -60,6 +59,8 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
         client
             .check_room(QueueSize::of(ended.count() as u64, 0))
             .await?;
+        let selected = tasks.keys().map(|task| (*task, *task)).collect();
+        submits.extend(RememberedSubmit::at_master(client, &selected).await?);
         Ok((numbering.master, submits, tasks))
     })?;
     tasks.retain(|task, record| {
@@ -92,12 +93,10 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
             printed += &submit_again(&submits[at], tasks, &args.master, &name);
         }
     }
+    let submitted = parse_pairs(&printed);
     args.master.with_client(async |client| {
-        match retry_at_master((client, master), &name, &tasks, &parse_submitted(&printed)).await? {
-            Some(retried) => report((client, master), &name, tasks, &retried),
-            // A master of an earlier release has only those that were submitted from here.
-            None => print(&printed),
-        }
+        let retried = retry_at_master((client, master), &name, &tasks, &submitted).await?;
+        report((client, master), &name, tasks, &retried)
     })
 }
 
@@ -124,36 +123,35 @@ async fn select(
     Ok(tasks)
 }
 
-/// Lets the master run those of `tasks` again that are not among the `submitted`. They keep their
-/// output directories. Returns the new numbers of all.
+/// Lets the master run those of `tasks` again that are not `submitted` under a new number, and the
+/// tasks that have failed because of any. Returns the new numbers of all.
 async fn retry_at_master(
     (client, master): (&Client, MasterId),
     name: &str,
     tasks: &BTreeMap<TaskId, TaskRecord>,
-    submitted: &TaskSet,
-) -> Result<Option<Vec<(TaskId, TaskId)>>, CommandError> {
-    // The client needs the numbers to identify the new tasks.
-    client.numbering().await?;
+    submitted: &BTreeMap<TaskId, TaskId>,
+) -> Result<Vec<(TaskId, TaskId)>, CommandError> {
     let mut earlier = SubmittedTasks::read(master)?;
     let mut recorder = SubmitRecorder::begin(client, name, master)?;
     recorder.hold_results();
-    let selected: Vec<_> = tasks.keys().map(|task| (*task, None)).collect();
+    // The master must know the replaced tasks before it runs those that wait for them.
+    let mut selected: Vec<_> = submitted
+        .iter()
+        .map(|(task, new)| (*task, Some(*new)))
+        .collect();
+    let others = tasks.keys().filter(|task| !submitted.contains_key(task));
+    selected.extend(others.map(|task| (*task, None)));
     let Some(retried) = client.retry(&selected).await? else {
-        return Ok(None);
+        // A master of wire version 1 has only those that were submitted from here.
+        return Ok(submitted.clone().into_iter().collect());
     };
     let mut kept = TaskSet::default();
     for &(task, new) in &retried {
-        let is_known = tasks
-            .get(&task)
-            .is_some_and(|task| task.retried_as.is_some());
-        if !is_known && !submitted.contains(new) && kept.insert(new) {
+        let is_known = tasks.get(&task).is_some_and(|it| it.retried_as.is_some());
+        if !is_known && !submitted.contains_key(&task) && kept.insert(new) {
             let dir = earlier.output_dir(client, task)?;
-            recorder.describe(
-                earlier
-                    .description(client, task)
-                    .map(|(_, it)| it.clone())
-                    .unwrap_or_default(),
-            );
+            let described = earlier.description(client, task);
+            recorder.describe(described.map(|(_, it)| it.clone()).unwrap_or_default());
             recorder.add(client, (new, new), |_| dir.clone())?;
         }
     }
@@ -161,7 +159,8 @@ async fn retry_at_master(
         let kept = format_ranges(&Vec::from_iter(kept.ranges()));
         eprintln!(" {kept}: with the files that the master has kept");
     }
-    Ok(Some(retried))
+    // It may be asked for one task twice: by its number, and as one that waited for another.
+    Ok(BTreeMap::from_iter(retried).into_iter().collect())
 }
 
 /// Prints the new numbers, and what to send for tasks that the master has not kept.
@@ -210,17 +209,13 @@ fn report(
     })
 }
 
-/// Parses what `muster submit` prints.
-fn parse_submitted(printed: &str) -> TaskSet {
-    let ranges = printed.lines().filter_map(|line| {
-        let json: Option<Value> = serde_json::from_str(line).ok();
-        let tasks = json.as_ref().and_then(|json| json["tasks"].as_str());
-        match TaskSelector::parse(tasks.unwrap_or(line)) {
-            Ok(TaskSelector::Ranges(ranges)) => Some(ranges),
-            Ok(_) | Err(_) => None,
-        }
+/// Parses what `muster submit --again` prints: tasks with their new numbers.
+fn parse_pairs(printed: &str) -> BTreeMap<TaskId, TaskId> {
+    let pairs = printed.lines().filter_map(|line| {
+        let (task, new) = line.split_once(' ')?;
+        Some((TaskId(task.parse().ok()?), TaskId(new.parse().ok()?)))
     });
-    ranges.flatten().collect()
+    pairs.collect()
 }
 
 /// Runs the command of a submit for some of its tasks, and returns what it printed. What it does not submit is left to the

@@ -6,10 +6,11 @@ mod failure_limit;
 mod job_log;
 mod progress;
 mod result_files;
+mod resume;
+mod resume_file;
 mod spilled_streams;
 mod streams;
 mod tally;
-mod tasks_at_master;
 mod window;
 
 use std::fs;
@@ -26,10 +27,8 @@ use muster_client::left_results::{LeftResults, note_job_log};
 use muster_client::result_places::{ResultNotes, ResultPlaces};
 use muster_client::sandbox_path::local_path;
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
-use muster_client::submit_ensemble::SubmittedPart;
 use muster_client::{Client, MasterUse, dirs};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::task_set::TaskSet;
 use muster_proto::{Span, TaskId};
 use muster_report::amounts::counted;
 use muster_transport::clock::Clock;
@@ -45,15 +44,19 @@ use crate::output::write_page;
 use crate::output::{UnmatchedPatterns, describe_notes, describe_unplaced, run_on_done};
 use crate::runtime::{Interrupt, runtime};
 
+use crate::submitted::TaskRows;
 use dry_run::dry_run;
 use execution::{Completion, Execution, StreamFormat, WaitingHint};
 use failure_limit::{FailureLimit, HaltCondition, RunningTasks, parse_failure_limit, parse_halt};
 use job_log::{JobLog, Resumed};
+use muster_client::OutcomeWatch;
+use muster_client::signer::Signer;
 use progress::Progress;
 use result_files::ResultFiles;
+use resume::Resumption;
+use std::env;
 use streams::Streams;
 use tally::Tally;
-use tasks_at_master::TasksAtMaster;
 use window::Window;
 
 /// Run a program for many inputs: options, then -- and the command, then ::: and its arguments
@@ -180,11 +183,12 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         &mut ensemble,
         args.resumed(),
     )?;
+    let skipped_failures = job_log.skipped_failures;
     if ensemble.task_count() == 0 {
-        if !args.quiet {
+        if !args.quiet && skipped_failures == 0 {
             eprintln!(" all tasks are done");
         }
-        return Ok(ExitCode::Success);
+        return Ok(with_skipped_failures(ExitCode::Success, skipped_failures));
     }
     ensemble.wait_for(args.dependencies()?);
     if args.shuf {
@@ -195,15 +199,27 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let exit = runtime.block_on(execute(args, ensemble, job_log, patterns));
     // Does not wait for a file that is still being hashed.
     runtime.shutdown_background();
-    if let Ok(exit) = exit {
-        run_on_done(args.on_done.as_deref(), exit);
+    let exit = with_skipped_failures(exit?, skipped_failures);
+    run_on_done(args.on_done.as_deref(), exit);
+    Ok(exit)
+}
+
+/// Reports the tasks that have failed in the resumed run, and returns the exit code for both runs.
+fn with_skipped_failures(exit: ExitCode, count: usize) -> ExitCode {
+    if count == 0 {
+        return exit;
     }
-    exit
+    eprintln!(" {count} task(s) have failed before; --resume-failed runs them again");
+    if exit == ExitCode::Success {
+        ExitCode::Failed
+    } else {
+        exit
+    }
 }
 
 async fn execute(
     args: &RunArgs,
-    mut ensemble: Ensemble,
+    ensemble: Ensemble,
     job_log: JobLog,
     patterns: UnmatchedPatterns,
 ) -> Result<ExitCode, CommandError> {
@@ -216,11 +232,12 @@ async fn execute(
         backend = args.start_backend(&ensemble, &scratch) => backend?,
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
-    let (client, master_use) = match &backend {
-        Backend::Embedded(federation) => (federation.client(), MasterUse::Exclusive),
-        Backend::RunningMaster(client) => (client, MasterUse::Shared),
+    let (client, master_use) = backend.client();
+    let (mut ensemble, resumption) = tokio::select! {
+        begun = args.begin_submit(client, &job_log, ensemble) => begun?,
+        () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
-    let (tasks_at_master, taken_up) = args.take_up(client, &job_log, &mut ensemble).await?;
+    let rows: TaskRows = resumption.taken_up.into_iter().collect();
     let left = left.match_tasks(&mut ensemble);
     let ensemble = Arc::new(ensemble);
     let total = ensemble.task_count();
@@ -237,18 +254,19 @@ async fn execute(
         halt: args.halt_condition(),
         failures_max: args.halt_condition().map(|halt| halt.limit.of(total)),
         job_log,
-        tasks_at_master,
+        resume_file: resumption.file,
+        watch: OutcomeWatch::new(client, master_use),
         format: args.format(),
         result_files,
         patterns,
         streams: args.streams(&scratch),
         progress: args.progress(clock),
         tally: Tally::new(total),
-        rows: taken_up.into_iter().collect(),
-        received: TaskSet::default(),
+        rows,
         taken: Vec::new(),
         waiting_hint: args.waiting_hint(),
     };
+    execution.watch.add(execution.rows.ranges());
     let end = match execution.deliver_left(left).await {
         Ok(()) => execution.run(&mut interrupt).await,
         Err(error) => Err(error),
@@ -386,27 +404,23 @@ impl RunArgs {
         halt.is_some_and(|halt| halt.running_tasks == RunningTasks::Kept)
     }
 
-    /// Finds the tasks that the running master has of a run that was killed.
-    async fn take_up(
+    /// Begins or resumes the run's submit, if it is at a running master.
+    async fn begin_submit(
         &self,
         client: &Client,
         job_log: &JobLog,
-        ensemble: &mut Ensemble,
-    ) -> Result<(Option<TasksAtMaster>, Vec<SubmittedPart>), CommandError> {
+        mut ensemble: Ensemble,
+    ) -> Result<(Ensemble, Resumption), CommandError> {
         let Some(name) = self.on.as_ref().or(self.master.as_ref()) else {
-            return Ok((None, Vec::new()));
+            return Ok((ensemble, Resumption::default()));
         };
-        let tasks_at_master = TasksAtMaster::open(name, job_log.path())?;
-        let taken_up = match self.resumed() {
-            Resumed::Nothing => {
-                tasks_at_master.clear();
-                Vec::new()
-            }
-            Resumed::Ended | Resumed::Succeeded => {
-                tasks_at_master.take_up(client, ensemble).await?
-            }
-        };
-        Ok((Some(tasks_at_master), taken_up))
+        // For a `wait` or `retry` after this command.
+        if self.output_dir != "."
+            && let (Ok(signer), Ok(base)) = (Signer::open(), env::current_dir())
+        {
+            ensemble.keep_output_dir(&ensemble.parse_placeholders(&self.output_dir), base, signer);
+        }
+        resume::begin((client, name), (job_log, self.resumed()), ensemble).await
     }
 
     fn streams(&self, scratch: &Scratch) -> Streams {
@@ -503,6 +517,13 @@ impl RunArgs {
 }
 
 impl Backend {
+    fn client(&self) -> (&Client, MasterUse) {
+        match self {
+            Backend::Embedded(federation) => (federation.client(), MasterUse::Exclusive),
+            Backend::RunningMaster(client) => (client, MasterUse::Shared),
+        }
+    }
+
     /// Ends the federation, or disconnects. Where no task is to save anything, it is killed, which is faster.
     async fn stop(self, end: &Result<Completion, CommandError>) {
         match (self, end) {

@@ -2,22 +2,27 @@
 
 mod again;
 
+use std::env;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
+use muster_client::arguments::PlaceholderText;
 use muster_client::ensemble::Ensemble;
 use muster_client::in_place::MarkerLifetime;
 use muster_client::result_places::ResultPlaces;
 use muster_client::sandbox_path::local_path;
-use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart, submit_ensemble};
+use muster_client::signer::{Signer, random_key};
+use muster_client::submit_ensemble::{
+    SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_ensemble,
+};
 use muster_client::submitted_tasks::{OutputPatterns, SubmitDescription, SubmitRecorder};
-use muster_client::{Client, TaskRange};
+use muster_client::{Client, FileError, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::task::{Argv, Command, Dependency, DependencyKind, TaskBody, Template};
 use muster_proto::wire::QueueSize;
-use muster_proto::{Resources, os_text};
+use muster_proto::{MasterId, Resources, TaskId, os_text};
 use muster_report::escape::escape_control;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
@@ -26,12 +31,12 @@ use crate::args::{
     AfterArgs, MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, TaskArgs, TaskHosts,
     format_ranges,
 };
-use crate::output::stdout_error;
+use crate::error::SystemError;
+use crate::output::{print, stdout_error};
 use crate::receive::{self, Selection};
 use crate::runtime::runtime;
-use crate::submitted::LastSubmit;
-use crate::submitted::TaskRows;
-use again::{pair_with_new, remember_arguments, select_again};
+use crate::submitted::{LastSubmit, RememberedSubmit, TaskRows};
+use again::{own_arguments, pair_with_new, remember_arguments, select_again};
 
 /// Submit tasks to a running master and print their ids
 #[derive(Args, Debug)]
@@ -70,12 +75,21 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     if args.again.is_some() && again.is_empty() {
         return Ok(ExitCode::Success);
     }
-    let ensemble = Arc::new(ensemble);
     let output_dir = os_text::encode(args.receive.output_dir().as_os_str().as_encoded_bytes());
     let output_dir = ensemble.parse_placeholders(&output_dir);
     ensemble.check_outputs(&output_dir)?;
-    let dir_of_row = |row| local_path(&ensemble.fill(&output_dir, row));
-    let dir_of_row = args.receive.output_dir.is_some().then_some(dir_of_row);
+    let output_dir = args.receive.output_dir.is_some().then_some(output_dir);
+    let description = SubmitDescription {
+        category: ensemble.category().to_owned(),
+        patterns: OutputPatterns::of_spec(&spec),
+    };
+    let submission = Submission {
+        args,
+        name,
+        output_dir,
+        description,
+        again,
+    };
     let places = ResultPlaces::begin(args.receive.output_dir());
     let runtime = runtime()?;
     let exit = runtime.block_on(async {
@@ -84,28 +98,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
             .check_room(estimate_size(args, &ensemble))
             .await?
             .master;
-        let mut rows = TaskRows::default();
-        let mut recorder = SubmitRecorder::begin(&client, &name, master)?;
-        let (category, patterns) = (
-            ensemble.category().to_owned(),
-            OutputPatterns::of_spec(&spec),
-        );
-        recorder.describe(SubmitDescription { category, patterns });
-        let submitted = submit_rows(&client, recorder, &ensemble, dir_of_row, &mut rows).await;
-        let ranges = rows.ranges();
-        if let Some((_, last)) = ranges.last() {
-            let last = client.identify(*last);
-            if let Err(error) = remember_arguments(&name, (&ensemble, &rows), last, &again) {
-                tracing::warn!(%error, "muster retry will not be able to submit these tasks again");
-            }
-            LastSubmit::write(&client, (&name, master), &ranges)?;
-            print_submitted(args, &ranges)?;
-            client.retry(&pair_with_new(&again, &rows)).await?;
-            if let Some(command) = &args.on_done {
-                submit_last(&client, command, &ranges).await?;
-            }
-        }
-        let unreadable = submitted?;
+        let (ranges, unreadable) = submission.submit(&client, master, ensemble).await?;
         let mut exit = ExitCode::Success;
         if args.wait && args.again.is_none() && !ranges.is_empty() {
             // The directories are recorded, with their placeholders filled.
@@ -126,6 +119,110 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     exit
 }
 
+/// One submit, with what later commands need to know of it.
+struct Submission<'a> {
+    args: &'a SubmitArgs,
+    /// The name of the master.
+    name: String,
+    output_dir: Option<PlaceholderText>,
+    description: SubmitDescription,
+    /// The tasks that its rows run again.
+    again: Vec<TaskId>,
+}
+
+impl Submission<'_> {
+    /// Submits and prints the tasks. Returns them, and the number of rows whose inputs cannot be read.
+    async fn submit(
+        &self,
+        client: &Client,
+        master: MasterId,
+        mut ensemble: Ensemble,
+    ) -> Result<(Vec<TaskRange>, usize), CommandError> {
+        let (name, is_again) = (&self.name, !self.again.is_empty());
+        let arguments = own_arguments(name, is_again);
+        let (options, has_note) = self.begin(client, &mut ensemble, &arguments)?;
+        let ensemble = Arc::new(ensemble);
+        let mut recorder = SubmitRecorder::begin(client, name, master)?;
+        recorder.describe(self.description.clone());
+        let dirs = self.output_dir.as_ref().filter(|_| !client.keeps_submits());
+        let dir_of_row = dirs.map(|dir| |row| local_path(&ensemble.fill(dir, row)));
+        let mut rows = TaskRows::default();
+        let submitted = submit_rows(
+            client,
+            recorder,
+            (&ensemble, options),
+            dir_of_row,
+            &mut rows,
+        )
+        .await;
+        let ranges = rows.ranges();
+        let Some((_, last)) = ranges.last() else {
+            // A master that does not answer may have tasks all the same.
+            if !is_again
+                && submitted
+                    .as_ref()
+                    .err()
+                    .is_none_or(|it| it.exit_code() != ExitCode::Unreachable)
+            {
+                LastSubmit::forget_key(client, name)?;
+            }
+            return Ok((ranges, submitted?));
+        };
+        let last = client.identify(*last);
+        if !has_note
+            && let Err(error) =
+                remember_arguments((name, arguments), (&ensemble, &rows), last, &self.again)
+        {
+            tracing::warn!(%error, "muster retry will not be able to submit these tasks again");
+        }
+        if is_again {
+            print(&pair_with_new(&self.again, &rows))?;
+        } else {
+            LastSubmit::write(client, (name, master), &ranges)?;
+            print_submitted(self.args, &ranges)?;
+        }
+        if let Some(command) = &self.args.on_done {
+            submit_last(client, command, &ranges).await?;
+        }
+        Ok((ranges, submitted?))
+    }
+
+    /// Gives the tasks their submit and their output directory, if the master keeps these. Returns
+    /// also whether it keeps the arguments.
+    fn begin(
+        &self,
+        client: &Client,
+        ensemble: &mut Ensemble,
+        arguments: &[String],
+    ) -> Result<(SubmitOptions, bool), CommandError> {
+        if !client.keeps_submits() {
+            return Ok((SubmitOptions::default(), false));
+        }
+        let signer = Signer::open()?;
+        if let Some(dir) = &self.output_dir {
+            let base = env::current_dir().map_err(|source| FileError::new(".", source))?;
+            ensemble.keep_output_dir(dir, base, signer.clone());
+        }
+        if ensemble.submit_key().is_some() {
+            return Ok((SubmitOptions::default(), true));
+        }
+        let key = random_key().map_err(SystemError)?;
+        ensemble.join_submit(key);
+        if self.again.is_empty() {
+            LastSubmit::write_key(client, &self.name, key)?;
+        }
+        let begins = RememberedSubmit::note(&signer, arguments);
+        let has_note = begins.is_some();
+        Ok((
+            SubmitOptions {
+                begins,
+                has_digests: false,
+            },
+            has_note,
+        ))
+    }
+}
+
 /// Estimates the room that an ensemble takes at its master, by the command of its middle task.
 fn estimate_size(args: &SubmitArgs, ensemble: &Ensemble) -> QueueSize {
     let count = ensemble.task_count();
@@ -143,7 +240,7 @@ fn estimate_size(args: &SubmitArgs, ensemble: &Ensemble) -> QueueSize {
 async fn submit_rows(
     client: &Client,
     mut recorder: SubmitRecorder,
-    ensemble: &Arc<Ensemble>,
+    ensemble: (&Arc<Ensemble>, SubmitOptions),
     dir_of_row: Option<impl Fn(u64) -> PathBuf>,
     rows: &mut TaskRows,
 ) -> Result<usize, CommandError> {

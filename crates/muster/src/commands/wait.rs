@@ -40,7 +40,7 @@ pub struct WaitArgs {
 /// Waits until every selected task has an outcome.
 pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
     let (name, text) = (args.master.name()?, args.selector.join(","));
-    let filter = TaskFilter::parse(&text, &name)?;
+    let filter = TaskFilter::parse(&text, &args.master)?;
     if args.discard {
         return args.master.with_client(async |client| {
             discard(client, (&text, &filter), &name, args.people(client)?).await
@@ -51,7 +51,7 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
         let people = args.people(&client)?;
         let places = match LastSubmit::read(&name) {
-            Ok(last) => ResultPlaces::since(last.at_s),
+            Ok(last) => ResultPlaces::since(last.at),
             Err(_) => ResultPlaces::begin(args.receive.output_dir()),
         };
         let selection = Selection::find(&client, (&text, &filter), &name, people);

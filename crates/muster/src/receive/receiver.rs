@@ -4,20 +4,23 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use muster_client::download::{TaskStreams, download, keep_unplaced};
 use muster_client::result_places::ResultPlaces;
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
+use muster_client::signer::{Signer, locate};
 use muster_client::submitted_tasks::SubmittedTasks;
-use muster_client::{Client, TaskRange};
+use muster_client::{Client, OutcomeWatch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::limits::RANGES_MAX;
 use muster_proto::outcome::Outcome;
+use muster_proto::submit::OutputDir;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
-use muster_proto::{MasterId, TaskId};
+use muster_proto::{MasterId, TaskId, os_text};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_outcome;
+use tokio::time::{MissedTickBehavior, interval};
 
 use super::selection::note_left_results;
 use super::{People, Selection, other_tasks, worse};
@@ -38,6 +41,8 @@ pub struct Receiver<'a> {
     /// The place where the outputs may go.
     places: Arc<ResultPlaces>,
     submitted: SubmittedTasks,
+    signer: Option<Signer>,
+    has_named_foreign_dir: bool,
     people: People,
     /// The master, if the wait is for `all`.
     all_of: Option<MasterId>,
@@ -61,6 +66,8 @@ impl<'a> Receiver<'a> {
             scratch: command_scratch(Cleanup::Remove)?,
             places: Arc::new(places),
             submitted: SubmittedTasks::read(selection.master)?,
+            signer: None,
+            has_named_foreign_dir: false,
             people: selection.people,
             all_of: selection.all_of.is_some().then_some(selection.master),
             patterns: BTreeMap::new(),
@@ -74,16 +81,39 @@ impl<'a> Receiver<'a> {
         &self.received
     }
 
-    /// Receives outcomes until every task has one and the master holds no undelivered one.
-    pub async fn receive_all(&mut self, ranges: &[TaskRange]) -> Result<ExitCode, CommandError> {
-        let (mut rest, mut left) = (ranges.to_vec(), TaskSet::default());
-        while !rest.is_empty() {
-            let watched: Vec<TaskRange> = rest.drain(..rest.len().min(RANGES_MAX)).collect();
-            let others = self.receive_ranges(&watched).await?;
-            if !others.is_empty() {
-                rest.splice(..0, watched.iter().flat_map(|it| others.absent_in(*it)));
-                left.extend(others.ranges());
+    /// Receives the outcomes of a selection that the master still has or will have.
+    pub async fn receive_all(&mut self, selection: &Selection) -> Result<ExitCode, CommandError> {
+        let mut watch = OutcomeWatch::of(self.client, selection.watched.ranges());
+        let (mut known, mut left) = (selection.last_known, TaskSet::default());
+        let mut look_for_new = interval(NEW_TASKS_INTERVAL);
+        look_for_new.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        look_for_new.reset();
+        loop {
+            if watch.is_complete() {
+                watch.add(
+                    selection
+                        .later_tasks(self.client, &mut known)
+                        .await?
+                        .ranges(),
+                );
+                if watch.is_complete() {
+                    break;
+                }
             }
+            let mut outcomes = tokio::select! {
+                arrivals = watch.next() => arrivals?.outcomes,
+                _ = look_for_new.tick() => {
+                    watch.add(selection.later_tasks(self.client, &mut known).await?.ranges());
+                    continue;
+                }
+            };
+            let others = self.find_tasks_of_others(&outcomes).await?;
+            if !others.is_empty() {
+                outcomes.retain(|outcome| !others.contains(outcome.task));
+                left.extend(others.ranges());
+                watch.leave_undelivered();
+            }
+            self.receive(&outcomes).await?;
         }
         note_left_results(self.client, &left);
         Ok(self.exit)
@@ -110,30 +140,6 @@ impl<'a> Receiver<'a> {
         self.submitted.note_received(self.client, &self.received);
     }
 
-    /// Receives the outcomes of `ranges`. If the master sends some of other people, it stops and
-    /// returns these tasks.
-    async fn receive_ranges(&mut self, ranges: &[TaskRange]) -> Result<TaskSet, CommandError> {
-        'again: loop {
-            let mut watching = self.client.watch(ranges.to_vec()).await?;
-            let mut received = 0;
-            while let Some(outcomes) = watching.next().await? {
-                if outcomes.outcomes.is_empty() && outcomes.open == 0 && received == 0 {
-                    return Ok(TaskSet::default());
-                }
-                let others = self.find_tasks_of_others(&outcomes.outcomes).await?;
-                if !others.is_empty() {
-                    return Ok(others);
-                }
-                received += outcomes.outcomes.len();
-                self.receive(&outcomes.outcomes).await?;
-                // The master sends a limited number of outcomes, so only a new watch without any means the end.
-                if outcomes.open == 0 {
-                    continue 'again;
-                }
-            }
-        }
-    }
-
     async fn find_tasks_of_others(&self, outcomes: &[Outcome]) -> Result<TaskSet, CommandError> {
         if self.people == People::Everyone {
             return Ok(TaskSet::default());
@@ -146,7 +152,7 @@ impl<'a> Receiver<'a> {
     async fn receive(&mut self, outcomes: &[Outcome]) -> Result<(), CommandError> {
         let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
         self.submitted.await_records(self.client, &tasks).await?;
-        let dirs = self.output_dirs(&tasks)?;
+        let dirs = self.output_dirs(outcomes)?;
         let default = self.args.output_dir();
         let output_dir = |task| dirs.get(&task).map_or(default, PathBuf::as_path).to_owned();
         let places = &self.places;
@@ -193,15 +199,35 @@ impl<'a> Receiver<'a> {
     }
 
     /// Returns the output directories that were given to `submit`, unless this command has one.
-    fn output_dirs(&mut self, tasks: &[TaskId]) -> Result<BTreeMap<TaskId, PathBuf>, CommandError> {
+    fn output_dirs(
+        &mut self,
+        outcomes: &[Outcome],
+    ) -> Result<BTreeMap<TaskId, PathBuf>, CommandError> {
         let mut dirs = BTreeMap::new();
-        if self.args.output_dir.is_none() {
-            for task in tasks {
-                let dir = self.submitted.output_dir(self.client, *task)?;
-                dirs.extend(dir.map(|dir| (*task, dir)));
-            }
+        for outcome in outcomes.iter().filter(|_| self.args.output_dir.is_none()) {
+            let dir = match &outcome.output_dir {
+                Some(given) => self.locate(given),
+                // A master of an earlier release has kept none.
+                None => self.submitted.output_dir(self.client, outcome.task)?,
+            };
+            dirs.extend(dir.map(|dir| (outcome.task, dir)));
         }
         Ok(dirs)
+    }
+
+    /// Returns where a given directory is here, or says once that it is on another computer.
+    fn locate(&mut self, given: &OutputDir) -> Option<PathBuf> {
+        if self.signer.is_none() {
+            self.signer = Signer::read();
+        }
+        let found = locate(given, self.signer.as_ref());
+        if found.is_none() && !std::mem::replace(&mut self.has_named_foreign_dir, true) {
+            let path = escape_control(&os_text::display(&given.path));
+            eprintln!(
+                " --output-dir {path} was given on another computer; outputs go to the current directory"
+            );
+        }
+        found
     }
 
     /// Notes an outcome that is no success. A wait for `all` leaves that for the next one before
@@ -271,3 +297,6 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 }
+
+/// The time between two looks of `wait all` for tasks that were submitted meanwhile.
+const NEW_TASKS_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,7 +3,6 @@
 use muster_client::submitted_tasks::SubmitHistory;
 use muster_client::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{KnownState, StateRange};
@@ -33,7 +32,9 @@ pub struct Selection {
     pub(super) master: MasterId,
     pub(super) people: People,
     /// The tasks whose results it takes.
-    pub(super) watched: Vec<TaskRange>,
+    pub(super) watched: TaskSet,
+    /// The last task number that was used when they were selected.
+    pub(super) last_known: TaskId,
     /// The tasks that must have succeeded, besides those whose results come.
     pub(super) awaited: TaskSet,
     /// The name of the master, if the selection is `all`.
@@ -50,7 +51,7 @@ impl Selection {
         Selection {
             master,
             awaited: ranges.iter().copied().collect(),
-            watched: ranges,
+            watched: ranges.into_iter().collect(),
             ..Selection::default()
         }
     }
@@ -66,6 +67,7 @@ impl Selection {
         let mut selection = Selection {
             master: numbering.master,
             people,
+            last_known: numbering.last_used,
             ..Selection::default()
         };
         if let Some(category) = filter.category() {
@@ -80,22 +82,31 @@ impl Selection {
         let pending = states.as_deref().map(|states| pending_of(states, people));
         if matches!(TaskSelector::parse(text), Ok(TaskSelector::All)) {
             note_results_of_others(client, &states.unwrap_or_default(), people);
-            let last = match people {
-                People::Caller => u64::MAX,
-                People::Everyone => TASK_NUMBER_MAX,
-            };
-            selection.watched = vec![(TaskId(1), TaskId(last))];
+            selection.watched = pending.clone().unwrap_or(selection.awaited);
             selection.awaited = pending.unwrap_or_default();
             selection.all_of = Some(name.to_owned());
         } else if client.user().role.may_submit() {
-            selection.watched = pending
-                .as_ref()
-                .unwrap_or(&selection.awaited)
-                .ranges()
-                .collect();
+            selection.watched = pending.unwrap_or_else(|| selection.awaited.clone());
         }
         client.rely_on(&selection.awaited);
         Ok(selection)
+    }
+
+    /// Returns the tasks after `known` whose results a wait for `all` takes too, and advances `known`.
+    pub(super) async fn later_tasks(
+        &self,
+        client: &Client,
+        known: &mut TaskId,
+    ) -> Result<TaskSet, CommandError> {
+        if self.all_of.is_none() {
+            return Ok(TaskSet::default());
+        }
+        let numbering = client.numbering().await?;
+        let new = numbering.issued_in((TaskId(known.0 + 1), numbering.last_used));
+        let new: TaskSet = new.map(|issued| issued.range()).collect();
+        *known = numbering.last_used.max(*known);
+        let states = client.durable_states(&new).await?;
+        Ok(states.map_or(new, |states| pending_of(&states, self.people)))
     }
 
     /// Reports the tasks of a category that could not be selected. Returns the exit code.

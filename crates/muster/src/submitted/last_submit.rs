@@ -10,18 +10,20 @@ use muster_client::{Client, FileError, TaskRange, dirs};
 use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::submit::{RowRun, SubmitKey};
+use muster_proto::task_set::TaskSet;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
-use crate::args::{BadSelector, TaskSelector, format_ranges};
+use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, format_ranges};
 
 /// The tasks that `last` selects.
 #[derive(Clone, Debug)]
 pub struct LastSubmit {
     /// Their numbers.
     pub ranges: Vec<TaskRange>,
-    /// The time of the submit in seconds since 1970.
-    pub at_s: i64,
+    /// The time of the submit in seconds and nanoseconds since 1970.
+    pub at: (i64, i64),
     /// None if a release without incarnations has submitted them.
     origin: Option<Origin>,
 }
@@ -41,6 +43,60 @@ impl LastSubmit {
     /// # Errors
     /// The state directory cannot be written.
     pub fn write(
+        client: &Client,
+        (name, master): (&str, MasterId),
+        ranges: &[TaskRange],
+    ) -> Result<(), CommandError> {
+        LastSubmit::write_numbers(client, (name, master), ranges)?;
+        LastSubmit::forget_key(client, name)
+    }
+
+    /// Remembers the key of a submit before its first task is sent. If the command is killed, the
+    /// master knows its tasks.
+    ///
+    /// # Errors
+    /// The state directory cannot be written.
+    pub fn write_key(client: &Client, name: &str, key: SubmitKey) -> Result<(), CommandError> {
+        for name in [name, &client.address().to_string()] {
+            replace(&path_of(KEYS, name)?, &serde_json::json!(key).to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Takes back [`LastSubmit::write_key`].
+    ///
+    /// # Errors
+    /// There is no state directory.
+    pub fn forget_key(client: &Client, name: &str) -> Result<(), CommandError> {
+        for name in [name, &client.address().to_string()] {
+            // Most have none.
+            fs::remove_file(path_of(KEYS, name)?).ok();
+        }
+        Ok(())
+    }
+
+    /// Returns the last submit to a master. One that has not ended is looked up there.
+    ///
+    /// # Errors
+    /// There was none, the master has no task of it, or a file cannot be read or written.
+    pub fn find(master: &MasterAddressArgs) -> Result<LastSubmit, CommandError> {
+        let name = master.name()?;
+        let key = fs::read(path_of(KEYS, &name)?).unwrap_or_default();
+        if let Ok(key) = serde_json::from_slice(&key) {
+            master.with_client(async |client| {
+                let runs = client.submit_by_key(key).await?.map(|it| it.runs);
+                let tasks: TaskSet = runs.iter().flatten().map(RowRun::range).collect();
+                if tasks.is_empty() {
+                    return Err(BadSelector::EmptyLast.into());
+                }
+                let id = client.numbering().await?.master;
+                LastSubmit::write_numbers(client, (&name, id), &Vec::from_iter(tasks.ranges()))
+            })?;
+        }
+        LastSubmit::read(&name)
+    }
+
+    fn write_numbers(
         client: &Client,
         (name, master): (&str, MasterId),
         ranges: &[TaskRange],
@@ -71,7 +127,7 @@ impl LastSubmit {
         Ok(())
     }
 
-    /// Returns the last submit to the master `name`.
+    /// Returns the last submit to the master `name`, as far as its tasks are known here.
     ///
     /// # Errors
     /// There was none, or its file cannot be read.
@@ -90,7 +146,7 @@ impl LastSubmit {
         let found = fs::metadata(&path).map_err(|source| FileError::new(&path, source))?;
         Ok(LastSubmit {
             ranges,
-            at_s: found.mtime(),
+            at: (found.mtime(), found.mtime_nsec()),
             origin: origin.filter(|origin| origin.tasks == tasks),
         })
     }
@@ -180,6 +236,8 @@ fn replace(path: &Path, text: &str) -> Result<(), FileError> {
 
 /// The directory with the numbers of the last submit to each master.
 const NUMBERS: &str = "last";
+/// The directory with the key of a last submit that has not ended.
+const KEYS: &str = "last-key";
 /// The directory with their origins.
 const ORIGINS: &str = "last-origin";
 /// Follows the exit code of a wait that has not seen the end of all tasks.

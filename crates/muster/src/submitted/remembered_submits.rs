@@ -1,4 +1,7 @@
-//! Remembers the arguments of each `muster submit`, so that `muster retry` can submit some of its tasks again.
+//! The arguments of each `muster submit`, so that `muster retry` can read the files of its tasks again.
+//!
+//! The master keeps them, signed, as the note of the submit. They are in a file of this computer
+//! only if the master's release keeps no submits, or if they are too long for a note.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -6,8 +9,12 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
-use muster_client::dirs;
+use muster_client::signer::Signer;
+use muster_client::{Client, ClientError, dirs};
+use muster_proto::limits::SUBMIT_NOTE_BYTES_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::submit::{RowRun, SubmitKey};
+use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{TaskId, os_text};
 use serde::{Deserialize, Serialize};
 
@@ -37,15 +44,75 @@ pub struct RememberedSubmit {
     /// Its last task; none if a release without incarnations has submitted it.
     #[serde(default)]
     last: Option<TaskIdentity>,
+    /// Its key, if the master keeps it.
+    #[serde(skip)]
+    pub key: Option<SubmitKey>,
 }
 
 impl RememberedSubmit {
+    /// Returns the note for a submit with these arguments in the current directory; none if they
+    /// are too long.
+    pub fn note(signer: &Signer, arguments: &[String]) -> Option<Vec<u8>> {
+        let directory = env::current_dir().ok()?;
+        let directory = os_text::encode(directory.as_os_str().as_encoded_bytes());
+        let note = signer.seal(&serde_json::to_vec(&(directory, arguments)).ok()?);
+        (note.len() <= SUBMIT_NOTE_BYTES_MAX).then_some(note)
+    }
+
+    /// Returns the submits of `tasks` whose notes this computer has written.
+    ///
+    /// # Errors
+    /// The master cannot be reached.
+    pub async fn at_master(
+        client: &Client,
+        tasks: &TaskSet,
+    ) -> Result<Vec<RememberedSubmit>, ClientError> {
+        let (mut submits, mut seen) = (Vec::new(), TaskSet::default());
+        let (Some(signer), Some((_, last))) = (Signer::read(), tasks.ranges().next_back()) else {
+            return Ok(submits);
+        };
+        for task in tasks.ranges().flat_map(tasks_of) {
+            if seen.contains(task) {
+                continue;
+            }
+            let Some(record) = client.submit_in((task, last)).await? else {
+                break;
+            };
+            let first = record.runs.first().map_or(task, |run| run.first);
+            seen.extend(
+                record
+                    .runs
+                    .iter()
+                    .map(RowRun::range)
+                    .chain([(task, first.max(task))]),
+            );
+            let note = signer.unseal(&record.note).map(serde_json::from_slice);
+            if let Some(Ok((directory, arguments))) = note {
+                let runs = record.runs.iter().map(|it| (it.first.0, it.row, it.count));
+                let (runs, key) = (runs.collect(), Some(record.key));
+                submits.push(RememberedSubmit {
+                    directory,
+                    arguments,
+                    runs,
+                    last: None,
+                    key,
+                });
+            }
+        }
+        Ok(submits)
+    }
+
     /// Returns the row of a task, counted from 0, if the submit had it.
     pub fn row(&self, task: TaskId) -> Option<u64> {
-        let holds =
-            |(first, _, count): &&(u64, u64, u64)| (*first..first + count).contains(&task.0);
-        let (first, row, _) = self.runs.iter().find(holds)?;
-        Some(row + task.0 - first)
+        let begun = self.runs.partition_point(|(first, ..)| *first <= task.0);
+        let &(first, row, count) = self.runs[..begun].last()?;
+        RowRun {
+            first: TaskId(first),
+            row,
+            count,
+            digest: 0,
+        }
+        .row_of(task)
     }
 }
 
@@ -89,6 +156,7 @@ impl RememberedSubmits {
             arguments,
             runs,
             last,
+            key: None,
         };
         // A master that counts from 1 is a new one.
         let is_first = rows

@@ -7,6 +7,7 @@
 //! Other lines begin with `#`. `# DONE <rule> <fingerprint>` says what the rule was when it succeeded, so that a workflow which was edited
 //! since goes on as well. `# TASK <fingerprint> <task> <incarnation> <key>` says which task a rule is at a running master. The key
 //! is a digest of all that the task was made from. `# FORGET TASKS` voids the `# TASK` lines before it.
+//! `# SOURCES <fingerprint> <exact> <coarse> <µs since 1970>` follows `# DONE`: see [`SourceStamp`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,14 +33,51 @@ pub enum RuleState {
 pub struct Logged {
     /// The fingerprints of rules that have succeeded, and when.
     pub done: BTreeMap<u64, u64>,
+    /// What those rules have read, by fingerprint. Earlier releases did not log it.
+    pub sources: BTreeMap<u64, SourceStamp>,
     /// The numbers of rules that have succeeded, and when. Logs of the original have no fingerprints.
     pub complete: BTreeMap<u32, u64>,
     /// Jobs that ran when the log ended, by their rules.
     pub running: BTreeMap<u32, u64>,
     /// Tasks at the master of a project, by the fingerprints of their rules. They may go on without the command.
     pub tasks: BTreeMap<u64, LoggedTask>,
+    /// The fingerprints of rules that have succeeded after their last `# TASK` line.
+    pub finished: BTreeSet<u64>,
     /// Files that were removed because no rule needed them any more.
     pub removed: BTreeSet<String>,
+}
+
+/// The state of what a rule has read, except the files of other rules.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SourceStamp {
+    /// A hash of its variables, and of the sizes and times of its files.
+    pub exact: u64,
+    /// The same with times in whole seconds, which is all that `tar` and `scp -p` keep.
+    pub coarse: u64,
+    /// The rule has not seen later changes in its directories.
+    pub read_us: u64,
+}
+
+impl SourceStamp {
+    fn parse([fingerprint, exact, coarse, read_us]: [&str; 4]) -> Option<(u64, SourceStamp)> {
+        let hex = |text| u64::from_str_radix(text, 16).ok();
+        let stamp = SourceStamp {
+            exact: hex(exact)?,
+            coarse: hex(coarse)?,
+            read_us: read_us.parse().ok()?,
+        };
+        Some((hex(fingerprint)?, stamp))
+    }
+
+    /// Returns its line, for the rule with this fingerprint.
+    pub fn line(&self, fingerprint: u64) -> String {
+        let SourceStamp {
+            exact,
+            coarse,
+            read_us,
+        } = self;
+        format!("# SOURCES {fingerprint:x} {exact:x} {coarse:x} {read_us}\n")
+    }
 }
 
 /// The task of a rule at a running master.
@@ -80,13 +118,21 @@ pub fn read(text: &str) -> Logged {
                 let at = rule.and_then(|rule| logged.complete.get(&rule));
                 if let (Some(at), Ok(done)) = (at, u64::from_str_radix(fingerprint, 16)) {
                     logged.done.insert(done, *at);
+                    logged.sources.remove(&done);
+                    logged.finished.insert(done);
                 }
+            }
+            ["#", "SOURCES", fingerprint, exact, coarse, read_us] => {
+                logged
+                    .sources
+                    .extend(SourceStamp::parse([fingerprint, exact, coarse, read_us]));
             }
             ["#", "FORGET", "TASKS"] => logged.tasks.clear(),
             ["#", "TASK", fingerprint, task, incarnation, ref key @ ..] => {
                 if let (Ok(rule), Ok(task)) = (u64::from_str_radix(fingerprint, 16), task.parse()) {
                     let (incarnation, key) =
                         (incarnation.to_owned(), key.first().map(ToString::to_string));
+                    logged.finished.remove(&rule);
                     logged.tasks.insert(
                         rule,
                         LoggedTask {

@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
 use clap::Args;
-use muster_client::Client;
 use muster_client::FileError;
 use muster_client::embedded::{Federation, FederationPlan};
 use muster_client::scratch::{Cleanup, command_scratch};
+use muster_client::{Client, MasterUse, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};
 use muster_proto::{Resources, TaskId};
@@ -186,7 +186,8 @@ async fn burst(
 ) -> Result<(f64, u64), CommandError> {
     let before = client.status().await?.tasks.submitted;
     let (first, last) = (TaskId(before + 1), TaskId(before + u64::from(tasks)));
-    let mut watching = client.watch(vec![(first, last)]).await?;
+    let mut watching = OutcomeWatch::new(client, MasterUse::Exclusive);
+    watching.add([(first, last)]);
     let begun = clock.now();
     let bodies = vec![TaskBody::default(); tasks as usize];
     let submitted = async {
@@ -196,22 +197,10 @@ async fn burst(
             .map_err(CommandError::from)
     };
     let received = async {
-        let (mut left, mut failed) = (u64::from(tasks), 0);
-        while left > 0 {
-            let Some(outcomes) = watching.next().await? else {
-                break;
-            };
-            failed += outcomes
-                .outcomes
-                .iter()
-                .filter(|outcome| !outcome.is_done())
-                .count() as u64;
-            left -= outcomes.outcomes.len() as u64;
-            let done: Vec<TaskId> = outcomes
-                .outcomes
-                .iter()
-                .map(|outcome| outcome.task)
-                .collect();
+        let mut failed = 0;
+        while let Some(outcomes) = watching.next_outcomes().await? {
+            failed += outcomes.iter().filter(|outcome| !outcome.is_done()).count() as u64;
+            let done: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
             client.mark_delivered(&done).await?;
         }
         Ok::<u64, CommandError>(failed)

@@ -11,13 +11,13 @@ use muster_client::ensemble::Ensemble;
 use muster_client::left_results::RecoveredResults;
 use muster_client::result_places::ResultPlaces;
 use muster_client::sandbox_path::local_path;
-use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmittedPart, submit_windowed};
-use muster_client::{
-    Client, ClientError, MasterUse, OutcomeStream, StreamContents, taken_check_interval,
+use muster_client::submit_ensemble::{
+    SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_windowed,
 };
+use muster_client::{Arrivals, Client, ClientError, MasterUse, OutcomeWatch, StreamContents};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::Outcome;
-use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::task_set::tasks_of;
 use muster_proto::wire::ExplainSubject;
 use muster_proto::{Span, TaskId};
 use muster_report::escape::escape_control;
@@ -29,9 +29,9 @@ use super::failure_limit::{HaltCondition, RunningTasks};
 use super::job_log::{JobLog, LoggedTask};
 use super::progress::Progress;
 use super::result_files::ResultFiles;
+use super::resume_file::ResumeFile;
 use super::streams::{Streams, TaggedStreams};
 use super::tally::Tally;
-use super::tasks_at_master::TasksAtMaster;
 use super::window::Window;
 use crate::output::outcome_json;
 use crate::output::{UnmatchedPatterns, shell_quote, stdout_error};
@@ -61,8 +61,10 @@ pub struct Execution<'a> {
     pub halt: Option<HaltCondition>,
     /// Has a line for each ended task.
     pub job_log: JobLog,
-    /// Remembers the tasks that a running master has.
-    pub tasks_at_master: Option<TasksAtMaster>,
+    /// Remembers the tasks at a running master that keeps no submits.
+    pub resume_file: Option<ResumeFile>,
+    /// Waits for the submitted tasks.
+    pub watch: OutcomeWatch<'a>,
     /// The way in which the tasks' streams are printed.
     pub format: StreamFormat,
     /// The files to which they are written instead.
@@ -75,8 +77,6 @@ pub struct Execution<'a> {
     pub tally: Tally,
     /// The rows of the ensemble by task.
     pub rows: TaskRows,
-    /// The tasks whose outcomes have come.
-    pub received: TaskSet,
     /// The tasks whose outcomes another command has taken.
     pub taken: Vec<TaskId>,
     /// Limits the open tasks.
@@ -130,7 +130,13 @@ impl Execution<'_> {
         let stop = watch::Sender::new(false);
         let feeding = submit_windowed(
             client,
-            &ensemble,
+            (
+                &ensemble,
+                SubmitOptions {
+                    has_digests: self.master_use == MasterUse::Shared,
+                    begins: None,
+                },
+            ),
             stop.subscribe(),
             sender,
             self.window.subscribe(),
@@ -207,6 +213,10 @@ impl Execution<'_> {
                 .add(*row, TaggedStreams::default())
                 .map_err(stdout_error)?;
         }
+        if let Some(file) = &self.resume_file {
+            file.add(self.client, &part, &self.ensemble)?;
+        }
+        self.watch.add(part.ranges.iter().copied());
         self.rows.add(part);
         Ok(())
     }
@@ -246,19 +256,9 @@ impl Execution<'_> {
     /// Receives the outcomes of all submitted tasks.
     async fn receive_rest(&mut self) -> Result<(), CommandError> {
         self.failures_max = None;
-        if self.rows.ranges().is_empty() {
-            return Ok(());
-        }
-        let mut watching = self.client.watch(self.rows.ranges()).await?;
-        let mut look_for_taken = taken_check_interval();
-        while self.ended_count() < self.rows.submitted() {
-            tokio::select! {
-                outcomes = watching.next() => match outcomes? {
-                    Some(mut outcomes) => self.receive_known(&mut outcomes.outcomes).await?,
-                    None => break,
-                },
-                _ = look_for_taken.tick() => self.note_taken(Some(&watching)).await?,
-            }
+        while !self.watch.is_complete() {
+            let arrivals = self.watch.next().await?;
+            self.accept(arrivals).await?;
         }
         Ok(())
     }
@@ -269,18 +269,7 @@ impl Execution<'_> {
         fed: &mut mpsc::Receiver<SubmittedPart>,
     ) -> Result<Completion, CommandError> {
         let mut tick = interval(self.progress.interval());
-        let mut watching = match self.master_use {
-            MasterUse::Exclusive => Some(
-                self.client
-                    .watch(vec![(TaskId(1), TaskId(u64::MAX))])
-                    .await?,
-            ),
-            MasterUse::Shared if self.rows.ranges().is_empty() => None,
-            MasterUse::Shared => Some(self.client.watch(self.rows.ranges()).await?),
-        };
         let mut feeding = true;
-        let mut early = Vec::new();
-        let mut look_for_taken = taken_check_interval();
         let mut count_slots = interval(SLOTS_INTERVAL);
         count_slots.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while feeding || self.ended_count() < self.rows.submitted() {
@@ -288,26 +277,11 @@ impl Execution<'_> {
                 self.master_use == MasterUse::Shared && self.window.holds_back(self.tally.total);
             tokio::select! {
                 more = fed.recv(), if feeding => match more {
-                    Some(more) => {
-                        if let Some(tasks_at_master) = &self.tasks_at_master {
-                            tasks_at_master.add(self.client, &more, &self.ensemble)?;
-                        }
-                        self.add_part(more)?;
-                        if self.master_use == MasterUse::Shared && !self.rows.ranges().is_empty() {
-                            watching = Some(self.client.watch(self.rows.ranges()).await?);
-                        }
-                        self.receive_known(&mut early).await?;
-                    }
+                    Some(more) => self.add_part(more)?,
                     None => feeding = false,
                 },
-                outcomes = next_outcomes(&mut watching) => {
-                    early.extend(outcomes?);
-                    self.receive_known(&mut early).await?;
-                }
+                arrivals = self.watch.next() => self.accept(arrivals?).await?,
                 _ = tick.tick() => self.show().await,
-                _ = look_for_taken.tick(), if self.master_use == MasterUse::Shared => {
-                    self.note_taken(watching.as_ref()).await?;
-                }
                 _ = count_slots.tick(), if needs_slots => self.update_status().await,
             }
             self.window.advance(self.ended_count());
@@ -332,16 +306,9 @@ impl Execution<'_> {
         self.tally.done() + self.taken.len() as u64
     }
 
-    /// Stops waiting for the results that another command has taken.
-    async fn note_taken(&mut self, watching: Option<&OutcomeStream>) -> Result<(), CommandError> {
-        let Some(watching) = watching else {
-            return Ok(());
-        };
-        let ranges = self.rows.ranges().into_iter();
-        let awaited = ranges.flat_map(|range| self.received.absent_in(range));
-        let taken = self.client.find_taken(watching, &awaited.collect()).await?;
-        for task in taken.ranges().flat_map(tasks_of) {
-            self.received.insert(task);
+    /// Delivers outcomes, and stops waiting for the results that another command has taken.
+    async fn accept(&mut self, arrivals: Arrivals) -> Result<(), CommandError> {
+        for task in arrivals.taken.ranges().flat_map(tasks_of) {
             self.taken.push(task);
             if let Some(row) = self.rows.row(task) {
                 self.streams
@@ -349,19 +316,7 @@ impl Execution<'_> {
                     .map_err(stdout_error)?;
             }
         }
-        Ok(())
-    }
-
-    /// Takes and delivers the outcomes whose rows are known. The others have overtaken the reply to
-    /// their submit.
-    async fn receive_known(&mut self, outcomes: &mut Vec<Outcome>) -> Result<(), CommandError> {
-        // A master that has crashed may send an outcome that counts as taken.
-        outcomes.retain(|outcome| !self.received.contains(outcome.task));
-        let is_known = |outcome: &mut Outcome| self.rows.row(outcome.task).is_some();
-        let known: Vec<Outcome> = outcomes.extract_if(.., is_known).collect();
-        self.received
-            .extend(known.iter().map(|outcome| (outcome.task, outcome.task)));
-        self.receive(known).await
+        self.receive(arrivals.outcomes).await
     }
 
     /// Delivers outcomes with their outputs and streams, and tells the master so.
@@ -381,7 +336,7 @@ impl Execution<'_> {
             let row = self.rows.row(outcome.task).unwrap_or_default();
             LoggedTask {
                 number: self.ensemble.number_of(row),
-                command: self.ensemble.command_of(row),
+                command: self.ensemble.given_command_of(row),
                 outcome,
                 lacks_output: unplaced.contains(&outcome.task),
             }
@@ -409,8 +364,8 @@ impl Execution<'_> {
             self.progress.restore(last == b'\n');
         }
         let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
-        if let Some(tasks_at_master) = &self.tasks_at_master {
-            tasks_at_master.add_delivered(&tasks)?;
+        if let Some(file) = &self.resume_file {
+            file.add_delivered(&tasks)?;
         }
         self.client.mark_delivered(&tasks).await?;
         Ok(())
@@ -503,18 +458,6 @@ fn exit_hint(progress: &Progress) -> impl Future<Output = ()> + use<> {
             eprintln!(" waiting for the running tasks to exit; Ctrl-C again kills them");
         }
         std::future::pending::<()>().await;
-    }
-}
-
-/// Waits for the next outcomes, or forever without a watch.
-async fn next_outcomes(watching: &mut Option<OutcomeStream>) -> Result<Vec<Outcome>, CommandError> {
-    match watching {
-        Some(watching) => Ok(watching
-            .next()
-            .await?
-            .map(|outcomes| outcomes.outcomes)
-            .unwrap_or_default()),
-        None => std::future::pending().await,
     }
 }
 

@@ -1,17 +1,19 @@
 //! The job log of `muster run`: a line for each task that has ended, in the columns of GNU parallel. By it a later run knows what is
 //! done.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::env;
 use std::fmt::Write as _;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use muster_client::ensemble::Ensemble;
 use muster_client::{FileError, dirs};
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
+use muster_proto::submit::SubmitKey;
 use muster_transport::clock::wall_ms;
 
 use crate::output::shell_quote;
@@ -32,6 +34,10 @@ pub enum Resumed {
 pub struct JobLog {
     file: File,
     path: PathBuf,
+    /// Whether another run has the log open.
+    is_in_use: bool,
+    /// The number of tasks that have failed by the log, and do not run again.
+    pub skipped_failures: usize,
 }
 
 /// A task that has ended.
@@ -65,14 +71,16 @@ impl JobLog {
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             fs::create_dir_all(dir).map_err(failed)?;
         }
-        let mut is_torn = false;
+        let (mut is_torn, mut skipped_failures) = (false, 0);
         if resumed != Resumed::Nothing {
             match File::open(&path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 opened => {
                     let log = opened.map_err(failed)?;
                     is_torn = has_torn_line(&log).map_err(failed)?;
-                    let done = find_done(BufReader::new(log), ensemble, resumed).map_err(failed)?;
+                    let done;
+                    (done, skipped_failures) =
+                        find_done(BufReader::new(log), ensemble, resumed).map_err(failed)?;
                     ensemble.skip(done);
                 }
             }
@@ -89,7 +97,34 @@ impl JobLog {
         } else if is_torn {
             file.write_all(b"\n").map_err(failed)?;
         }
-        Ok(JobLog { file, path })
+        let is_in_use = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+        Ok(JobLog {
+            file,
+            path,
+            is_in_use,
+            skipped_failures,
+        })
+    }
+
+    /// Returns the key of the submit that belongs to this very file; none if another run has it.
+    pub fn submit_key(&self) -> Option<SubmitKey> {
+        let found = self
+            .file
+            .metadata()
+            .ok()
+            .filter(|it| it.is_file() && !self.is_in_use)?;
+        let path = std::path::absolute(&self.path).ok()?;
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(path.as_os_str().as_encoded_bytes());
+        let created = found
+            .created()
+            .ok()
+            .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        hasher.update(&found.ino().to_le_bytes());
+        hasher.update(&created.unwrap_or_default().as_nanos().to_le_bytes());
+        let mut key = [0; 16];
+        hasher.finalize_xof().fill(&mut key);
+        Some(SubmitKey(key))
     }
 
     /// Returns where the log is.
@@ -156,15 +191,18 @@ fn has_torn_line(log: &File) -> io::Result<bool> {
     Ok(last != *b"\n")
 }
 
-/// Returns the places of the tasks that are done by a log. The last line of a task counts.
+/// Returns the places of the tasks that are done by a log, and how many of these have failed. The last line of a task counts.
 ///
 /// The ensemble is searched only for commands that no longer have their logged number.
 fn find_done(
     log: impl BufRead,
     ensemble: &Ensemble,
     resumed: Resumed,
-) -> io::Result<BTreeSet<u64>> {
-    let mut done = BTreeSet::new();
+) -> io::Result<(BTreeSet<u64>, usize)> {
+    let (mut done, mut failed) = (BTreeSet::new(), HashSet::new());
+    // Earlier releases have logged files by their names in the sandbox.
+    let lines_of =
+        |at| [ensemble.given_command_of(at), ensemble.command_of(at)].map(|it| one_line(&it));
     // The logged numbers of done tasks that are elsewhere now, by command.
     let mut moved: HashMap<String, BTreeSet<u64>> = HashMap::new();
     for line in log.split(b'\n').skip(1) {
@@ -175,12 +213,18 @@ fn find_done(
             continue;
         };
         let number = number.trim().parse().unwrap_or(0);
-        let is_same = |at: &u64| one_line(&ensemble.command_of(*at)) == command;
+        let is_same = |at: &u64| lines_of(*at).iter().any(|line| line == command);
         let (set, member) = match ensemble.place_of(number).filter(is_same) {
             Some(at) => (&mut done, at),
             None => (moved.entry(command.to_owned()).or_default(), number),
         };
-        if (code, signal) == ("0", "0") || resumed == Resumed::Ended {
+        let has_succeeded = (code, signal) == ("0", "0");
+        if has_succeeded {
+            failed.remove(command);
+        } else {
+            failed.insert(command.to_owned());
+        }
+        if has_succeeded || resumed == Resumed::Ended {
             set.insert(member);
         } else {
             set.remove(&member);
@@ -192,14 +236,22 @@ fn find_done(
             break;
         }
         if !done.contains(&at)
-            && let Some(numbers) = moved.get_mut(&one_line(&ensemble.command_of(at)))
-            && numbers.pop_first().is_some()
+            && lines_of(at)
+                .iter()
+                .any(|it| moved.get_mut(it).and_then(BTreeSet::pop_first).is_some())
         {
             done.insert(at);
             left -= 1;
         }
     }
-    Ok(done)
+    let has_failed = |at: &&u64| lines_of(**at).iter().any(|line| failed.contains(line));
+    let is_counted = resumed == Resumed::Ended && !failed.is_empty();
+    let failures = if is_counted {
+        done.iter().filter(has_failed).count()
+    } else {
+        0
+    };
+    Ok((done, failures))
 }
 
 fn default_path(command: &[String]) -> io::Result<PathBuf> {
@@ -240,7 +292,7 @@ mod tests {
                 ..EnsembleSpec::default()
             })
             .unwrap();
-            Vec::from_iter(find_done(log.as_bytes(), &ensemble, resumed).unwrap())
+            Vec::from_iter(find_done(log.as_bytes(), &ensemble, resumed).unwrap().0)
         };
         assert_eq!(done("a ::: 1 2 3 1 1", Resumed::Succeeded), [0, 1, 3]);
         assert_eq!(done("a ::: 1 2 3 1 1", Resumed::Ended), [0, 1, 2, 3]);

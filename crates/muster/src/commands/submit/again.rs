@@ -4,11 +4,13 @@
 use std::collections::BTreeMap;
 use std::{env, io};
 
+use crate::submitted::RememberedSubmit;
 use muster_client::ensemble::{Ensemble, InputFiles};
 use muster_client::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::task_record::TaskRecord;
+use muster_proto::task_set::tasks_of;
 use muster_proto::{TaskId, os_text};
 
 use crate::args::{MasterAddressArgs, TaskSelector, format_ranges};
@@ -17,15 +19,18 @@ use crate::submitted::RememberedSubmits;
 use crate::submitted::TaskRows;
 use crate::task_list::{TaskFilter, is_same_command};
 
-/// Returns the tasks `again`, whose rows these are in order, each with its new number.
-pub fn pair_with_new(again: &[TaskId], rows: &TaskRows) -> Vec<(TaskId, Option<TaskId>)> {
-    let ranges = rows.ranges().into_iter();
-    let new = ranges.flat_map(|(first, last)| first.0..=last.0);
-    let pair = |new| {
-        let row = usize::try_from(rows.row(TaskId(new))?).ok()?;
-        Some((*again.get(row)?, Some(TaskId(new))))
+/// Returns a line for each of the tasks `again`, whose rows these are in order: its number and its
+/// new one.
+pub fn pair_with_new(again: &[TaskId], rows: &TaskRows) -> String {
+    let pair = |new: TaskId| {
+        let row = usize::try_from(rows.row(new)?).ok()?;
+        Some(format!("{} {}\n", again.get(row)?.0, new.0))
     };
-    new.filter_map(pair).collect()
+    rows.ranges()
+        .into_iter()
+        .flat_map(tasks_of)
+        .filter_map(pair)
+        .collect()
 }
 
 /// Keeps only those rows of the ensemble that `tasks` were when they were submitted, and returns these tasks. Tasks whose
@@ -38,15 +43,21 @@ pub fn select_again(
     let mut records = BTreeMap::new();
     let ranges = TaskSelector::parse(tasks)?.ranges(name)?;
     let listed = TaskFilter::of(ranges.clone());
-    let numbering = master.with_client(async |client| {
+    let submits = master.with_client(async |client| {
         let add = |record: &TaskRecord| {
             records.insert(record.task, record.clone());
             Ok(())
         };
         listed.for_each(client, add).await?;
-        Ok(client.numbering().await?)
+        let (mut submits, _) = RememberedSubmits::of_master(name).read(&client.numbering().await?);
+        submits
+            .extend(RememberedSubmit::at_master(client, &ranges.iter().copied().collect()).await?);
+        Ok(submits)
     })?;
-    let (submits, _) = RememberedSubmits::of_master(name).read(&numbering);
+    // The new tasks join their submit, and share its limits.
+    if let Some(key) = submits.last().and_then(|submit| submit.key) {
+        ensemble.join_submit(key);
+    }
     let (mut left, mut rows) = (Vec::new(), Vec::new());
     let mut files = InputFiles::with_hash_cache();
     for (task, record) in records {
@@ -64,23 +75,26 @@ pub fn select_again(
     Ok(left)
 }
 
-/// Remembers how the tasks `rows` were submitted, for `muster retry`, and which tasks they run again. Call it
-/// before they become the last submit.
+/// Returns the arguments of this command as `muster retry` repeats them. Call it before its tasks
+/// become the last submit.
+pub fn own_arguments(name: &str, is_again: bool) -> Vec<String> {
+    // `--again` and its value come first.
+    let arguments = env::args_os().skip(if is_again { 4 } else { 2 });
+    let arguments = arguments.map(|word| os_text::encode(word.as_encoded_bytes()).into_owned());
+    let mut arguments: Vec<String> = arguments.collect();
+    resolve_last(name, &mut arguments);
+    arguments
+}
+
+/// Remembers in a file how the tasks `rows` were submitted, and which tasks they run again.
 pub fn remember_arguments(
-    name: &str,
+    (name, arguments): (&str, Vec<String>),
     (ensemble, rows): (&Ensemble, &TaskRows),
     last: Option<TaskIdentity>,
     again: &[TaskId],
 ) -> io::Result<()> {
-    // `--again` and its value come first.
-    let own = if again.is_empty() { 2 } else { 4 };
-    let arguments = env::args_os().skip(own);
-    let arguments = arguments.map(|word| os_text::encode(word.as_encoded_bytes()).into_owned());
     let submits = RememberedSubmits::of_master(name);
-    let row_of = |at| ensemble.number_of(at) - 1;
-    let mut arguments: Vec<String> = arguments.collect();
-    resolve_last(name, &mut arguments);
-    submits.add(arguments, rows, last, row_of)?;
+    submits.add(arguments, rows, last, |at| ensemble.number_of(at) - 1)?;
     if !again.is_empty() {
         submits.add_retried(again.iter().copied())?;
     }

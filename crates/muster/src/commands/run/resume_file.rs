@@ -1,5 +1,5 @@
-//! Remembers which tasks of `muster run --on` the master has, so that a run that was killed is resumed without submitting
-//! them twice.
+//! The file with the tasks of a `muster run --on` at a master that keeps no submits. Earlier
+//! releases wrote it for every master.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -12,8 +12,7 @@ use muster_client::{Client, FileError, dirs};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task_record::TaskRecord;
-use muster_proto::task_set::{TaskSet, tasks_of};
-use muster_proto::wire::KnownState;
+use muster_proto::task_set::tasks_of;
 use muster_proto::{Incarnation, TaskId};
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +20,7 @@ use crate::task_list::{TaskFilter, is_same_command};
 
 /// The file with the tasks of one job log at one master.
 #[derive(Debug)]
-pub struct TasksAtMaster {
+pub struct ResumeFile {
     path: PathBuf,
 }
 
@@ -36,12 +35,12 @@ enum Line {
     Delivered(Vec<TaskId>),
 }
 
-impl TasksAtMaster {
+impl ResumeFile {
     /// Opens the file for the master `name` and the job log at `job_log`.
     ///
     /// # Errors
     /// The state directory cannot be written.
-    pub fn open(name: &str, job_log: &Path) -> Result<TasksAtMaster, CommandError> {
+    pub fn open(name: &str, job_log: &Path) -> Result<ResumeFile, CommandError> {
         let job_log = std::path::absolute(job_log).unwrap_or_else(|_| job_log.to_owned());
         let mut hasher = blake3::Hasher::new();
         hasher.update(name.as_bytes()).update(b"\0");
@@ -49,7 +48,7 @@ impl TasksAtMaster {
         let dir = dirs::state()?.join("job-logs");
         dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
         let path = dir.join(format!("{}.tasks", &hasher.finalize().to_hex()[..16]));
-        Ok(TasksAtMaster { path })
+        Ok(ResumeFile { path })
     }
 
     /// Forgets all tasks: a run begins anew.
@@ -102,15 +101,16 @@ impl TasksAtMaster {
         write().map_err(|source| FileError::new(&self.path, source))
     }
 
-    /// Finds the tasks of the ensemble that the master still has, and marks them as submitted.
+    /// Finds the tasks of the ensemble that the master still has, by their command lines. Returns
+    /// each with its place.
     ///
     /// # Errors
     /// The master cannot be reached.
-    pub async fn take_up(
+    pub async fn find(
         &self,
         client: &Client,
-        ensemble: &mut Ensemble,
-    ) -> Result<Vec<SubmittedPart>, CommandError> {
+        ensemble: &Ensemble,
+    ) -> Result<Vec<(TaskId, u64)>, CommandError> {
         let left = self.read(&client.numbering().await?);
         let mut found: Vec<(TaskId, u64)> = Vec::new();
         let Some((first, last)) = left.keys().next().zip(left.keys().last()) else {
@@ -134,22 +134,10 @@ impl TasksAtMaster {
         }
         // A task whose result another command has taken runs again.
         let tasks = found.iter().map(|(task, _)| (*task, *task)).collect();
-        if let Some(states) = client.durable_states(&tasks).await? {
-            let coming = states
-                .iter()
-                .filter(|it| it.is_undelivered || it.state == KnownState::Open);
-            let coming: TaskSet = coming.map(|it| it.range).collect();
-            found.retain(|(task, _)| coming.contains(*task));
+        if let Some(pending) = client.pending(&tasks).await? {
+            found.retain(|(task, _)| pending.contains(*task));
         }
-        let taken: Vec<u64> = found.iter().map(|(_, at)| *at).collect();
-        let first_taken = ensemble.mark_submitted(&taken);
-        let parts = found.into_iter().zip(first_taken..);
-        let parts = parts.map(|((task, _), at)| SubmittedPart {
-            at,
-            ranges: vec![(task, task)],
-            ..SubmittedPart::default()
-        });
-        Ok(parts.collect())
+        Ok(found)
     }
 
     /// Returns the master's tasks without a delivered outcome, and their numbers in the ensemble.

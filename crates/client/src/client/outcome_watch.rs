@@ -1,0 +1,238 @@
+//! Waits for the outcomes of tasks. Every front end receives its results through this.
+
+use std::time::Duration;
+
+use muster_proto::TaskId;
+use muster_proto::limits::RANGES_MAX;
+use muster_proto::outcome::Outcome;
+use muster_proto::task_set::TaskSet;
+use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
+
+use super::{Client, ClientError, OutcomeStream, TaskRange};
+use crate::MasterUse;
+
+/// Waits for a set of tasks that may grow. Each task arrives once: with its outcome, or as taken.
+///
+/// The caller downloads the files of outcomes, and then calls [`Client::mark_delivered`]. A client
+/// serves one watch at a time.
+#[derive(Debug)]
+pub struct OutcomeWatch<'a> {
+    client: &'a Client,
+    master_use: MasterUse,
+    /// The tasks that have not arrived.
+    awaited: TaskSet,
+    /// Those of them that the master watches: as many ranges as fit a frame.
+    watched: TaskSet,
+    stream: Option<OutcomeStream>,
+    /// Whether the master must be told the tasks again.
+    is_outdated: bool,
+    /// Whether no frame of an earlier subscription can be in the stream.
+    is_stream_fresh: bool,
+    /// Outcomes that have overtaken the reply to their submit.
+    early: Vec<Outcome>,
+    is_check_due: bool,
+    check_timer: Interval,
+}
+
+/// Tasks that are no longer awaited.
+#[derive(Debug, Default)]
+pub struct Arrivals {
+    /// The outcomes of some.
+    pub outcomes: Vec<Outcome>,
+    /// Tasks whose outcomes never come, because another command has taken them or they are batch jobs.
+    pub taken: TaskSet,
+}
+
+impl<'a> OutcomeWatch<'a> {
+    /// Begins a watch without tasks.
+    pub fn new(client: &'a Client, master_use: MasterUse) -> OutcomeWatch<'a> {
+        let mut check_timer = interval(CHECK_INTERVAL);
+        check_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        check_timer.reset();
+        OutcomeWatch {
+            client,
+            master_use,
+            awaited: TaskSet::default(),
+            watched: TaskSet::default(),
+            stream: None,
+            is_outdated: true,
+            is_stream_fresh: false,
+            early: Vec::new(),
+            is_check_due: false,
+            check_timer,
+        }
+    }
+
+    /// Begins a watch of these tasks at a master that others use too.
+    pub fn of(client: &'a Client, tasks: impl IntoIterator<Item = TaskRange>) -> OutcomeWatch<'a> {
+        let mut watch = OutcomeWatch::new(client, MasterUse::Shared);
+        watch.add(tasks);
+        watch
+    }
+
+    /// Waits for these tasks too. None of them may have arrived before.
+    pub fn add(&mut self, tasks: impl IntoIterator<Item = TaskRange>) {
+        for range in tasks {
+            self.awaited.insert_range(range);
+            self.is_outdated |= self.master_use == MasterUse::Shared;
+        }
+    }
+
+    /// Notes that outcomes have arrived which will not be marked as delivered, so that they do not
+    /// hold up others.
+    pub fn leave_undelivered(&mut self) {
+        self.is_outdated = true;
+    }
+
+    /// Whether all tasks have arrived.
+    pub fn is_complete(&self) -> bool {
+        self.awaited.is_empty()
+    }
+
+    /// Waits until some tasks arrive; for ever if none is awaited. Cancel safe.
+    ///
+    /// # Errors
+    /// The master has lost the tasks, refuses, or is gone for good.
+    pub async fn next(&mut self) -> Result<Arrivals, ClientError> {
+        loop {
+            let arrivals = self.step().await?;
+            if !arrivals.outcomes.is_empty() || !arrivals.taken.is_empty() {
+                return Ok(arrivals);
+            }
+        }
+    }
+
+    /// Waits for the next task with an outcome. Returns none if all awaited tasks are taken.
+    ///
+    /// # Errors
+    /// As [`OutcomeWatch::next`].
+    pub async fn next_outcomes(&mut self) -> Result<Option<Vec<Outcome>>, ClientError> {
+        while !self.is_complete() {
+            let outcomes = self.next().await?.outcomes;
+            if !outcomes.is_empty() {
+                return Ok(Some(outcomes));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn step(&mut self) -> Result<Arrivals, ClientError> {
+        let is_shared = self.master_use == MasterUse::Shared;
+        if self.early.iter().any(|it| self.awaited.contains(it.task)) {
+            let early = std::mem::take(&mut self.early);
+            return Ok(self.accept(early));
+        }
+        if is_shared && self.is_complete() {
+            return std::future::pending().await;
+        }
+        if self.is_outdated || is_shared && self.watched.is_empty() {
+            self.subscribe().await?;
+        }
+        let Some(stream) = &mut self.stream else {
+            return Ok(Arrivals::default());
+        };
+        if self.is_check_due && stream.receiver.is_empty() {
+            return self.find_taken().await;
+        }
+        let frame = tokio::select! {
+            frame = stream.next() => frame?,
+            _ = self.check_timer.tick(), if is_shared => {
+                self.is_check_due = true;
+                return Ok(Arrivals::default());
+            }
+        };
+        let Some(frame) = frame else {
+            self.is_outdated = true;
+            return Ok(Arrivals::default());
+        };
+        let mut arrivals = self.accept(frame.outcomes);
+        if is_shared && frame.open == 0 && !self.watched.is_empty() {
+            if self.is_stream_fresh {
+                arrivals.taken = self.end_taken(&TaskSet::default());
+            } else {
+                self.is_check_due = true;
+            }
+        }
+        Ok(arrivals)
+    }
+
+    async fn subscribe(&mut self) -> Result<(), ClientError> {
+        let ranges: Vec<TaskRange> = match self.master_use {
+            MasterUse::Exclusive => vec![(TaskId(1), TaskId(u64::MAX))],
+            MasterUse::Shared => self.awaited.ranges().take(RANGES_MAX).collect(),
+        };
+        self.stream = Some(self.client.watch(ranges.clone()).await?);
+        if self.master_use == MasterUse::Shared {
+            self.watched = ranges.into_iter().collect();
+        }
+        (self.is_outdated, self.is_stream_fresh) = (false, false);
+        Ok(())
+    }
+
+    /// Returns the awaited ones of `outcomes`.
+    fn accept(&mut self, mut outcomes: Vec<Outcome>) -> Arrivals {
+        let is_new = |it: &mut Outcome| {
+            self.watched.remove(it.task);
+            self.awaited.remove(it.task)
+        };
+        let new = outcomes.extract_if(.., is_new).collect();
+        // At a shared master the others are repeated, because a new subscription sends all again.
+        if self.master_use == MasterUse::Exclusive {
+            self.early.extend(outcomes);
+        }
+        Arrivals {
+            outcomes: new,
+            ..Arrivals::default()
+        }
+    }
+
+    /// Finds the watched tasks whose outcomes never come.
+    async fn find_taken(&mut self) -> Result<Arrivals, ClientError> {
+        if !self.client.keeps_submits() {
+            self.subscribe_afresh().await?;
+            return Ok(Arrivals::default());
+        }
+        let pending = timeout(CHECK_TIMEOUT, self.client.pending(&self.watched)).await;
+        let pending = pending.unwrap_or(Ok(None))?;
+        // Outcomes that were sent before the reply have arrived before it, and count first.
+        if self.stream.iter().any(|it| !it.receiver.is_empty()) {
+            return Ok(Arrivals::default());
+        }
+        self.is_check_due = false;
+        let taken = pending.map(|pending| self.end_taken(&pending));
+        Ok(Arrivals {
+            taken: taken.unwrap_or_default(),
+            ..Arrivals::default()
+        })
+    }
+
+    /// Subscribes so that the end of the stream can be believed. A master of wire version 8 has no
+    /// other way to say that an outcome is gone.
+    async fn subscribe_afresh(&mut self) -> Result<(), ClientError> {
+        self.is_outdated = true;
+        self.client.watch(Vec::new()).await?;
+        // Its reply keeps its place among outcomes, but may precede those of the same turn.
+        for _ in 0..2 {
+            self.client.cancel(Vec::new()).await?;
+        }
+        self.subscribe().await?;
+        (self.is_stream_fresh, self.is_check_due) = (true, false);
+        Ok(())
+    }
+
+    /// Ends the wait for the watched tasks that are not `pending`, and returns them.
+    fn end_taken(&mut self, pending: &TaskSet) -> TaskSet {
+        let without = |set: &TaskSet, other: &TaskSet| -> TaskSet {
+            set.ranges().flat_map(|it| other.absent_in(it)).collect()
+        };
+        let taken = without(&self.watched, pending);
+        self.watched = without(&self.watched, &taken);
+        self.awaited = without(&self.awaited, &taken);
+        taken
+    }
+}
+
+/// The time between two looks for outcomes that another command has taken.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest that such a look holds up outcomes.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,104 @@
+//! `--resume`, `retry` and `last` rest on the submits that a master keeps.
+
+use std::fs;
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Running};
+use crate::wait::{LONG, SOON, until_true};
+
+#[test]
+fn a_resumed_run_takes_up_only_the_tasks_that_it_would_submit() {
+    let first = "--env V=old --input s 'sh s {}' ::: a/in";
+    for (second, edit, expected, submitted) in [
+        (first, None, "old a\n", 1),
+        (first, Some("echo edited"), "edited\n", 2),
+        (
+            "--env V=new --input s 'sh s {}' ::: a/in",
+            None,
+            "new a\n",
+            2,
+        ),
+        (
+            "--env V=old --input s 'sh s {}' ::: b/in",
+            None,
+            "old b\n",
+            2,
+        ),
+    ] {
+        let fixture = Fixture::new();
+        let mut master = Daemon::master(&fixture, "p");
+        fixture.write("s", "echo $V $(cat $1)");
+        for name in ["a", "b"] {
+            fs::create_dir(fixture.work().join(name)).expect("a new directory");
+            fixture.write(&format!("{name}/in"), name);
+        }
+        let tasks = || fixture.status("--project p")["tasks"].clone();
+        let killed = Running::start(fixture.muster(format!("run --on p --joblog log {first}")));
+        until_true("the task is submitted", SOON, || tasks()["submitted"] == 1);
+        drop(killed);
+        if let Some(script) = edit {
+            fixture.write("s", script);
+        }
+        let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+        let resumed = fixture.run(format!("run --on p --joblog log --resume {second}"), LONG);
+        assert_eq!(resumed.ended_with(0).stdout, expected, "{second}");
+        assert_eq!(tasks()["submitted"], submitted, "{second}");
+        let left = fixture.run("wait --project p all", LONG);
+        assert_eq!(left.stdout, "", "no result of a replaced task is left");
+    }
+}
+
+#[test]
+fn a_resumed_run_fails_while_its_log_has_a_failure() {
+    let fixture = Fixture::new();
+    let run = |option: &str| {
+        fixture.run(
+            format!("run --joblog log {option} --input s sh s ::: 1"),
+            LONG,
+        )
+    };
+    fixture.write("s", "exit 3");
+    run("").ended_with(1);
+    fixture.write("s", "true");
+    assert!(
+        run("--resume")
+            .ended_with(1)
+            .stderr
+            .contains("--resume-failed")
+    );
+    run("--resume-failed").ended_with(0);
+    run("--resume").ended_with(0);
+}
+
+#[test]
+fn a_retry_replaces_the_files_of_the_failure_in_their_directory() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    let run = |line: &str| fixture.run(line, LONG);
+    fixture.write("s", "echo partial; exit 4");
+    run("submit --project p --output-dir first --output o 'sh s > o'").ended_with(0);
+    run("submit --project p --input-from 1:o --output-dir second --output p 'cat o > p'")
+        .ended_with(0);
+    run("wait --project p all").ended_with(1);
+    fixture.write("s", "echo fixed");
+    run("retry --project p 1").ended_with(0);
+    run("wait --project p last").ended_with(0);
+    assert_eq!(fixture.read("first/o"), "fixed\n");
+    assert_eq!(fixture.read("second/p"), "fixed\n");
+    assert!(!fixture.work().join("p").exists());
+}
+
+#[test]
+fn submits_outlast_a_restart_of_the_master() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let run = |line: &str| fixture.run(line, LONG).ended_with(0);
+    run("submit --project p echo earlier");
+    run("submit --project p --output-dir out --output {}.txt 'echo {} > {}.txt; echo {}' ::: a b");
+    master.kill();
+    master.start();
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    assert_eq!(run("wait --project p last").stdout, "a\nb\n");
+    assert_eq!(fixture.read("out/b.txt"), "b\n");
+}

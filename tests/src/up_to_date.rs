@@ -1,0 +1,110 @@
+//! A rule of a workflow runs again whenever its result could differ.
+
+use std::fs::{self, File};
+use std::time::{Duration, SystemTime};
+
+use crate::fixture::Fixture;
+use crate::wait::LONG;
+
+#[test]
+fn a_rule_runs_again_after_its_input_is_replaced_by_an_older_file() {
+    let fixture = Fixture::new();
+    fixture.write("Makeflow", "b: a\n\tcat a > b\n");
+    fixture.write("a", "one");
+    assert_eq!(make(&fixture), "one");
+    fixture.write("a", "two");
+    set_time(
+        &fixture,
+        "a",
+        SystemTime::UNIX_EPOCH + Duration::from_secs(1_000),
+    );
+    assert_eq!(make(&fixture), "two");
+}
+
+#[test]
+fn a_rule_runs_again_after_a_variable_has_changed() {
+    let fixture = Fixture::new();
+    for word in ["one", "two"] {
+        fixture.write(
+            "Makeflow",
+            format!("export WORD={word}\nb:\n\tprintenv WORD > b\n"),
+        );
+        assert_eq!(make(&fixture).trim(), word);
+    }
+}
+
+#[test]
+fn a_rule_runs_again_if_its_input_has_changed_while_it_ran() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "Makeflow",
+        "b: a\n\tcat a > b; grep -q later a || printf later > a\n",
+    );
+    fixture.write("a", "one");
+    assert_eq!(make(&fixture), "one");
+    assert_eq!(make(&fixture), "later");
+}
+
+#[test]
+fn a_rule_runs_again_after_a_change_deep_in_its_directory() {
+    let fixture = Fixture::new();
+    fs::create_dir_all(fixture.work().join("d/e")).expect("new directories");
+    fixture.write("Makeflow", "b: d\n\tcat d/e/a > b\n");
+    fixture.write("d/e/a", "one");
+    assert_eq!(make(&fixture), "one");
+    assert_is_complete(&fixture);
+    let made = fs::metadata(fixture.work().join("b")).and_then(|it| it.modified());
+    let made = made.expect("it was made");
+    fixture.write("d/e/a", "two");
+    set_time(&fixture, "d/e/a", made + Duration::from_secs(1));
+    assert_eq!(make(&fixture), "two");
+}
+
+#[test]
+fn a_rule_runs_again_if_a_run_has_ended_after_repeating_only_its_predecessor() {
+    let fixture = Fixture::new();
+    let (first, second) = ("m: a\n\tcat a > m\n", "b: m\n\tcat m > b\n");
+    fixture.write("Makeflow", [first, second].concat());
+    fixture.write("a", "one");
+    assert_eq!(make(&fixture), "one");
+    fixture.write("a", "later");
+    fixture.write("Makeflow", first);
+    make(&fixture);
+    fixture.write("Makeflow", [first, second].concat());
+    assert_eq!(make(&fixture), "later");
+}
+
+#[test]
+fn a_workflow_stays_complete_when_times_are_cut_to_seconds() {
+    let fixture = Fixture::new();
+    fixture.write("Makeflow", "b: a\n\tcat a > b\n");
+    fixture.write("a", "one");
+    set_time(
+        &fixture,
+        "a",
+        SystemTime::UNIX_EPOCH + Duration::from_millis(1_500),
+    );
+    make(&fixture);
+    set_time(
+        &fixture,
+        "a",
+        SystemTime::UNIX_EPOCH + Duration::from_secs(1),
+    );
+    assert_is_complete(&fixture);
+}
+
+/// Runs the workflow, and returns the file `b`.
+fn make(fixture: &Fixture) -> String {
+    fixture.run("makeflow", LONG).ended_with(0);
+    fixture.read("b")
+}
+
+fn assert_is_complete(fixture: &Fixture) {
+    let ran = fixture.run("makeflow", LONG).ended_with(0);
+    assert!(ran.stderr.contains("nothing left to do"), "{ran:?}");
+}
+
+fn set_time(fixture: &Fixture, name: &str, time: SystemTime) {
+    let file = File::open(fixture.work().join(name)).expect("the file exists");
+    file.set_modified(time).expect("the file is ours");
+}
