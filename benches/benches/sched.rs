@@ -39,7 +39,7 @@ fn filled(children: u32, workers: u32) -> Scheduler {
         category: "bench".to_owned(),
         place: String::new(),
         features: String::new(),
-        has_second_runs: false,
+        has_speculation: false,
         leased_max: None,
         submitter: String::new(),
         needs_permits: false,

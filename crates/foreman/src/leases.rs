@@ -225,7 +225,7 @@ impl Foreman {
             category: String::new(),
             place: String::new(),
             features: String::new(),
-            has_second_runs: false,
+            has_speculation: false,
             leased_max: None,
             submitter: String::new(),
             needs_permits: false,

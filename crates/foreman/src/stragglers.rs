@@ -16,7 +16,7 @@ impl Foreman {
             self.cancel_at(straggler.child, straggler.key);
             self.lose_lease(straggler.key, Loss::FastAbort);
         }
-        for second in stragglers.second_runs {
+        for second in stragglers.speculative_runs {
             self.attempts.add_lease();
             self.assign(second.child, second.key.master, &[second.key], out);
         }
@@ -49,7 +49,7 @@ impl Foreman {
 
     /// Ends the speculative run of a task, if there is one.
     pub(crate) fn end_speculative_run(&mut self, key: TaskKey) {
-        if let Some(child) = self.sched.end_second_run(key) {
+        if let Some(child) = self.sched.end_speculative_run(key) {
             self.cancel_at(child, key);
         }
     }

@@ -132,7 +132,7 @@ impl Master {
         if self.stopping.contains_key(&task) {
             return false;
         }
-        self.end_second_run(task);
+        self.end_speculative_run(task);
         self.stopping.insert(task, now + grace + REPORT_TIME_MAX);
         self.outbox.stop(link, self.attempt(task, attempt_no));
         self.history.add(now, task, TaskEvent::Cancelled);

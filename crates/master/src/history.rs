@@ -32,7 +32,7 @@ pub(crate) enum TaskEvent {
     /// An attempt was leased to a child.
     Leased(AttemptNo, ChildId),
     /// A slow attempt runs at this child, too.
-    SecondRun(AttemptNo, ChildId),
+    SpeculativeRun(AttemptNo, ChildId),
     /// An attempt that a child's inventory listed goes on.
     Adopted(AttemptNo, ChildId),
     /// An attempt ended without an outcome.
@@ -95,7 +95,7 @@ impl TaskEvent {
             TaskEvent::Leased(attempt_no, child) => {
                 format!("attempt {attempt_no} assigned to {}", name_of(*child))
             }
-            TaskEvent::SecondRun(attempt_no, child) => {
+            TaskEvent::SpeculativeRun(attempt_no, child) => {
                 let name = name_of(*child);
                 format!(
                     "attempt {attempt_no} takes long, and runs at {name}, too; the first result counts"

@@ -178,7 +178,7 @@ impl Master {
         loss: Loss,
         out: &mut Vec<Effect>,
     ) {
-        if self.go_on_with_second_run(now, task, loss) {
+        if self.go_on_with_speculative_run(now, task, loss) {
             return;
         }
         let key = self.key(task);
@@ -256,7 +256,7 @@ impl Master {
 
     /// Cancels the attempt of a task that has its outcome or was cancelled; this counts as no loss.
     pub(crate) fn cancel_attempt(&mut self, task: TaskId) {
-        self.end_second_run(task);
+        self.end_speculative_run(task);
         let key = self.key(task);
         self.sched.forget(key);
         let Some(live) = self.live_tasks.remove(&task) else {

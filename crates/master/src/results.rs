@@ -60,7 +60,7 @@ impl Master {
                     if self.is_leased(attempt, child) && !self.take_back(now, child, task, loss) {
                         self.lose_attempt(now, task, loss, out);
                     } else if self.sched.second_child_of(attempt.key) == Some(child) {
-                        self.end_second_run(task);
+                        self.end_speculative_run(task);
                     }
                 }
                 AttemptEnd::Ran(ran) => {

@@ -17,8 +17,8 @@ impl Master {
         for straggler in stragglers.aborted {
             self.abort(now, straggler.key.task, out);
         }
-        for second in stragglers.second_runs {
-            self.assign_second_run(now, second.key.task, second.child, out);
+        for second in stragglers.speculative_runs {
+            self.assign_speculative_run(now, second.key.task, second.child, out);
         }
     }
 
@@ -38,7 +38,7 @@ impl Master {
         }
     }
 
-    fn assign_second_run(
+    fn assign_speculative_run(
         &mut self,
         now: Time,
         task: TaskId,
@@ -52,7 +52,7 @@ impl Master {
             let assigned = self.assigned(task, attempt_no, open);
             self.attempt_count += 1;
             self.history
-                .add(now, task, TaskEvent::SecondRun(attempt_no, child));
+                .add(now, task, TaskEvent::SpeculativeRun(attempt_no, child));
             self.assign(child, vec![assigned], out);
         }
     }
@@ -64,7 +64,7 @@ impl Master {
             return;
         };
         if self.is_leased(attempt, child) {
-            self.end_second_run(task);
+            self.end_speculative_run(task);
         } else if let Some(first) = self.sched.child_of(attempt.key)
             && second == child
             && self.is_leased(attempt, first)
@@ -74,8 +74,13 @@ impl Master {
         }
     }
 
-    /// Goes on with the second run of a task whose first is lost. Returns whether there is one.
-    pub(crate) fn go_on_with_second_run(&mut self, now: Time, task: TaskId, loss: Loss) -> bool {
+    /// Goes on with the speculative run of a task whose first is lost. Returns whether there is one.
+    pub(crate) fn go_on_with_speculative_run(
+        &mut self,
+        now: Time,
+        task: TaskId,
+        loss: Loss,
+    ) -> bool {
         let key = self.key(task);
         if self.sched.second_child_of(key).is_none() {
             return false;
@@ -92,9 +97,9 @@ impl Master {
         true
     }
 
-    /// Ends the second run of a task, if there is one.
-    pub(crate) fn end_second_run(&mut self, task: TaskId) {
-        if let Some(child) = self.sched.end_second_run(self.key(task)) {
+    /// Ends the speculative run of a task, if there is one.
+    pub(crate) fn end_speculative_run(&mut self, task: TaskId) {
+        if let Some(child) = self.sched.end_speculative_run(self.key(task)) {
             self.cancel_at(child, task);
         }
     }

@@ -143,7 +143,7 @@ impl ChildRegistry {
         known.link = LinkState::Disconnected { until };
         self.disconnected.insert((until, child));
         sched.pause(child);
-        sched.end_second_runs_at(child);
+        sched.end_speculative_runs_at(child);
         Some(child)
     }
 

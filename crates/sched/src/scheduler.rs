@@ -38,8 +38,8 @@ mod quarantine;
 mod recall;
 mod reservation;
 mod run_times;
-mod second_runs;
 mod shares;
+mod speculation;
 mod stragglers;
 mod suitability;
 mod task_table;
@@ -84,7 +84,7 @@ pub struct Scheduler {
     arrival_front: u64,
     /// The unfinished tasks that were aborted as stragglers.
     aborts: BTreeMap<TaskKey, Aborts>,
-    /// The tasks with a second run.
+    /// The tasks with a speculative run.
     run_twice: BTreeSet<TaskKey>,
     /// Classes with running attempts that may become stragglers.
     watched_classes: BTreeSet<u32>,
@@ -289,7 +289,7 @@ impl Scheduler {
         let Some(number) = self.children.find(child) else {
             return Vec::new();
         };
-        self.end_second_runs_at(child);
+        self.end_speculative_runs_at(child);
         let held: Vec<TaskKey> = self.leases_of(child).collect();
         for key in &held {
             self.remove(*key);
@@ -522,14 +522,14 @@ impl Scheduler {
             .map_or(0, |number| self.children.get(number).core_slots)
     }
 
-    /// The tasks that a child holds, in order, without second runs. Sorts them at each call.
+    /// The tasks that a child holds, in order, without speculative runs. Sorts them at each call.
     pub fn leases_of(&self, child: ChildId) -> impl Iterator<Item = TaskKey> + use<> {
         let leases = self
             .children
             .find(child)
             .map(|number| &self.children.get(number).leases);
         let tasks = leases.into_iter().flat_map(|list| self.tasks.iter(list));
-        let firsts = tasks.filter(|task| !self.is_second_run(*task));
+        let firsts = tasks.filter(|task| !self.is_speculative_run(*task));
         let mut keys: Vec<TaskKey> = firsts.map(|task| self.tasks.get(task).key).collect();
         keys.sort_unstable();
         keys.into_iter()

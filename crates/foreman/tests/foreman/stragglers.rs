@@ -65,7 +65,7 @@ fn a_task_is_lost_with_both_runs_only() {
 }
 
 #[test]
-fn a_lost_second_run_changes_nothing() {
+fn a_lost_speculative_run_changes_nothing() {
     let (mut harness, master, slow, quick) = run_twice();
     harness.lose(quick, first(11), Loss::Evicted);
     harness.finish(slow, first(11), &[]);

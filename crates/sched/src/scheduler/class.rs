@@ -35,7 +35,7 @@ pub struct ClassSpec {
     /// The features that a worker must have to run them, as they are written.
     pub features: String,
     /// Whether a slow one is run a second time at another child, instead of being aborted.
-    pub has_second_runs: bool,
+    pub has_speculation: bool,
     /// The greatest number of them that may be leased at once.
     pub leased_max: Option<u32>,
     /// Whether each lease needs a permit ([`crate::Scheduler::permit_one`]).
@@ -70,7 +70,7 @@ impl ClassSpec {
                 .map_or_else(String::new, |place| place.marker.clone()),
             features: template.features.join(" "),
             needs: template.needs().without(Capabilities::OF_MASTERS),
-            has_second_runs: template.speculation,
+            has_speculation: template.speculation,
             leased_max: template.running_max,
             needs_permits: false,
             group: None,

@@ -38,7 +38,7 @@ impl Scheduler {
                 let here = self.tasks.iter(&self.children.get(number).leases);
                 let here: Vec<u32> = here
                     .filter(|task| self.tasks.get(*task).class == class)
-                    .filter(|task| !self.is_second_run(*task))
+                    .filter(|task| !self.is_speculative_run(*task))
                     .collect();
                 let child = self.children.get(number).id;
                 // The latest have the least chance to have begun.

@@ -17,7 +17,7 @@ pub struct Stragglers {
     /// Those that the caller ends, with the children that have them.
     pub aborted: Vec<Placement>,
     /// Those that go on, each with the child at which the caller starts them once more.
-    pub second_runs: Vec<Placement>,
+    pub speculative_runs: Vec<Placement>,
 }
 
 impl Scheduler {
@@ -29,8 +29,8 @@ impl Scheduler {
     pub fn take_stragglers(&mut self, now: Time) -> Stragglers {
         let mut stragglers = Stragglers::default();
         for class in self.watched_classes.clone() {
-            if self.classes.get(class).spec.has_second_runs {
-                self.begin_second_runs(now, class, &mut stragglers.second_runs);
+            if self.classes.get(class).spec.has_speculation {
+                self.begin_speculative_runs(now, class, &mut stragglers.speculative_runs);
                 continue;
             }
             let out = &mut stragglers.aborted;
@@ -52,12 +52,17 @@ impl Scheduler {
         stragglers
     }
 
-    fn begin_second_runs(&mut self, now: Time, class: u32, second_runs: &mut Vec<Placement>) {
+    fn begin_speculative_runs(
+        &mut self,
+        now: Time,
+        class: u32,
+        speculative_runs: &mut Vec<Placement>,
+    ) {
         while let Some(straggler) = self.first_straggler(class)
             && straggler.due <= now
         {
-            match self.begin_second_run(straggler.task) {
-                Some(second) => second_runs.push(second),
+            match self.begin_speculative_run(straggler.task) {
+                Some(second) => speculative_runs.push(second),
                 None => self.extend_limit(class, &straggler),
             }
         }

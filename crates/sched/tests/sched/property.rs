@@ -113,7 +113,7 @@ impl World {
                     category,
                     place: String::new(),
                     features: String::new(),
-                    has_second_runs: n % 4 == 2,
+                    has_speculation: n % 4 == 2,
                     leased_max: (n % 4 == 0).then_some(3),
                     submitter: String::new(),
                     needs_permits: false,
@@ -220,7 +220,7 @@ impl World {
             "a child that leaves gives back what it held"
         );
         for key in held {
-            if !self.go_on_with_second_run(key) {
+            if !self.go_on_with_speculative_run(key) {
                 self.again(key, Some(child));
             }
         }
@@ -266,7 +266,7 @@ impl World {
         self.leased.insert(key, (class, child));
     }
 
-    fn go_on_with_second_run(&mut self, key: TaskKey) -> bool {
+    fn go_on_with_speculative_run(&mut self, key: TaskKey) -> bool {
         let second = self.sched.end_first_run(key);
         if let (Some(second), Some((_, child))) = (second, self.leased.get_mut(&key)) {
             *child = second;
@@ -276,8 +276,8 @@ impl World {
 
     fn stragglers(&mut self) {
         let late = self.sched.take_stragglers(self.now);
-        let found = late.aborted.len() + late.second_runs.len();
-        for second in late.second_runs {
+        let found = late.aborted.len() + late.speculative_runs.len();
+        for second in late.speculative_runs {
             let holder = self.leased[&second.key].1;
             assert_ne!(holder, second.child, "a second run is elsewhere");
             assert_eq!(self.sched.second_child_of(second.key), Some(second.child));
@@ -305,8 +305,8 @@ impl World {
         };
         if self.sched.second_child_of(key).is_some() {
             match self.below(2) {
-                0 => assert!(self.sched.end_second_run(key).is_some()),
-                _ => assert!(self.go_on_with_second_run(key)),
+                0 => assert!(self.sched.end_speculative_run(key).is_some()),
+                _ => assert!(self.go_on_with_speculative_run(key)),
             }
             return;
         }

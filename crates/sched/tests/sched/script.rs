@@ -160,12 +160,12 @@ impl World {
             }
             "stragglers" => {
                 let late = self.sched.take_stragglers(self.now);
-                let second_runs = late.second_runs.iter();
-                let second_runs =
-                    second_runs.map(|run| format!("{} too", self.arrow(run.key, run.child)));
+                let speculative_runs = late.speculative_runs.iter();
+                let speculative_runs =
+                    speculative_runs.map(|run| format!("{} too", self.arrow(run.key, run.child)));
                 let aborted = late.aborted.iter();
                 let aborted = aborted.map(|late| self.arrow(late.key, late.child));
-                aborted.chain(second_runs).collect()
+                aborted.chain(speculative_runs).collect()
             }
             "done" | "failed" | "fault" => self.end_attempt(verb, words[0]),
             "second" => {
@@ -229,7 +229,7 @@ impl World {
 
     fn end_run(&mut self, ended: &str, name: &str) {
         let other = match ended {
-            "lost" => self.sched.end_second_run(self.key(name)),
+            "lost" => self.sched.end_speculative_run(self.key(name)),
             _ => self.sched.end_first_run(self.key(name)),
         };
         assert!(other.is_some(), "{name} runs twice");
@@ -292,7 +292,7 @@ impl World {
             category,
             place: String::new(),
             features: String::new(),
-            has_second_runs: words.contains(&"twice"),
+            has_speculation: words.contains(&"twice"),
             leased_max: value("at_most=").map(|word| word.parse().unwrap()),
             submitter: String::new(),
             needs_permits: false,

@@ -1,6 +1,6 @@
-//! Second runs of slow tasks: they start at other workers while the first go on, and the first result counts.
+//! Speculative runs of slow tasks: they start at other workers while the first go on, and the first result counts.
 //!
-//! A second run is a lease of its own, under the key of its task with [`SECOND`] added. Callers use the key of the task alone.
+//! A speculative run is a lease of its own, under the key of its task with [`SECOND`] added. Callers use the key of the task alone.
 
 use muster_proto::{TaskId, TaskKey};
 
@@ -8,8 +8,8 @@ use super::task_table::SchedulingState;
 use super::{ChildId, ChildKind, Placement, Scheduler};
 
 impl Scheduler {
-    /// Starts a second run of a task at another worker with a free slot, if there is one.
-    pub(super) fn begin_second_run(&mut self, task: u32) -> Option<Placement> {
+    /// Starts a speculative run of a task at another worker with a free slot, if there is one.
+    pub(super) fn begin_speculative_run(&mut self, task: u32) -> Option<Placement> {
         self.count_free_beside(task, CHILDREN_LOOKED_AT);
         let mut free = self.candidates.iter().map(|child| child.number);
         // A foreman may hold a task back, and learns late that it has ended.
@@ -25,15 +25,15 @@ impl Scheduler {
         Some(Placement { key, child })
     }
 
-    /// The child with the second run of a task.
+    /// The child with the speculative run of a task.
     pub fn second_child_of(&self, key: TaskKey) -> Option<ChildId> {
         // Mostly there is none at all.
         let runs_twice = !self.run_twice.is_empty() && self.run_twice.contains(&key);
         runs_twice.then(|| self.child_of(second_key(key))).flatten()
     }
 
-    /// Ends the second run of a task. Returns the child that had it.
-    pub fn end_second_run(&mut self, key: TaskKey) -> Option<ChildId> {
+    /// Ends the speculative run of a task. Returns the child that had it.
+    pub fn end_speculative_run(&mut self, key: TaskKey) -> Option<ChildId> {
         let child = self.second_child_of(key)?;
         self.run_twice.remove(&key);
         self.remove(second_key(key));
@@ -51,18 +51,18 @@ impl Scheduler {
         Some(child)
     }
 
-    /// Ends the second runs that a child has.
-    pub fn end_second_runs_at(&mut self, child: ChildId) {
+    /// Ends the speculative runs that a child has.
+    pub fn end_speculative_runs_at(&mut self, child: ChildId) {
         let run_twice: Vec<TaskKey> = self.run_twice.iter().copied().collect();
         for key in run_twice {
             if self.second_child_of(key) == Some(child) {
-                self.end_second_run(key);
+                self.end_speculative_run(key);
             }
         }
     }
 
-    /// Whether a lease is that of a second run.
-    pub(super) fn is_second_run(&self, task: u32) -> bool {
+    /// Whether a lease is that of a speculative run.
+    pub(super) fn is_speculative_run(&self, task: u32) -> bool {
         self.tasks.get(task).key.task.0 >= SECOND
     }
 }

@@ -61,7 +61,7 @@ fn a_task_is_tried_again_after_both_runs_are_lost_only() {
 }
 
 #[test]
-fn a_worker_that_was_away_brings_the_result_of_its_second_run() {
+fn a_worker_that_was_away_brings_the_result_of_its_speculative_run() {
     let (mut harness, slow, quick, late) = run_twice();
     harness.disconnect(quick);
     let quick = harness.connect(&peer(Role::Worker, "quick"));
