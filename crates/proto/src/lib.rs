@@ -15,6 +15,7 @@ pub mod certificates;
 pub mod diagnostic;
 mod digest;
 pub mod escape;
+pub mod event;
 pub mod features;
 pub mod glob;
 mod ids;

@@ -4,7 +4,6 @@
 //! - [`figures`], [`tables`] and [`page`] show it.
 
 mod buckets;
-mod event;
 pub mod figures;
 pub mod page;
 mod pools;
@@ -21,9 +20,14 @@ use muster_proto::task_record::{TaskRecord, TaskState};
 
 use crate::outcome::describe_failure;
 pub use buckets::{Buckets, Slots};
-pub use event::Event;
+pub use muster_proto::event::Event;
 pub use pools::{PoolSizes, pool_label};
 pub use run_times::RunTimes;
+
+/// Parses a line of an event log; none if it is no event.
+pub fn parse_event(line: &str) -> Option<Event> {
+    serde_json::from_str(line).ok()
+}
 
 /// The fold of an event log.
 #[derive(Clone, Debug, Default)]
@@ -118,7 +122,7 @@ impl History {
 
     /// Adds a line of the log.
     pub fn add_line(&mut self, line: &str) {
-        match Event::parse(line) {
+        match parse_event(line) {
             Some(event) => self.add(&event),
             None => self.unreadable += 1,
         }
@@ -131,6 +135,7 @@ impl History {
             Event::TasksSubmitted {
                 count,
                 submitted_ms,
+                ..
             } => {
                 self.submitted += count;
                 if let Some(at_ms) = submitted_ms {
@@ -144,7 +149,7 @@ impl History {
                 site,
                 name,
                 slots,
-                at_ms,
+                at_ms: Some(at_ms),
                 ..
             } => {
                 self.buckets.begin(*at_ms);
@@ -154,13 +159,19 @@ impl History {
                 site,
                 pool,
                 size,
-                at_ms,
+                at_ms: Some(at_ms),
             } => {
                 self.buckets.begin(*at_ms);
                 self.pools.set(*at_ms, pool_label(site, pool), *size);
             }
-            Event::TasksStarted { at_ms, .. } => self.buckets.begin(*at_ms),
-            Event::Other => {}
+            Event::TasksStarted {
+                at_ms: Some(at_ms), ..
+            } => self.buckets.begin(*at_ms),
+            Event::SlotsChanged { .. }
+            | Event::PoolChanged { .. }
+            | Event::TasksStarted { .. }
+            | Event::TasksRetried { .. }
+            | Event::Other => {}
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use crate::history::Event;
+use crate::history::{Event, parse_event};
 
 /// The runs of tasks.
 #[derive(Debug, Default)]
@@ -23,7 +23,7 @@ struct Run {
 impl Timeline {
     /// Adds a line of an event log. All but the ends of tasks are skipped.
     pub fn add_line(&mut self, line: &str) {
-        let Some(Event::TaskEnded(record)) = Event::parse(line) else {
+        let Some(Event::TaskEnded(record)) = parse_event(line) else {
             return;
         };
         let Some(ended_ms) = record.ended_ms else {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use muster_proto::TaskId;
 use muster_report::amounts::seconds;
-use muster_report::history::Event;
+use muster_report::history::{Event, parse_event};
 use muster_report::live::LiveProject;
 use muster_report::live::replay::Replay;
 use ratatui::crossterm::event::KeyCode;
@@ -100,6 +100,7 @@ impl Player {
                 Event::TasksSubmitted { .. }
                 | Event::SlotsChanged { .. }
                 | Event::PoolChanged { .. }
+                | Event::TasksRetried { .. }
                 | Event::Other => None,
             };
             Some(format!("after {after}: {}", what?))
@@ -112,7 +113,7 @@ fn read_events(path: &Path) -> io::Result<impl Iterator<Item = Event> + use<>> {
     let lines = BufReader::new(File::open(path)?)
         .lines()
         .map_while(Result::ok);
-    Ok(lines.filter_map(|line| Event::parse(&line)))
+    Ok(lines.filter_map(|line| parse_event(&line)))
 }
 
 /// The time between two screens.

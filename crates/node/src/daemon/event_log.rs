@@ -15,6 +15,7 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 
 use muster_master::{LISTED_MAX, ListedTasks, LogEntry, LogEvent, LogRequest};
+use muster_proto::event::Event;
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::wire::{PoolSize, PoolSummary};
@@ -31,50 +32,9 @@ use index::Index;
 /// A line of the log. Readers skip events that they do not know.
 #[derive(Debug, Serialize)]
 struct Line<'a> {
-    event: &'a str,
-    lsn: u64,
     #[serde(flatten)]
-    details: Details<'a>,
-}
-
-#[derive(Debug, Serialize)]
-#[serde(untagged)]
-enum Details<'a> {
-    Submitted {
-        first: TaskId,
-        count: u64,
-        submitted_ms: Option<u64>,
-    },
-    Started {
-        site: &'a str,
-        name: &'a str,
-        ids: &'a [TaskId],
-        at_ms: Option<u64>,
-    },
-    Pool {
-        site: &'a str,
-        pool: &'a str,
-        #[serde(flatten)]
-        size: PoolSize,
-        at_ms: Option<u64>,
-    },
-    Ended(&'a TaskRecord),
-    Retried {
-        tasks: &'a [(TaskId, TaskId)],
-        retried_ms: Option<u64>,
-    },
-    Slots {
-        site: &'a str,
-        name: &'a str,
-        role: &'static str,
-        slots: u32,
-        at_ms: Option<u64>,
-    },
-    Repeated {
-        task: TaskId,
-        cause: &'static str,
-        at_ms: Option<u64>,
-    },
+    event: &'a Event,
+    lsn: u64,
 }
 
 /// The fields of a line that the index needs.
@@ -201,21 +161,21 @@ impl EventLog {
         match &entry.event {
             LogEvent::Submitted { first, count } => {
                 self.index.add_submit(*first, *count, now_ms);
-                let details = Details::Submitted {
-                    first: *first,
+                let event = Event::TasksSubmitted {
+                    first: Some(*first),
                     count: *count,
                     submitted_ms: now_ms,
                 };
-                self.append(TASKS_SUBMITTED, lsn, details);
+                self.append(lsn, &event);
             }
             LogEvent::Started { peer, tasks } => {
-                let details = Details::Started {
-                    site: &peer.site,
-                    name: &peer.name,
-                    ids: tasks,
+                let event = Event::TasksStarted {
+                    site: peer.site.clone(),
+                    name: peer.name.clone(),
+                    ids: tasks.clone(),
                     at_ms: now_ms,
                 };
-                self.append(TASKS_STARTED, lsn, details);
+                self.append(lsn, &event);
             }
             LogEvent::Pools(pools) => self.append_pools(lsn, pools, now_ms),
             LogEvent::Ended(tasks) => {
@@ -225,32 +185,38 @@ impl EventLog {
                         continue;
                     }
                     let record = ended.record(now_ms);
-                    let line = self.append(TASK_ENDED, lsn, Details::Ended(&record));
+                    let line = self.append(lsn, &Event::TaskEnded(Box::new(record)));
                     self.index.add_ended(task, &line);
                 }
             }
             LogEvent::Retried(tasks) => {
                 let retried_ms = now_ms;
-                self.append(TASKS_RETRIED, lsn, Details::Retried { tasks, retried_ms });
+                self.append(
+                    lsn,
+                    &Event::TasksRetried {
+                        tasks: tasks.clone(),
+                        retried_ms,
+                    },
+                );
                 self.index.add_retried(tasks, now_ms);
             }
             LogEvent::Slots { peer, slots } => {
-                let details = Details::Slots {
-                    site: &peer.site,
-                    name: &peer.name,
-                    role: peer.role.as_str(),
+                let event = Event::SlotsChanged {
+                    site: peer.site.clone(),
+                    name: peer.name.clone(),
+                    role: peer.role.as_str().to_owned(),
                     slots: *slots,
                     at_ms: now_ms,
                 };
-                self.append(SLOTS_CHANGED, lsn, details);
+                self.append(lsn, &event);
             }
             LogEvent::Repeated { task, cause } => {
-                let details = Details::Repeated {
+                let event = Event::AttemptRepeated {
                     task: *task,
-                    cause,
+                    cause: (*cause).to_owned(),
                     at_ms: now_ms,
                 };
-                self.append(ATTEMPT_REPEATED, lsn, details);
+                self.append(lsn, &event);
             }
         }
         self.write()
@@ -267,11 +233,10 @@ impl EventLog {
             let size = sizes.get(key).copied().unwrap_or_default();
             if before.get(key).copied().unwrap_or_default() != size {
                 self.append(
-                    POOL_CHANGED,
                     lsn,
-                    Details::Pool {
-                        site,
-                        pool,
+                    &Event::PoolChanged {
+                        site: site.clone(),
+                        pool: pool.clone(),
                         size,
                         at_ms,
                     },
@@ -282,12 +247,8 @@ impl EventLog {
     }
 
     /// Adds a line to those that are written next. Returns the place that it will have.
-    fn append(&mut self, event: &str, lsn: u64, details: Details<'_>) -> Range<u64> {
-        let line = to_line(&Line {
-            event,
-            lsn,
-            details,
-        });
+    fn append(&mut self, lsn: u64, event: &Event) -> Range<u64> {
+        let line = to_line(&Line { event, lsn });
         let start = self.bytes + self.unwritten.len() as u64;
         self.unwritten.extend_from_slice(line.as_bytes());
         start..start + line.len() as u64
@@ -475,14 +436,6 @@ pub(super) const FILE_NAME: &str = "events.jsonl";
 const TASK_ENDED: &str = "task_ended";
 /// The event of tasks that were submitted.
 const TASKS_SUBMITTED: &str = "tasks_submitted";
-/// The event of a worker or site that has come or left, or has more or fewer slots.
-const SLOTS_CHANGED: &str = "slots_changed";
-/// The event of tasks that were handed to a worker or foreman.
-const TASKS_STARTED: &str = "tasks_started";
-/// The event of a pool with more or fewer workers.
-const POOL_CHANGED: &str = "pool_changed";
-/// The event of an attempt that is followed by another.
-const ATTEMPT_REPEATED: &str = "attempt_repeated";
 /// The event of failed tasks that run again.
 const TASKS_RETRIED: &str = "tasks_retried";
 /// The size of the log beyond which its older half is dropped.

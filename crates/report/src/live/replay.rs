@@ -64,7 +64,10 @@ impl Replay {
                 };
                 self.children.insert((site, name), (role, slots));
             }
-            Event::TasksSubmitted { .. } | Event::PoolChanged { .. } | Event::Other => {}
+            Event::TasksSubmitted { .. }
+            | Event::TasksRetried { .. }
+            | Event::PoolChanged { .. }
+            | Event::Other => {}
         }
     }
 
@@ -127,7 +130,7 @@ mod tests {
             2,
             r#"{"event":"tasks_started","site":"a","name":"w1","ids":[1,2,10],"at_ms":1001000}"#,
         );
-        let mut events = lines.into_iter().filter_map(Event::parse);
+        let mut events = lines.into_iter().filter_map(crate::history::parse_event);
         let mut replay = Replay::default();
         let counts = [3, 1, 9, 9].map(|more| {
             events

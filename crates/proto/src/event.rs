@@ -1,16 +1,19 @@
-//! The lines of a master's event log, as their readers need them.
+//! The lines of a master's event log, for its writer and its readers.
 
-use muster_proto::TaskId;
-use muster_proto::task_record::TaskRecord;
-use muster_proto::wire::PoolSize;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+
+use crate::TaskId;
+use crate::task_record::TaskRecord;
+use crate::wire::PoolSize;
 
 /// A line of the log. Times are milliseconds since 1970; lines that were logged again after a crash have none.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 #[allow(missing_docs, reason = "docs/monitoring.md describes each event")]
 pub enum Event {
     TasksSubmitted {
+        #[serde(default)]
+        first: Option<TaskId>,
         count: u64,
         submitted_ms: Option<u64>,
     },
@@ -18,7 +21,7 @@ pub enum Event {
         site: String,
         name: String,
         ids: Vec<TaskId>,
-        at_ms: u64,
+        at_ms: Option<u64>,
     },
     TaskEnded(Box<TaskRecord>),
     AttemptRepeated {
@@ -31,26 +34,25 @@ pub enum Event {
         name: String,
         role: String,
         slots: u32,
-        at_ms: u64,
+        at_ms: Option<u64>,
     },
     PoolChanged {
         site: String,
         pool: String,
         #[serde(flatten)]
         size: PoolSize,
-        at_ms: u64,
+        at_ms: Option<u64>,
     },
-    /// Of a later release, or not counted.
+    TasksRetried {
+        tasks: Vec<(TaskId, TaskId)>,
+        retried_ms: Option<u64>,
+    },
+    /// Of a later release.
     #[serde(other)]
     Other,
 }
 
 impl Event {
-    /// Parses a line; none if it is no event.
-    pub fn parse(line: &str) -> Option<Event> {
-        serde_json::from_str(line).ok()
-    }
-
     /// Its time, if it has one.
     pub fn at_ms(&self) -> Option<u64> {
         match self {
@@ -58,10 +60,13 @@ impl Event {
                 submitted_ms: at_ms,
                 ..
             }
-            | Event::AttemptRepeated { at_ms, .. } => *at_ms,
-            Event::TasksStarted { at_ms, .. }
+            | Event::TasksRetried {
+                retried_ms: at_ms, ..
+            }
+            | Event::AttemptRepeated { at_ms, .. }
+            | Event::TasksStarted { at_ms, .. }
             | Event::SlotsChanged { at_ms, .. }
-            | Event::PoolChanged { at_ms, .. } => Some(*at_ms),
+            | Event::PoolChanged { at_ms, .. } => *at_ms,
             Event::TaskEnded(record) => record.ended_ms,
             Event::Other => None,
         }
