@@ -278,8 +278,9 @@ fn the_history_of_a_task_that_failed_a_thousand_times_is_cut() {
         harness.receive(worker, failure(attempt));
     }
     let lines = harness.explain(1);
-    assert_eq!(lines.len(), EXPLAINED_MAX);
-    assert_eq!(lines[0], "1491 earlier event(s)");
+    // The lines about its submitter, submit and allocation are absent.
+    assert_eq!(lines.len(), EXPLAINED_MAX - 3);
+    assert_eq!(lines[0], "1494 earlier event(s)");
 }
 
 #[test]

@@ -96,6 +96,8 @@ impl Template {
         if let Command::Program(settings) | Command::Extended { settings, .. } = &self.command {
             self.command = Command::Exec(settings.argv.clone());
         }
+        self.environment
+            .retain(|(name, _)| name != variables::BATCH_JOB);
         reduce_files(&mut self.inputs, &mut self.outputs);
     }
 }
