@@ -212,12 +212,29 @@ void muster_task_free(struct muster_task *task);
 int muster_task_add_word(muster_task *task, const char *word);
 
 /**
+ * Sets the option that `muster submit` has under `name`, to a text that means what it means there. Dashes and underscores are alike
+ * in `name`. A switch takes NULL. Options in the first two rows get one more value with each call.
+ *
+ *   files         input  unpack  url  piece  output  output-on-success  output-on-failure  output-at-site  checkpoint
+ *   lists         feature  prefer  env  after  after-end  after-failure  input-from
+ *   values        software  output-dir  cores  memory  disk  gpus  allocation  time-limit  grace  jobs  delay  keep-failed
+ *                 priority  retries  category  fast-abort  speculate  algorithm
+ *   switches      allow-unchanged  in-place  env-all  speculate
+ *
+ * Texts have no placeholders. Tasks are named by the numbers that `muster_submit` has returned: "3", "1-10,12", "3:result.dat". Submit
+ * a task with `input-from` before `muster_wait` returns the other one. `jobs` and `delay` count the tasks of a queue that have the same
+ * category and options. `muster_submit` refuses options that exclude each other.
+ */
+int muster_task_set_option(muster_task *task, const char *name, const char *value);
+
+/**
  * Adds a file, directory or URL as an input, which is read at the submit. `name` is its name for the task; NULL: the last part of `path`.
  */
 int muster_task_add_input(muster_task *task, const char *path, const char *name);
 
 /**
- * Adds a file or directory that the task must write as `name`, and that comes back to `path`. NULL: the last part of `path`.
+ * Adds a file or directory that the task must write as `name`, and that comes back to `path`, whatever `output-dir` says. NULL: the
+ * last part of `path`.
  */
 int muster_task_add_output(muster_task *task, const char *path, const char *name);
 

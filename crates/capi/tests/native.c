@@ -3,6 +3,7 @@
 #include <muster.h>
 #include <pthread.h>
 #include <signal.h>
+#include <stdio.h>
 #include <string.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -79,6 +80,24 @@ static void threads_share_a_queue(void) {
     assert(!muster_get_stats(queue, &stats) && stats.returned == 102 && stats.failed == 2 && stats.workers == 1 && stats.cores == 2);
 }
 
+static void options_have_the_names_and_texts_of_the_command_line(void) {
+    muster_task *first = muster_task_create("echo $MEMORY > made"), *second = muster_task_create("cat made");
+    assert(muster_task_set_option(first, "colour", "red") == MUSTER_INVALID && muster_task_set_option(first, "memory", NULL) == MUSTER_INVALID);
+    assert(!muster_task_set_option(first, "memory", "64") && !muster_task_set_option(first, "time_limit", "1:30"));
+    assert(!muster_task_set_option(first, "output", "made") && !muster_task_set_option(first, "output-dir", "below"));
+    char source[32];
+    snprintf(source, sizeof source, "%d:made", (int)muster_submit(queue, first));
+    assert(!muster_task_set_option(second, "input-from", source) && muster_submit(queue, second));
+    muster_result_free(muster_wait(queue, -1));
+    muster_result *result = muster_wait(queue, -1);
+    assert(result->ok && !strcmp(result->output.data, "64\n") && !access("below/made", R_OK));
+    assert(!muster_task_set_option(first, "speculate", NULL) && !muster_task_set_option(first, "in-place", NULL));
+    assert(!muster_submit(queue, first) && strstr(muster_error_text(), "cannot be used with"));
+    muster_result_free(result);
+    muster_task_free(first);
+    muster_task_free(second);
+}
+
 static void signals_are_the_programs(void) {
     int numbers[] = {SIGINT, SIGTERM, SIGCHLD, SIGPIPE, SIGHUP}, received;
     for (int at = 0; at < 5; at++) {
@@ -98,6 +117,7 @@ int main(void) {
     errors_have_codes_and_texts();
     a_task_is_cancelled_and_a_forked_process_changes_nothing();
     threads_share_a_queue();
+    options_have_the_names_and_texts_of_the_command_line();
     signals_are_the_programs();
     muster_queue_free(queue);
 }

@@ -23,7 +23,6 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use muster_executor::glob::declared_need;
-use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::task::{
     Argv, Command, Dependency, DependencyKind, FileRef, InPlace, InputFile, OutputFile,
     OutputLocation, OutputNeed, ReturnWhen, TaskBody, Template,
@@ -36,11 +35,14 @@ use crate::TaskRange;
 use crate::arguments::{self, ArgumentSources, CommandPattern, PlaceholderText, Row};
 use crate::sandbox_path::{is_pattern, local_path};
 use crate::signer::Signer;
+use crate::task_options::default_category;
 
 pub use error::EnsembleError;
 pub use in_submit::TaskDigests;
+pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
 pub use local_entries::{LocalEntries, LocalEntry};
+pub(crate) use sandbox_name::sandbox_name_of;
 pub use spec::{ArgumentOptions, EnsembleSpec};
 
 use argument_names::{ArgumentFile, name_arguments};
@@ -159,7 +161,6 @@ impl Ensemble {
             false => words.first().cloned(),
         };
         let program = program.unwrap_or_default();
-        let program = os_text::display(program.rsplit('/').next().unwrap_or(&program)).into_owned();
         Ok(Ensemble {
             command_pattern: match is_shell_line {
                 true => CommandPattern::shell_line(&command[0], &sources),
@@ -177,10 +178,10 @@ impl Ensemble {
                     .map(|(name, value)| (name, value.fill(&Row::empty())))
                     .collect(),
                 category: spec
+                    .options
                     .category
                     .clone()
-                    .unwrap_or_else(|| name_category(&program)),
-                checkpoint: !spec.checkpoint.is_empty(),
+                    .unwrap_or_else(|| default_category(&program)),
                 ..spec.settings.clone()
             },
             dependencies: Vec::new(),
@@ -625,14 +626,6 @@ fn is_in_python_environment(word: &str) -> bool {
 fn absolute_text(word: &str) -> String {
     let path = std::path::absolute(local_path(word)).unwrap_or_else(|_| local_path(word));
     os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
-}
-
-/// Returns the category of tasks that run `program`.
-fn name_category(program: &str) -> String {
-    let plain: String = program.chars().filter(|c| !c.is_control()).collect();
-    let end = plain.char_indices().map(|(at, c)| at + c.len_utf8());
-    let end = end.take_while(|end| *end <= NAME_BYTES_MAX).last();
-    plain[..end.unwrap_or(0)].to_owned()
 }
 
 /// Checks that files can be written to a directory, which may have to be made.

@@ -1,49 +1,137 @@
-//! A user's side of Muster, shared by the command line, the Python packages and the C library.
+//! Runs programs as tasks: on the cores of this computer, or on all workers of a Muster project.
 //!
-//! | job | start at |
-//! |---|---|
-//! | talk to a master: submit, wait, transfer files | [`Client`] |
-//! | the same for programs without an async runtime | [`queue`] |
-//! | create tasks from a command line, and submit them | [`ensemble`], [`submit_ensemble`](mod@submit_ensemble) |
-//! | download the outputs and streams of tasks | [`download`] |
-//! | find a project's master | [`find_master`] |
-//! | the rules of Work Queue | [`work_queue`] |
-//! | run masters, foremen and workers on this host | [`embedded`], [`EmbeddedMaster`], [`local_sites`] |
+//! Describe each run as a [`Task`], submit it to a [`Queue`], and wait for its [`Outcome`]. Muster
+//! sends the input files, retries tasks whose workers are lost, and brings the outputs back.
+//!
+//! ```
+//! use muster_client::{Error, Queue, Task};
+//!
+//! #[tokio::main(flavor = "current_thread")]
+//! async fn main() -> Result<(), Error> {
+//! #   let _home = unsafe { muster_testkit::enter_test_home() };
+//!     std::fs::write("names.txt", "Grace\nAda\n")?;
+//!     let queue = Queue::local().await?;
+//!     let task = Task::new("sort").args(["names.txt", "-o", "sorted.txt"]);
+//!     queue.submit(task.input("names.txt").output("sorted.txt")).await?;
+//!     while let Some(outcome) = queue.wait().await {
+//!         println!("{}: done", outcome?.command());
+//!     }
+//!     assert_eq!(std::fs::read_to_string("sorted.txt")?, "Ada\nGrace\n");
+//!     Ok(())
+//! }
+//! ```
+//!
+//! The queue works with any async runtime. [`blocking::Queue`] needs none.
+//!
+//! # Where tasks run
+//!
+//! [`Queue::local`] runs them on this computer. Its worker is a process of the program `muster`,
+//! which must be in `PATH` or named by `MUSTER_BIN`. In a checkout of Muster,
+//! `cargo install --locked --path crates/muster` installs it.
+//!
+//! [`Queue::connect`] submits them to the master of a project, which `muster master` has started.
+//! A program may run more than once, for example after its worker was lost. Each task still has
+//! exactly one outcome.
+//!
+//! # Failures
+//!
+//! An [`Outcome`] is a `Result`, so `?` stops at the first task that has failed. To go on with the
+//! others, match [`Error::Task`]:
+//!
+//! ```
+//! use muster_client::{Error, FailureKind, Task, blocking::Queue};
+//!
+//! # let _home = unsafe { muster_testkit::enter_test_home() };
+//! let queue = Queue::local()?;
+//! queue.submit(Task::shell("echo no licence >&2; exit 3"))?;
+//! let mut failures = Vec::new();
+//! for outcome in queue.outcomes() {
+//!     match outcome {
+//!         Ok(task) => print!("{}", task.stdout()?),
+//!         Err(Error::Task(failure)) => failures.push(failure),
+//!         Err(error) => return Err(error),
+//!     }
+//! }
+//! assert_eq!(failures[0].kind(), FailureKind::Exit(3));
+//! assert!(failures[0].to_string().ends_with("ended with exit code 3: no licence"));
+//! # Ok::<(), Error>(())
+//! ```
 
+// The hidden items serve Muster's own front ends. They may change in any release.
+#[doc(hidden)]
 pub mod address;
+#[doc(hidden)]
 pub mod arguments;
+pub mod blocking;
 mod client;
+#[doc(hidden)]
 pub mod dirs;
+#[doc(hidden)]
 pub mod download;
+#[doc(hidden)]
 pub mod embedded;
 mod embedded_master;
+#[doc(hidden)]
 pub mod ensemble;
+#[doc(hidden)]
 pub mod find_master;
+#[doc(hidden)]
 pub mod in_place;
+#[doc(hidden)]
 pub mod left_results;
+mod library;
+#[doc(hidden)]
 pub mod local_sites;
 mod master_use;
+#[doc(hidden)]
+pub mod program;
+#[doc(hidden)]
 pub mod queue;
+#[doc(hidden)]
 pub mod result_places;
+#[doc(hidden)]
 pub mod running_runs;
+#[doc(hidden)]
 pub mod sandbox_path;
+#[doc(hidden)]
 pub mod scratch;
+#[doc(hidden)]
 pub mod signer;
+#[doc(hidden)]
 pub mod status_json;
 mod stream_contents;
+#[doc(hidden)]
 pub mod submit_ensemble;
+#[doc(hidden)]
 pub mod submitted_tasks;
+#[doc(hidden)]
+pub mod task_options;
 mod unpack_results;
+#[doc(hidden)]
 pub mod url_inputs;
 mod user_credentials;
+#[doc(hidden)]
 pub mod work_queue;
 
+#[doc(hidden)]
 pub use client::{
     Arrivals, Client, ClientError, ClientOptions, DownloadTarget, NewTasks, OutcomeStream,
     OutcomeWatch, ResultFile, ShareDir, TaskRange, to_ranges,
 };
+#[doc(hidden)]
 pub use embedded_master::{EmbeddedMaster, EmbeddedMasterOptions};
+#[doc(hidden)]
 pub use master_use::MasterUse;
+#[doc(hidden)]
 pub use muster_store::FileError;
+#[doc(hidden)]
 pub use stream_contents::StreamContents;
+#[doc(hidden)]
 pub use user_credentials::{issue_user_credentials, user_credentials};
+
+pub use library::{
+    ConnectOptions, Error, FailureKind, FinishedTask, LocalOptions, Outcome, Outcomes, Queue, Size,
+    Task, TaskFailure, TaskNumber, Time,
+};
+pub use muster_proto::allocation::AllocationMode;
+pub use muster_proto::task::Algorithm;

@@ -1,11 +1,13 @@
-//! A queue of tasks for programs without an async runtime, such as those in Python and C. [`Queue`] is what they hold.
+//! The queue below the libraries of all languages and the workflow engines. They hold a
+//! [`QueueHandle`].
 //!
-//! [`QueueConnection`] runs a [`Client`](crate::Client) on its own thread. Callers exchange requests and ended tasks
+//! `QueueConnection` runs a [`Client`](crate::Client) on its own thread. Callers exchange requests and ended tasks
 //! with it through [`QueueState`]. An outcome is acknowledged to the master when the program has accepted it, and not
 //! before: a program that is killed receives it again.
 
 mod awaited;
 mod call_error;
+mod checked_options;
 mod download;
 mod handle;
 mod inputs;
@@ -13,6 +15,7 @@ mod live_output;
 mod new_task;
 mod outcome;
 mod own_master;
+mod remote_master;
 mod session;
 mod state;
 mod submission_log;
@@ -30,15 +33,17 @@ use crate::url_inputs::UrlInputs;
 use crate::{Client, ClientError, ClientOptions, MasterUse};
 
 pub use call_error::CallError;
-pub use handle::{LocalWorkers, Queue};
+pub use checked_options::{CheckedOptions, input_name};
+pub use handle::{LocalWorkers, QueueHandle};
 pub use inputs::{QueueInput, QueueInputs};
 pub use live_output::{OutputReceiver, WatchedOutput, WrittenPart};
 pub use new_task::{
     InputSource, NewInput, NewOutput, NewTask, check_template, cores_milli, default_template,
     parse_command, parse_name, plain_words, shell_words,
 };
-pub use outcome::{EndedTask, OutputDestination};
+pub use outcome::{EndedTask, OutputDestination, describe_failure};
 pub use own_master::{MasterSettings, catalog_addresses, queues_dir};
+pub use remote_master::RemoteMaster;
 pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};
 
 use session::{QueueSession, SubmitPosition};
@@ -46,14 +51,14 @@ use submission_log::SubmissionLog;
 
 /// A connection to a master on its own thread. Dropped, it submits what is pending and closes the connection.
 #[derive(Debug)]
-pub struct QueueConnection {
+struct QueueConnection {
     state: Arc<QueueState>,
     thread: Option<JoinHandle<()>>,
 }
 
 /// The options of a queue.
 #[derive(Debug)]
-pub struct QueueOptions {
+struct QueueOptions {
     /// The way in which the master is reached.
     pub client: ClientOptions,
     /// Whether the master has tasks of other programs.
@@ -84,10 +89,7 @@ impl QueueConnection {
     ///
     /// # Errors
     /// The master cannot be reached, or a file or thread cannot be created.
-    pub fn start(
-        options: QueueOptions,
-        state: Arc<QueueState>,
-    ) -> Result<QueueConnection, QueueError> {
+    fn start(options: QueueOptions, state: Arc<QueueState>) -> Result<QueueConnection, QueueError> {
         let (connected_sender, connected) = mpsc::channel();
         let thread_state = Arc::clone(&state);
         let thread = thread::Builder::new().name("muster-line".to_owned());

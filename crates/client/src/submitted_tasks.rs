@@ -75,8 +75,12 @@ impl OutputPatterns {
             names.filter(|name| is_pattern(name)).cloned().collect()
         };
         OutputPatterns {
-            on_success: patterns(&[&spec.outputs, &spec.output_on_success, &spec.output_at_site]),
-            on_failure: patterns(&[&spec.output_on_failure]),
+            on_success: patterns(&[
+                &spec.options.output,
+                &spec.options.output_on_success,
+                &spec.options.output_at_site,
+            ]),
+            on_failure: patterns(&[&spec.options.output_on_failure]),
             in_place: spec
                 .settings
                 .in_place

@@ -3,7 +3,6 @@
 mod after;
 mod catalog;
 mod daemon;
-pub mod environment;
 mod event_source;
 mod journal_dir;
 mod keys;
@@ -24,10 +23,11 @@ pub use journal_dir::journal_dir;
 pub use keys::KeysArgs;
 pub use manager::ManagerListenArgs;
 pub use master::{MasterAddressArgs, RECONNECT_TIMEOUT};
+pub use muster_client::task_options::TaskHosts;
 pub use people::PersonArgs;
 pub use place::{DebugArgs, PlaceArgs};
 pub use receive::ReceiveArgs;
 pub use task_selector::{
     BadSelector, TaskSelector, check_not_reissued, describe_tasks, existing_tasks, format_ranges,
 };
-pub use tasks::{NoMarker, TaskArgs, TaskHosts};
+pub use tasks::{NoMarker, TaskArgs};

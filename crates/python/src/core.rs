@@ -7,23 +7,32 @@ use std::time::Duration;
 
 use muster_client::local_sites::StopMode;
 use muster_client::queue::{
-    LocalWorkers, MasterSettings, NewTask, OutputReceiver, Queue, QueueRequest, ReplySender,
-    WatchedOutput,
+    LocalWorkers, MasterSettings, NewTask, OutputReceiver, QueueHandle, QueueRequest, RemoteMaster,
+    ReplySender, WatchedOutput,
 };
-use muster_client::{find_master, status_json};
+use muster_client::{program, status_json};
 use muster_proto::TaskId;
 use muster_proto::wire::OutputSource;
-use pyo3::exceptions::PyConnectionError;
 use pyo3::prelude::*;
 
 use crate::errors::{to_python, value_error};
-use crate::inputs::{Input, parse_input};
+use crate::inputs::{Awaited, Input, parse_dependency, parse_input};
+use crate::options::Options;
 use crate::outcome::{Outcome, Written};
-use crate::spec::{Output, Template, parse_output};
+use crate::outputs::{Output, parse_output};
 
 /// A queue of tasks at a master.
 #[pyclass(frozen, module = "muster._core")]
-pub struct Core(pub Arc<Queue>);
+pub struct Core(pub Arc<QueueHandle>);
+
+/// A command line, inputs, outputs, dependencies, and a note for a later process.
+type TaskParts = (
+    Vec<String>,
+    Vec<Input>,
+    Vec<Output>,
+    Vec<Awaited>,
+    Option<String>,
+);
 
 #[pymethods]
 impl Core {
@@ -40,21 +49,27 @@ impl Core {
             register: fields.get_item("register")?.extract()?,
             catalog: fields.get_item("catalog")?.extract()?,
         };
-        let queue = py.detach(|| Queue::open(&settings));
+        let queue = py.detach(|| QueueHandle::open(&settings, PROGRAM));
         Ok(Core(Arc::new(queue.map_err(to_python)?)))
     }
 
-    /// Creates a queue at a master that runs elsewhere. `patience` is the time in seconds that it may be unreachable.
+    /// Creates a queue at a master that runs elsewhere, given by its project or address. `patience`
+    /// is the time in seconds that it may be unreachable.
     #[staticmethod]
     fn connect(
         py: Python<'_>,
-        address: &str,
+        project: &str,
         keys: PathBuf,
-        base: PathBuf,
+        catalog: Vec<String>,
         patience: f64,
     ) -> PyResult<Core> {
-        let patience = parse_seconds(patience)?;
-        let queue = py.detach(|| Queue::connect(address, keys, &base, patience));
+        let remote = RemoteMaster {
+            keys: Some(keys),
+            catalog: Some(catalog.join(",")),
+            base: None,
+            reconnect_timeout: Some(parse_seconds(patience)?),
+        };
+        let queue = py.detach(|| QueueHandle::connect(project, remote, PROGRAM));
         Ok(Core(Arc::new(queue.map_err(to_python)?)))
     }
 
@@ -83,16 +98,15 @@ impl Core {
         Ok(self.0.state().reserve_number())
     }
 
-    /// Submits the task with a reserved number: its command line, inputs, outputs, and a note for a later process. It
-    /// is durable when `flush` returns.
+    /// Submits the task with a reserved number. It is durable when `flush` returns.
     fn submit(
         &self,
         py: Python<'_>,
         number: u64,
-        template: &Template,
-        task: (Vec<String>, Vec<Input>, Vec<Output>, Option<String>),
+        options: &Options,
+        task: TaskParts,
     ) -> PyResult<()> {
-        let (command, inputs, outputs, note) = task;
+        let (command, inputs, outputs, awaited, note) = task;
         let task = NewTask {
             command,
             inputs: inputs
@@ -103,10 +117,14 @@ impl Core {
                 .into_iter()
                 .map(parse_output)
                 .collect::<PyResult<_>>()?,
+            dependencies: awaited
+                .into_iter()
+                .map(parse_dependency)
+                .collect::<PyResult<_>>()?,
             note,
         };
-        let has_inputs = !task.inputs.is_empty();
-        let submit = || self.0.submit(number, &template.inner, task);
+        let has_inputs = !task.inputs.is_empty() || options.0.options().has_inputs();
+        let submit = || self.0.submit_with(number, &options.0, task);
         if has_inputs {
             py.detach(submit)
         } else {
@@ -226,18 +244,10 @@ impl Core {
     }
 }
 
-/// Returns the address of a project's master, from the catalog if replicas are given, or on this host; `None` if there
-/// is none.
+/// Returns the program `muster`: that of `MUSTER_BIN`, or else the one in `bundled` or in `PATH`.
 #[pyfunction]
-pub fn find_project(
-    py: Python<'_>,
-    project: &str,
-    catalog: Vec<String>,
-    keys: PathBuf,
-) -> PyResult<Option<String>> {
-    let found = py.detach(|| find_master::find_project(project, catalog, keys));
-    let found = found.map_err(|error| PyConnectionError::new_err(error.to_string()))?;
-    Ok(found.map(|address| address.to_string()))
+pub fn find_program(bundled: PathBuf) -> PyResult<PathBuf> {
+    Ok(program::find_program(&[bundled])?)
 }
 
 /// Converts seconds; negative ones are 0.
@@ -246,5 +256,7 @@ pub fn parse_seconds(seconds: f64) -> PyResult<Duration> {
         .map_err(|_| value_error("a time is a number of seconds, and not too large"))
 }
 
+/// The kind of program, as status pages show it.
+const PROGRAM: &str = "python";
 /// Interval at which a waiting call checks for Ctrl-C; short enough to seem immediate.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(20);

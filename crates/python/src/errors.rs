@@ -21,8 +21,13 @@ pub fn to_python(error: impl Into<CallError>) -> PyErr {
         CallError::Invalid(text) => value_error(text),
         CallError::File(error) => file_error(&error.path, error.source),
         CallError::System(error) => error.into(),
-        CallError::Unreachable(text) => PyConnectionError::new_err(text),
-        CallError::Failed(failed) => MusterError::new_err(failed.to_string()),
+        CallError::Master(error) => io::Error::other(error).into(),
+        error @ (CallError::NotFound(_) | CallError::Unreachable(_)) => {
+            PyConnectionError::new_err(error.to_string())
+        }
+        error @ (CallError::Keys(_) | CallError::Failed(_)) => {
+            MusterError::new_err(error.to_string())
+        }
         error @ CallError::Forked => PyRuntimeError::new_err(error.to_string()),
     }
 }

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use muster_client::ensemble::{LocalEntries, LocalEntry};
-use muster_client::queue::{InputSource, NewInput};
+use muster_client::queue::{InputSource, NewInput, parse_name};
 use muster_proto::task::{Dependency, DependencyKind, InputKind};
 use muster_proto::{TaskId, os_text};
 use pyo3::prelude::*;
 
-use crate::errors::value_error;
+use crate::errors::{to_python, value_error};
 
 /// Returns whether something of this host goes along with a task that names it. `None`: there is nothing, or it is the current
 /// directory or one above. `False`: it is a directory above the limit.
@@ -46,32 +46,29 @@ pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
         Source::Path(path) if kind == "software" => {
             (InputSource::Software(path), Some(InputKind::Data))
         }
-        Source::Path(path) => match path
-            .to_str()
-            .and_then(|text| parse_dependency(text, &name, &kind))
-        {
-            Some(dependency) => (InputSource::Task(dependency), None),
-            None => (InputSource::Path(path), parse_kind(&kind)?),
-        },
+        Source::Path(path) => (InputSource::Path(path), parse_kind(&kind)?),
     };
     Ok(NewInput { source, name, kind })
 }
 
-/// Parses what a task waits for: `task:NUMBER` at this queue, or `id:NUMBER` at the master; it succeeds, or has the input as an output.
-fn parse_dependency(text: &str, name: &str, kind: &str) -> Option<Dependency> {
-    let kind = match kind {
-        "succeeded" => DependencyKind::Succeeded,
-        "output" => DependencyKind::Output(muster_client::queue::parse_name(name).ok()?),
-        _ => return None,
+/// A task that another waits for: its number, whether that is the master's id instead of the
+/// queue's number, the option that names it, and for `input_from` the name of its output.
+pub type Awaited = (u64, bool, String, String);
+
+/// Converts a dependency.
+///
+/// # Errors
+/// The option is unknown, or the name is invalid.
+pub fn parse_dependency((number, is_id, option, name): Awaited) -> PyResult<Dependency> {
+    let kind = match option.as_str() {
+        "after" => DependencyKind::Succeeded,
+        "after_end" => DependencyKind::Ended,
+        "after_failure" => DependencyKind::Failed,
+        "input_from" => DependencyKind::Output(parse_name(&name).map_err(to_python)?),
+        _ => return Err(value_error(format!("{option:?} is no dependency"))),
     };
-    let (first, number) = match text.split_once(':')? {
-        ("task", number) => (TaskId(number.parse().ok()?), number),
-        // The queue knows it by this.
-        ("id", number) => (TaskId(0), number),
-        _ => return None,
-    };
-    let last = TaskId(number.parse().ok()?);
-    Some(Dependency { first, last, kind })
+    let (first, last) = (TaskId(if is_id { 0 } else { number }), TaskId(number));
+    Ok(Dependency { first, last, kind })
 }
 
 /// Parses the kind of an input; `None` for `auto`.

@@ -9,26 +9,27 @@ use pyo3::prelude::*;
 mod core;
 mod errors;
 mod inputs;
+mod options;
 mod outcome;
+mod outputs;
 mod pattern;
-mod spec;
 mod work_queue;
 
 /// The low-level interface of the package `muster`.
 #[pymodule]
 mod _core {
     #[pymodule_export]
-    use super::core::{Core, find_project};
+    use super::core::{Core, find_program};
     #[pymodule_export]
     use super::errors::MusterError;
     #[pymodule_export]
     use super::inputs::goes_along;
     #[pymodule_export]
-    use super::outcome::{Outcome, Written, find_matches};
+    use super::options::{Options, parse_memory, parse_time_limit};
+    #[pymodule_export]
+    use super::outcome::{Outcome, Written, describe_failure, find_matches};
     #[pymodule_export]
     use super::pattern::Pattern;
-    #[pymodule_export]
-    use super::spec::Template;
     #[pymodule_export]
     use super::work_queue::{
         Manager, TaskReport, empty_stats, limitation, remote_name, result_name,

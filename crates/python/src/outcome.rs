@@ -230,3 +230,9 @@ fn read<'py>(py: Python<'py>, contents: &StreamContents) -> PyResult<Bound<'py, 
         }
     }
 }
+
+/// Describes the failure of an outcome in words that follow "the task".
+#[pyfunction]
+pub fn describe_failure(kind: &str, code: i32, detail: &str) -> String {
+    muster_client::queue::describe_failure(kind, code, detail)
+}

@@ -16,7 +16,7 @@ use crate::core::{Core, parse_seconds};
 use crate::errors::{to_python, value_error};
 use crate::inputs::{Input, parse_input};
 use crate::outcome::Outcome;
-use crate::spec::{Output, parse_output};
+use crate::outputs::{Output, parse_output};
 
 /// A queue of Work Queue.
 #[pyclass(frozen, module = "muster._core")]
@@ -299,7 +299,7 @@ fn parse_call((server, command, inputs, outputs): CallFields) -> PyResult<Server
             command,
             inputs,
             outputs,
-            note: None,
+            ..NewTask::default()
         },
     })
 }

@@ -54,13 +54,12 @@ def test_what_cannot_be_meant_is_refused(federation: Federation) -> None:
 
 
 def test_mistyped_words_are_refused_with_the_right_ones(federation: Federation) -> None:
-    right = {"output": "outputs", "input": "inputs", "timeout": "time_limit", "core": "cores", "memroy": "memory", "outdir": "output_dir"}
+    right = {"outfile": "outputs", "infile": "inputs", "timeout": "time_limit", "core": "cores", "memroy": "memory", "outdir": "output_dir"}
     for word, field in right.items():
         with pytest.raises(TypeError, match=f"{word!r}: did you mean {field!r}"):
             federation.map("echo {x}", x=[1, 2], **{word: 1})
-        if field != "output_dir":
-            with pytest.raises(TypeError, match=f"{word!r}: did you mean {field!r}"):
-                muster.Task("true", **{word: 1})  # type: ignore[arg-type]
+        with pytest.raises(TypeError, match=f"{word!r}: did you mean {field!r}"):
+            muster.Task("true", **{word: 1})  # type: ignore[arg-type]
     with pytest.raises(ValueError, match="{temprature} is no parameter; there is {temperature}"):
         federation.map("echo {temprature}", temperature=[1])
     assert [result.stdout for result in federation.map("echo {input}", input=[1, 2]).results()] == ["1\n", "2\n"]

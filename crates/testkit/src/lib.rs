@@ -5,6 +5,7 @@
 //! tables of the tests with that page.
 
 pub mod golden;
+mod program;
 pub mod samples;
 mod skips;
 
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Mode, Timespec, Timestamps, XattrFlags};
 
+pub use crate::program::{built_program, enter_test_home};
 pub use crate::skips::{require_program, require_root, require_unprivileged, skip};
 
 /// The tree, with its state at its creation.

@@ -70,9 +70,9 @@ impl<E: Into<CallError>> From<E> for Error {
         let code = match error {
             CallError::Invalid(_) => MUSTER_INVALID,
             CallError::File(_) => MUSTER_FILE,
-            CallError::System(_) => MUSTER_SYSTEM,
-            CallError::Unreachable(_) => MUSTER_UNREACHABLE,
-            CallError::Failed(_) => MUSTER_FAILED,
+            CallError::System(_) | CallError::Master(_) => MUSTER_SYSTEM,
+            CallError::NotFound(_) | CallError::Unreachable(_) => MUSTER_UNREACHABLE,
+            CallError::Keys(_) | CallError::Failed(_) => MUSTER_FAILED,
             CallError::Forked => MUSTER_FORKED,
         };
         Error(code, error.to_string())

@@ -1,35 +1,15 @@
-//! Finds the program `muster`, which runs local workers.
+//! The directories in which the program `muster` is installed with this library.
 
 use std::ffi::{CStr, OsStr};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{self, Path, PathBuf};
-use std::{env, io, mem};
+use std::path::{Path, PathBuf};
+use std::{env, mem};
 
-/// Returns `MUSTER_BIN`, or else the program beside this library, or else the one in `PATH`.
-pub fn find_program() -> io::Result<PathBuf> {
-    if let Some(named) = env::var_os("MUSTER_BIN").filter(|named| !named.is_empty()) {
-        return match is_executable(Path::new(&named)) {
-            true => path::absolute(named),
-            false => Err(io::Error::other(format!(
-                "MUSTER_BIN names {}, which cannot be executed",
-                named.display()
-            ))),
-        };
-    }
-    let beside = library_dir()
-        .into_iter()
-        .flat_map(|dir| [dir.clone(), dir.join("../bin")]);
-    let search_path = env::var_os("PATH").unwrap_or_default();
-    let mut programs = beside
-        .chain(env::split_paths(&search_path))
-        .map(|dir| dir.join("muster"));
-    let found = programs.find(|program| is_executable(program));
-    path::absolute(found.ok_or_else(|| {
-        io::Error::other(
-            "the program muster is not here: put it into PATH, or name it by MUSTER_BIN",
-        )
-    })?)
+/// Returns the directory of this library, and the `bin` beside it.
+pub fn program_dirs() -> Vec<PathBuf> {
+    let dirs = library_dir().into_iter();
+    dirs.flat_map(|dir| [dir.clone(), dir.join("../bin")])
+        .collect()
 }
 
 /// The directory of the shared library, or of the program that has the static one.
@@ -46,9 +26,4 @@ fn library_dir() -> Option<PathBuf> {
         false => env::current_exe(),
     };
     Some(file.ok()?.parent()?.to_owned())
-}
-
-fn is_executable(path: &Path) -> bool {
-    path.metadata()
-        .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }

@@ -3,21 +3,21 @@
 use std::collections::BTreeMap;
 use std::ffi::c_int;
 use std::sync::Mutex;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use muster_client::find_master::find_project;
 use muster_client::local_sites::StopMode;
+use muster_client::program::find_program;
 use muster_client::queue::{
-    CallError, EndedTask, LocalWorkers, MasterSettings, Queue, QueueRequest, catalog_addresses,
-    queues_dir,
+    CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest, RemoteMaster,
+    catalog_addresses,
 };
-use muster_client::{dirs, status_json};
+use muster_client::status_json;
+use muster_proto::TaskId;
 use muster_transport::clock::Clock;
 
 use super::error::{Error, MUSTER_EMPTY, MUSTER_TIMEOUT, code_of, value_of};
-use super::program::find_program;
+use super::program::program_dirs;
 use super::result::muster_result;
 use super::task::{Description, muster_task};
 use crate::boundary::{catch_panic, in_range, lock, present, without_signals};
@@ -25,15 +25,13 @@ use crate::text::{OwnedText, Text};
 
 /// A queue of tasks.
 pub struct muster_queue {
-    queue: Queue,
-    sender: Sender<EndedTask>,
+    queue: QueueHandle,
     tasks: Mutex<Tasks>,
 }
 
 struct Tasks {
     /// The tags of the tasks whose results were not returned.
     open: BTreeMap<u64, OwnedText>,
-    ended: Receiver<EndedTask>,
     returned: u64,
     failed: u64,
 }
@@ -74,7 +72,7 @@ pub extern "C" fn muster_queue_listen(project: Text, port: c_int) -> Option<Box<
             settings.register_as(project, catalog_addresses(None))?;
         }
         Ok(muster_queue::new(without_signals(|| {
-            Queue::open(&settings)
+            QueueHandle::open(&settings, PROGRAM)
         })?))
     })
 }
@@ -188,24 +186,18 @@ pub extern "C" fn muster_get_stats(
 }
 
 impl muster_queue {
-    fn new(queue: Queue) -> Box<muster_queue> {
-        let (sender, ended) = channel();
+    fn new(queue: QueueHandle) -> Box<muster_queue> {
         let tasks = Mutex::new(Tasks {
             open: BTreeMap::new(),
-            ended,
             returned: 0,
             failed: 0,
         });
-        Box::new(muster_queue {
-            queue,
-            sender,
-            tasks,
-        })
+        Box::new(muster_queue { queue, tasks })
     }
 
     pub fn local(cores: u16) -> Result<Box<muster_queue>, Error> {
         let settings = MasterSettings::private("local")?;
-        let queue = muster_queue::new(without_signals(|| Queue::open(&settings))?);
+        let queue = muster_queue::new(without_signals(|| QueueHandle::open(&settings, PROGRAM))?);
         let all = thread::available_parallelism()?
             .get()
             .try_into()
@@ -215,19 +207,8 @@ impl muster_queue {
     }
 
     pub fn connect(project: String) -> Result<Box<muster_queue>, Error> {
-        let (keys, base) = (dirs::keys()?, queues_dir()?);
-        let address = match project.contains(':') {
-            true => project,
-            false => find_project(&project, catalog_addresses(None), keys.clone())
-                .map_err(|error| CallError::Unreachable(error.to_string()))?
-                .ok_or_else(|| {
-                    CallError::Unreachable(format!(
-                        "no master of {project} is known: start `muster master --project {project}`"
-                    ))
-                })?
-                .to_string(),
-        };
-        let queue = in_background(|| Queue::connect(&address, keys, &base, RECONNECT_TIMEOUT))??;
+        let connect = || QueueHandle::connect(&project, RemoteMaster::default(), PROGRAM);
+        let queue = in_background(connect)??;
         Ok(muster_queue::new(queue))
     }
 
@@ -239,7 +220,7 @@ impl muster_queue {
             .into());
         }
         let wanted = LocalWorkers {
-            binary: find_program()?,
+            binary: find_program(&program_dirs())?,
             sites: 0,
             workers: workers.into(),
             cores: cores.into(),
@@ -248,27 +229,22 @@ impl muster_queue {
         Ok(without_signals(|| self.queue.add_sites(wanted))?)
     }
 
-    pub fn submit(&self, task: Description) -> Result<u64, Error> {
-        let template = self.queue.share_template(task.template)?;
-        let state = self.queue.state();
-        let number = state.reserve_number();
-        lock(&self.tasks).open.insert(number, task.tag);
-        state.redirect(number, Some(self.sender.clone()));
-        self.queue
-            .submit(number, &template, task.body)
-            .inspect_err(|_| {
-                state.redirect(number, None);
-                lock(&self.tasks).open.remove(&number);
-            })?;
+    pub fn submit(&self, Description { task, tag }: Description) -> Result<u64, Error> {
+        let number = self.queue.state().reserve_number();
+        lock(&self.tasks).open.insert(number, tag);
+        task.submit_to(&self.queue, number).inspect_err(|_| {
+            lock(&self.tasks).open.remove(&number);
+        })?;
         Ok(number)
     }
 
     pub fn wait(&self, timeout: Duration) -> Result<muster_result, Error> {
         let clock = Clock::start();
-        let begun = clock.now();
+        let (begun, state) = (clock.now(), self.queue.state());
         loop {
             let mut tasks = lock(&self.tasks);
-            if let Ok(ended) = tasks.ended.try_recv() {
+            if let Some(ended) = state.take_ended(1).pop() {
+                state.accept_outcomes((ended.task > 0).then_some(TaskId(ended.task)));
                 let tag = tasks.open.remove(&ended.record.number).unwrap_or_default();
                 let result = muster_result::new(ended, tag);
                 tasks.returned += 1;
@@ -281,12 +257,9 @@ impl muster_queue {
                     "there is no task to wait for".to_owned(),
                 ));
             }
-            let returned = tasks.returned;
             drop(tasks);
             let left = timeout.saturating_sub(Duration::from_micros(clock.now().since(begun).0));
-            self.queue
-                .state()
-                .wait_for_redirected(returned, left.min(LOOK_INTERVAL))?;
+            state.wait_for_ended(left.min(LOOK_INTERVAL))?;
             if left.is_zero() {
                 return Err(Error(
                     MUSTER_TIMEOUT,
@@ -319,8 +292,9 @@ fn usable(queue: Option<&muster_queue>) -> Result<&muster_queue, CallError> {
     present(queue).and_then(|queue| queue.queue.check_process().map(|()| queue))
 }
 
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time after which a wait looks whether the submit of another thread has failed.
+/// The kind of program, as status pages show it.
+const PROGRAM: &str = "c";
+/// The time after which a wait looks whether another thread has left it any task.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// Workers that one call starts.
 const WORKERS_MAX: u16 = 1_000;

@@ -1,19 +1,17 @@
 //! The description of a task.
 
 use std::ffi::{c_int, c_void};
-use std::path::{self, PathBuf};
+use std::path::{self, Path, PathBuf};
 use std::sync::Mutex;
 
-use muster_client::queue::{
-    CallError, InputSource, NewInput, NewOutput, NewTask, cores_milli, default_template,
-    parse_name, plain_words, shell_words,
-};
+use muster_client::Task;
+use muster_client::queue::{CallError, InputSource};
+use muster_client::task_options::OptionValue;
 use muster_client::work_queue::remote_name;
-use muster_proto::task::Template;
-use muster_proto::{Span, os_text};
+use muster_proto::os_text;
 
 use super::error::{code_of, value_of};
-use crate::boundary::{in_range, lock, present};
+use crate::boundary::{lock, present};
 use crate::text::{OwnedText, Text, array};
 
 /// A command with its files and resources. It can be submitted any number of times, to any queue.
@@ -21,11 +19,8 @@ pub struct muster_task(pub Mutex<Description>);
 
 #[derive(Clone)]
 pub struct Description {
-    pub template: Template,
-    pub body: NewTask,
+    pub task: Task,
     pub tag: OwnedText,
-    /// Whether the command is a line for a shell, which takes no further words.
-    is_line: bool,
 }
 
 /// Creates a task with one core that runs a line of `/bin/sh`. With NULL, `muster_task_add_word` gives the command.
@@ -47,15 +42,31 @@ pub extern "C" fn muster_task_free(task: Option<Box<muster_task>>) {
 /// Adds the program, and then each argument. No shell reads them.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_add_word(task: Option<&muster_task>, word: Text) -> c_int {
-    change(task, |task| {
-        if task.is_line {
-            return Err(CallError::invalid(
-                "a line for the shell takes no words: create the task with NULL",
-            ));
-        }
-        task.body.command.push(word.required()?);
-        Ok(())
-    })
+    change(task, |it| it.task.add_word(word.required()?))
+}
+
+/// Sets the option that `muster submit` has under `name`, to a text that means what it means there. Dashes and underscores are alike
+/// in `name`. A switch takes NULL. Options in the first two rows get one more value with each call.
+///
+///   files         input  unpack  url  piece  output  output-on-success  output-on-failure  output-at-site  checkpoint
+///   lists         feature  prefer  env  after  after-end  after-failure  input-from
+///   values        software  output-dir  cores  memory  disk  gpus  allocation  time-limit  grace  jobs  delay  keep-failed
+///                 priority  retries  category  fast-abort  speculate  algorithm
+///   switches      allow-unchanged  in-place  env-all  speculate
+///
+/// Texts have no placeholders. Tasks are named by the numbers that `muster_submit` has returned: "3", "1-10,12", "3:result.dat". Submit
+/// a task with `input-from` before `muster_wait` returns the other one. `jobs` and `delay` count the tasks of a queue that have the same
+/// category and options. `muster_submit` refuses options that exclude each other.
+#[unsafe(no_mangle)]
+pub extern "C" fn muster_task_set_option(
+    task: Option<&muster_task>,
+    name: Text,
+    value: Text,
+) -> c_int {
+    let value = value
+        .optional()
+        .map_or(OptionValue::Flag(true), OptionValue::Text);
+    change(task, |it| it.task.set(&name.required()?, &value))
 }
 
 /// Adds a file, directory or URL as an input, which is read at the submit. `name` is its name for the task; NULL: the last part of `path`.
@@ -68,7 +79,8 @@ pub extern "C" fn muster_task_add_input(
     change(task, |task| task.add_input(path.path()?, name.optional()))
 }
 
-/// Adds a file or directory that the task must write as `name`, and that comes back to `path`. NULL: the last part of `path`.
+/// Adds a file or directory that the task must write as `name`, and that comes back to `path`, whatever `output-dir` says. NULL: the
+/// last part of `path`.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_add_output(
     task: Option<&muster_task>,
@@ -86,17 +98,10 @@ pub unsafe extern "C" fn muster_task_add_buffer(
     length: usize,
     name: Text,
 ) -> c_int {
-    change(task, |task| {
-        let name = name.required()?;
-        parse_name(&name)?;
+    change(task, |it| {
         // SAFETY: the caller has these bytes.
         let source = InputSource::Bytes(unsafe { array(data.cast(), length) }?.to_vec());
-        task.body.inputs.push(NewInput {
-            source,
-            name,
-            kind: None,
-        });
-        Ok(())
+        it.task.add_input(source, name.required()?)
     })
 }
 
@@ -107,17 +112,19 @@ pub extern "C" fn muster_task_set_env(
     name: Text,
     value: Text,
 ) -> c_int {
-    change(task, |task| {
-        task.set_variable(name.required()?, value.required()?);
-        Ok(())
+    change(task, |it| {
+        it.task.set(
+            "env",
+            &OptionValue::Named(name.required()?, value.required()?),
+        )
     })
 }
 
 /// Sets the features that its worker must have, separated by blanks.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_features(task: Option<&muster_task>, names: Text) -> c_int {
-    change(task, |task| {
-        task.template.features = names
+    change(task, |it| {
+        it.task.options_mut().feature = names
             .required()?
             .split_ascii_whitespace()
             .map(str::to_owned)
@@ -138,59 +145,44 @@ pub extern "C" fn muster_task_set_tag(task: Option<&muster_task>, tag: Text) -> 
 /// Sets its category. Tasks of one category share their statistics of run times.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_category(task: Option<&muster_task>, category: Text) -> c_int {
-    change(task, |task| {
-        task.template.category = category.required()?;
-        Ok(())
+    change(task, |it| {
+        it.task
+            .set("category", &OptionValue::Text(category.required()?))
     })
 }
 
 /// Sets its cores, which may be a fraction.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_cores(task: Option<&muster_task>, cores: f64) -> c_int {
-    change(task, |task| {
-        task.template.resources.cores_milli = cores_milli(cores)?;
-        Ok(())
-    })
+    set_number(task, "cores", cores)
 }
 
 /// Sets its GPUs.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_gpus(task: Option<&muster_task>, gpus: c_int) -> c_int {
-    change(task, |task| {
-        task.template.resources.gpus = in_range("gpus", gpus)?;
-        Ok(())
-    })
+    set_number(task, "gpus", gpus.into())
 }
 
 /// Limits its memory; 0: no limit.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_memory(task: Option<&muster_task>, bytes: i64) -> c_int {
-    change(task, |task| {
-        task.template.resources.memory_bytes = in_range("memory", bytes)?;
-        Ok(())
-    })
+    set_number(task, "memory", bytes as f64)
 }
 
 /// Limits its disk space; 0: no limit.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_disk(task: Option<&muster_task>, bytes: i64) -> c_int {
-    change(task, |task| {
-        task.template.resources.disk_bytes = in_range("disk", bytes)?;
-        Ok(())
-    })
+    set_number(task, "disk", bytes as f64)
 }
 
 /// Limits its run time; 0: no limit.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_time_limit(task: Option<&muster_task>, seconds: f64) -> c_int {
-    change(task, |task| {
-        if !(0.0..=1e9).contains(&seconds) {
-            return Err(CallError::invalid(format!(
-                "time_limit cannot be {seconds}"
-            )));
-        }
-        task.template.policy.wall_max =
-            (seconds > 0.0).then(|| Span((seconds * 1e6).ceil() as u64));
+    if seconds != 0.0 {
+        return set_number(task, "time_limit", seconds);
+    }
+    change(task, |it| {
+        it.task.options_mut().time_limit = None;
         Ok(())
     })
 }
@@ -198,61 +190,39 @@ pub extern "C" fn muster_task_set_time_limit(task: Option<&muster_task>, seconds
 /// Sets its priority. Greater numbers run first.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_priority(task: Option<&muster_task>, priority: c_int) -> c_int {
-    change(task, |task| {
-        task.template.policy.priority = priority;
-        Ok(())
-    })
+    set_number(task, "priority", priority.into())
 }
 
 /// Sets how often it runs again after a failure. The loss of a worker is no failure.
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_retries(task: Option<&muster_task>, retries: c_int) -> c_int {
-    change(task, |task| {
-        task.template.policy.retries = in_range("retries", retries)?;
-        Ok(())
-    })
+    set_number(task, "retries", retries.into())
 }
 
 impl Description {
     pub fn new(line: Option<String>) -> Description {
-        let is_line = line.is_some();
-        let command = line.map(|line| plain_words(&line).unwrap_or_else(|| shell_words(line)));
         Description {
-            template: default_template(),
-            body: NewTask {
-                command: command.unwrap_or_default(),
-                ..NewTask::default()
-            },
+            task: line.map(Task::from_line).unwrap_or_default(),
             tag: OwnedText::default(),
-            is_line,
         }
     }
 
     pub fn add_input(&mut self, path: PathBuf, name: Option<String>) -> Result<(), CallError> {
         let name = sandbox_name(&path, name)?;
-        self.body.inputs.push(NewInput {
-            source: InputSource::Path(path),
-            name,
-            kind: None,
-        });
-        Ok(())
+        self.task.add_input(InputSource::Path(path), name)
     }
 
     pub fn add_output(&mut self, path: PathBuf, name: Option<String>) -> Result<(), CallError> {
-        let output = NewOutput::required(sandbox_name(&path, name)?, path::absolute(path)?);
-        self.body.outputs.push(output);
-        Ok(())
-    }
-
-    fn set_variable(&mut self, name: String, value: String) {
-        self.template
-            .environment
-            .retain(|(known, _)| *known != name);
-        self.template.environment.push((name, value));
+        self.task
+            .add_output(sandbox_name(&path, name)?, path::absolute(path)?)
     }
 }
 
-fn sandbox_name(path: &path::Path, name: Option<String>) -> Result<String, CallError> {
+fn set_number(task: Option<&muster_task>, name: &str, number: f64) -> c_int {
+    change(task, |it| it.task.set(name, &OptionValue::Number(number)))
+}
+
+fn sandbox_name(path: &Path, name: Option<String>) -> Result<String, CallError> {
     remote_name(
         &os_text::encode(path.as_os_str().as_encoded_bytes()),
         name.as_deref(),

@@ -18,7 +18,11 @@ pub fn checked<T>(name: &str, call: impl FnOnce() -> Result<T, CallError>) -> Op
             CallError::Invalid(_) => libc::EINVAL,
             CallError::File(error) => error_number(&error.source),
             CallError::System(error) => error_number(error),
-            CallError::Unreachable(_) | CallError::Failed(_) => libc::ENOTCONN,
+            CallError::Master(error) => error_number(error),
+            CallError::Keys(_)
+            | CallError::NotFound(_)
+            | CallError::Unreachable(_)
+            | CallError::Failed(_) => libc::ENOTCONN,
             CallError::Forked => libc::EPERM,
         });
     };

@@ -39,17 +39,10 @@ impl GeneratedFiles {
     }
 
     /// Writes the bytes from `first` to `last` of a file, both counted from 0 and included.
-    pub fn write_piece(&mut self, path: &Path, (first, last): (u64, u64)) -> io::Result<PathBuf> {
-        let mut whole = File::open(path)?;
-        whole.seek(SeekFrom::Start(first))?;
-        let length = last - first + 1;
-        let (mut file, path) = self.create_file()?;
-        let copied = io::copy(&mut whole.take(length), &mut file)?;
-        if copied < length {
-            let end = first + copied;
-            return Err(io::Error::other(format!("it ends before byte {end}")));
-        }
-        Ok(path)
+    pub fn write_piece(&mut self, path: &Path, range: (u64, u64)) -> io::Result<PathBuf> {
+        let (mut copy, copy_path) = self.create_file()?;
+        copy_piece(path, range, &mut copy)?;
+        Ok(copy_path)
     }
 
     /// Copies the first `bytes` of a file that others append to.
@@ -115,8 +108,25 @@ fn name_file(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
+/// Copies the bytes from `first` to `last` of a file, both counted from 0 and included.
+pub(crate) fn copy_piece(
+    path: &Path,
+    (first, last): (u64, u64),
+    copy: &mut File,
+) -> io::Result<()> {
+    let mut whole = File::open(path)?;
+    whole.seek(SeekFrom::Start(first))?;
+    let length = last - first + 1;
+    let copied = io::copy(&mut whole.take(length), copy)?;
+    if copied < length {
+        let end = first + copied;
+        return Err(io::Error::other(format!("it ends before byte {end}")));
+    }
+    Ok(())
+}
+
 /// Parses `PATH:FIRST-LAST`.
-pub(super) fn parse_piece(text: &str) -> Option<(&str, (u64, u64))> {
+pub(crate) fn parse_piece(text: &str) -> Option<(&str, (u64, u64))> {
     let (path, range) = text.rsplit_once(':')?;
     let (first, last) = range.split_once('-')?;
     let (first, last) = (first.parse().ok()?, last.parse().ok()?);

@@ -65,15 +65,8 @@ impl InputOption {
         text: &str,
         sources: &ArgumentSources,
     ) -> InputOption {
-        let mut splits = vec![SplitInput::new(kind, text, None, sources)];
-        for (at, _) in text.rmatch_indices('=') {
-            splits.push(SplitInput::new(
-                kind,
-                &text[..at],
-                Some(&text[at + 1..]),
-                sources,
-            ));
-        }
+        let split = |(path, name)| SplitInput::new(kind, path, name, sources);
+        let splits = split_input(text).map(split).collect();
         InputOption { splits }
     }
 
@@ -235,6 +228,13 @@ impl SplitInput {
     }
 }
 
+/// Returns the ways to split `PATH[=NAME]`, the longest path first.
+pub(crate) fn split_input(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+    let equals = text.rmatch_indices('=');
+    let named = equals.map(|(at, _)| (&text[..at], Some(&text[at + 1..])));
+    std::iter::once((text, None)).chain(named)
+}
+
 /// Adds all that is in the current directory.
 fn add_current_dir(
     sandbox_files: &mut SandboxFiles,
@@ -256,7 +256,7 @@ fn add_current_dir(
 }
 
 /// Returns the name of the directory into which an archive is unpacked.
-fn strip_archive_extension(name: &str) -> String {
+pub(crate) fn strip_archive_extension(name: &str) -> String {
     let extensions = [".tar.gz", ".tgz", ".tar"].into_iter();
     let mut stems = extensions.filter_map(|extension| name.strip_suffix(extension));
     stems

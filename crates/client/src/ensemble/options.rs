@@ -3,7 +3,6 @@
 use std::io::Read;
 
 use muster_proto::os_text;
-use muster_proto::task::{OutputLocation, OutputNeed, ReturnWhen};
 use rustix::fs::FileType;
 
 use super::input::{InputOption, InputOptionKind};
@@ -124,12 +123,17 @@ pub(super) fn check_placeholders(
     words: &[String],
     sources: &ArgumentSources,
 ) -> Result<(), EnsembleError> {
-    let files = [&spec.inputs, &spec.unpack, &spec.pieces, &spec.outputs];
+    let files = [
+        &spec.options.input,
+        &spec.options.unpack,
+        &spec.options.piece,
+        &spec.options.output,
+    ];
     let more = [
-        &spec.output_on_success,
-        &spec.output_on_failure,
-        &spec.output_at_site,
-        &spec.checkpoint,
+        &spec.options.output_on_success,
+        &spec.options.output_on_failure,
+        &spec.options.output_at_site,
+        &spec.options.checkpoint,
     ];
     let files = files.into_iter().chain(more).flatten();
     for text in words.iter().chain(files.clone()) {
@@ -151,40 +155,27 @@ pub(super) fn input_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> V
         return Vec::new();
     }
     let parse = |kind| move |text: &String| InputOption::parse(kind, text, sources);
-    let paths = spec.inputs.iter().map(parse(InputOptionKind::Path));
-    let archives = spec.unpack.iter().map(parse(InputOptionKind::Archive));
-    let pieces = spec.pieces.iter().map(parse(InputOptionKind::Piece));
-    let urls = spec.urls.iter();
+    let paths = spec.options.input.iter().map(parse(InputOptionKind::Path));
+    let archives = spec
+        .options
+        .unpack
+        .iter()
+        .map(parse(InputOptionKind::Archive));
+    let pieces = spec.options.piece.iter().map(parse(InputOptionKind::Piece));
+    let urls = spec.options.url.iter();
     let urls = urls.map(|(name, url)| InputOption::from_url(name, url, sources));
-    let software = spec.software.iter();
+    let software = spec.options.software.iter();
     let software = software.map(|path| InputOption::of_software(path));
     let options = paths.chain(archives).chain(pieces).chain(urls);
     options.chain(software).collect()
 }
 
 pub(super) fn output_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> Vec<OutputOption> {
-    use OutputLocation::{Master, Site};
-    use ReturnWhen::{Always, Failure, Success};
-    let options = [
-        (&spec.outputs, Always, Master),
-        (&spec.output_on_success, Success, Master),
-        (&spec.output_on_failure, Failure, Master),
-        (&spec.checkpoint, Failure, Master),
-        (&spec.output_at_site, Success, Site),
-    ];
-    let parse = |(names, when, location): (&'_ Vec<String>, ReturnWhen, OutputLocation)| {
-        let names = names.iter().map(|name| PlaceholderText::new(name, sources));
-        let options = names.map(|name| OutputOption {
-            name,
-            // What an earlier attempt has written is there before the last one.
-            need: match spec.allow_unchanged || !spec.checkpoint.is_empty() {
-                true => OutputNeed::Present,
-                false => OutputNeed::Required,
-            },
-            when,
-            location,
-        });
-        options.collect::<Vec<_>>()
-    };
-    options.into_iter().flat_map(parse).collect()
+    let outputs = spec.options.outputs().map(|output| OutputOption {
+        name: PlaceholderText::new(output.name, sources),
+        need: spec.options.output_need(),
+        when: output.when,
+        location: output.location,
+    });
+    outputs.collect()
 }

@@ -54,6 +54,11 @@ impl SandboxName {
     }
 }
 
+/// Returns the name that the file with this path has in the sandbox.
+pub(crate) fn sandbox_name_of(path: &str) -> Result<RelPath, EnsembleError> {
+    Ok(SandboxName::of(path)?.name)
+}
+
 /// Returns the name of a relative path that begins above the working directory, after its `..` are resolved.
 pub(super) fn relative_name(path: &str) -> Option<RelPath> {
     let mut parts: Vec<&str> = Vec::new();

@@ -2,6 +2,8 @@
 
 use muster_proto::task::Template;
 
+use crate::task_options::TaskOptions;
+
 /// The way in which lists of arguments are read and combined, as GNU parallel's options say.
 #[derive(Clone, Debug, Default)]
 pub struct ArgumentOptions {
@@ -28,32 +30,10 @@ pub struct EnsembleSpec {
     pub each_line: Option<String>,
     /// A table with a task in each row.
     pub from_csv: Option<String>,
-    /// Input files and directories, as `PATH[=NAME]`.
-    pub inputs: Vec<String>,
-    /// Archives that are unpacked in the sandbox, as `PATH[=DIR]`.
-    pub unpack: Vec<String>,
-    /// The packed environment or image in which the tasks run.
-    pub software: Option<String>,
-    /// Names of inputs and the URLs from which they are fetched.
-    pub urls: Vec<(String, String)>,
-    /// Pieces of files, as `PATH:FIRST-LAST[=NAME]`.
-    pub pieces: Vec<String>,
-    /// Outputs to return.
-    pub outputs: Vec<String>,
-    /// Outputs to return if the task succeeds.
-    pub output_on_success: Vec<String>,
-    /// Outputs to return if the task fails.
-    pub output_on_failure: Vec<String>,
-    /// Files that an interrupted task has saved, for its next attempt.
-    pub checkpoint: Vec<String>,
-    /// Outputs to keep at the task's site.
-    pub output_at_site: Vec<String>,
+    /// The options, of which the ensemble reads the files and the category.
+    pub options: TaskOptions,
     /// The settings that all tasks share. The ensemble sets its command, files and category.
     pub settings: Template,
-    /// The category of the tasks; the program's name by default.
-    pub category: Option<String>,
-    /// Whether an output that was there before and was not written will do.
-    pub allow_unchanged: bool,
     /// The way in which lists of arguments are read and combined.
     pub argument_options: ArgumentOptions,
     /// Whether arguments may come from standard input.

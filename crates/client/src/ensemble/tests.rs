@@ -13,13 +13,13 @@ fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
     while let Some(option) = words.next().filter(|word| word != "--") {
         let value = words.next().expect("an option has a value");
         match option.as_str() {
-            "--input" => spec.inputs.push(value),
-            "--unpack" => spec.unpack.push(value),
-            "--piece" => spec.pieces.push(value),
-            "--output" => spec.outputs.push(value),
+            "--input" => spec.options.input.push(value),
+            "--unpack" => spec.options.unpack.push(value),
+            "--piece" => spec.options.piece.push(value),
+            "--output" => spec.options.output.push(value),
             "--url" => {
                 let (name, url) = value.split_once('=').expect("a name and a URL");
-                spec.urls.push((name.to_owned(), url.to_owned()));
+                spec.options.url.push((name.to_owned(), url.to_owned()));
             }
             _ => panic!("{option} is no option here"),
         }

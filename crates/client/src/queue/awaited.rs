@@ -1,64 +1,148 @@
-//! The master's ids of tasks for which others wait.
+//! The master's ids of a queue's tasks, for tasks that wait for others.
 //!
-//! A program names them by their numbers at its queue. Such a number stands in the place of the id until the task is submitted.
+//! A program names tasks by their numbers at its queue. These stand in a [`Dependency`] in place of
+//! the ids until its task is submitted. A dependency whose `first` is 0 has an id in `last` already.
 
 use std::collections::BTreeMap;
 
 use muster_proto::TaskId;
-use muster_proto::task::TaskBody;
+use muster_proto::task::{Dependency, TaskBody};
 
-/// Ids of tasks for which others wait.
+/// The ids of all submitted tasks. Consecutive numbers with consecutive ids take one entry.
 #[derive(Debug, Default)]
 pub(super) struct AwaitedTasks {
-    /// None as long as a task is not submitted.
-    ids: BTreeMap<u64, Option<TaskId>>,
-    /// Ids of tasks whose outcome the program has not taken.
-    ended: BTreeMap<u64, TaskId>,
+    /// Runs by their first number.
+    runs: BTreeMap<u64, IdRun>,
 }
 
-/// Returns the numbers for which a task waits. An id that is known already has no first task.
+#[derive(Clone, Copy, Debug)]
+struct IdRun {
+    first_id: u64,
+    count: u64,
+}
+
+/// Returns the numbers for which a task waits.
 pub(super) fn awaited_by(body: &TaskBody) -> impl Iterator<Item = u64> {
-    let dependencies = body.dependencies.iter();
-    dependencies
-        .filter(|it| it.first != TaskId(0))
-        .map(|it| it.last.0)
+    let numbered = body.dependencies.iter().filter(|it| it.first != TaskId(0));
+    numbered.flat_map(|it| it.first.0..=it.last.0)
 }
 
 impl AwaitedTasks {
-    /// Notes that another task waits for this one.
-    pub fn add(&mut self, number: u64, id: Option<TaskId>) {
-        let id = id.or_else(|| self.ended.get(&number).copied());
-        self.ids.entry(number).or_insert(id);
-    }
-
-    /// Notes the id of a task.
-    pub fn register(&mut self, number: u64, id: TaskId) {
-        if let Some(awaited) = self.ids.get_mut(&number) {
-            *awaited = Some(id);
+    /// Begins with the tasks of earlier processes, whose numbers are their ids.
+    pub fn with_earlier(last: TaskId) -> AwaitedTasks {
+        let run = IdRun {
+            first_id: 1,
+            count: last.0,
+        };
+        AwaitedTasks {
+            runs: BTreeMap::from([(1, run)]),
         }
     }
 
-    /// Notes that the outcome of a task has arrived.
-    pub fn end(&mut self, number: u64, id: TaskId) {
-        self.ended.insert(number, id);
+    /// Notes the id of a task. It replaces that of an earlier task with this number.
+    pub fn register(&mut self, number: u64, TaskId(id): TaskId) {
+        if let Some(rest) = self.run_from(number + 1) {
+            self.runs.insert(number + 1, rest);
+        }
+        if let Some((first, run)) = self.runs.range_mut(..number).next_back() {
+            run.count = run.count.min(number - first);
+            if (first + run.count, run.first_id + run.count) == (number, id) {
+                run.count += 1;
+                self.runs.remove(&number);
+                return;
+            }
+        }
+        self.runs.insert(
+            number,
+            IdRun {
+                first_id: id,
+                count: 1,
+            },
+        );
     }
 
-    /// Notes that the program has the outcome.
-    pub fn take(&mut self, number: u64) {
-        self.ended.remove(&number);
-    }
-
-    /// Puts ids in the place of numbers. Returns a number without an id: that task could not be submitted.
+    /// Puts ids in the place of numbers. Returns a number without an id: that task was not submitted.
     pub fn resolve(&self, body: &mut TaskBody) -> Result<(), u64> {
-        for dependency in &mut body.dependencies {
-            let number = dependency.last.0;
-            let id = match dependency.first {
-                TaskId(0) => Some(dependency.last),
-                _ => self.ids.get(&number).copied().flatten(),
+        let mut resolved: Vec<Dependency> = Vec::new();
+        for Dependency { first, last, kind } in &body.dependencies {
+            let mut add = |first, last| {
+                let kind = kind.clone();
+                match resolved.last_mut() {
+                    Some(before)
+                        if before.kind == kind
+                            && before.output().is_none()
+                            && before.last.0 + 1 == first =>
+                    {
+                        before.last = TaskId(last);
+                    }
+                    Some(_) | None => resolved.push(Dependency {
+                        first: TaskId(first),
+                        last: TaskId(last),
+                        kind,
+                    }),
+                }
             };
-            let id = id.ok_or(number)?;
-            (dependency.first, dependency.last) = (id, id);
+            if *first == TaskId(0) {
+                add(last.0, last.0);
+                continue;
+            }
+            let mut number = first.0;
+            while number <= last.0 {
+                let run = self.run_from(number).ok_or(number)?;
+                let count = run.count.min(last.0 - number + 1);
+                add(run.first_id, run.first_id + count - 1);
+                number += count;
+            }
         }
+        body.dependencies = resolved.into();
         Ok(())
+    }
+
+    /// Returns the part of a run that begins at this number.
+    fn run_from(&self, number: u64) -> Option<IdRun> {
+        let (first, run) = self.runs.range(..=number).next_back()?;
+        let skipped = number - first;
+        (skipped < run.count).then(|| IdRun {
+            first_id: run.first_id + skipped,
+            count: run.count - skipped,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::task::DependencyKind;
+
+    use super::*;
+
+    #[test]
+    fn numbers_become_the_fewest_ranges_of_their_latest_ids() {
+        let mut tasks = AwaitedTasks::default();
+        for (number, id) in [
+            (1, 11),
+            (2, 12),
+            (3, 13),
+            (4, 14),
+            (5, 30),
+            (2, 40),
+            (7, 41),
+        ] {
+            tasks.register(number, TaskId(id));
+        }
+        let resolve = |first, last| {
+            let (first, last, kind) = (TaskId(first), TaskId(last), DependencyKind::Ended);
+            let mut body = TaskBody::default();
+            body.dependencies.push(Dependency { first, last, kind });
+            tasks.resolve(&mut body)?;
+            Ok::<_, u64>(Vec::from_iter(
+                body.dependencies.iter().map(|it| (it.first.0, it.last.0)),
+            ))
+        };
+        assert_eq!(
+            resolve(1, 5),
+            Ok(vec![(11, 11), (40, 40), (13, 14), (30, 30)])
+        );
+        assert_eq!(resolve(0, 99), Ok(vec![(99, 99)]));
+        assert_eq!(resolve(4, 7), Err(6));
     }
 }

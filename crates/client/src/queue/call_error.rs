@@ -2,9 +2,13 @@
 
 use std::io;
 
+use muster_node::daemon::DaemonError;
+use muster_transport::identity::IdentityError;
+
 use super::{QueueError, QueueFailed};
-use crate::FileError;
 use crate::dirs::NoHome;
+use crate::task_options::InvalidOption;
+use crate::{ClientError, FileError};
 
 /// The reason why a call on a queue has failed.
 #[derive(Debug, thiserror::Error)]
@@ -18,9 +22,18 @@ pub enum CallError {
     /// A port, process, thread or file of the queue itself cannot be had.
     #[error(transparent)]
     System(#[from] io::Error),
-    /// The master cannot be reached, or refuses the connection.
+    /// The master of this process cannot start.
+    #[error(transparent)]
+    Master(DaemonError),
+    /// The keys cannot be used.
+    #[error(transparent)]
+    Keys(IdentityError),
+    /// No master of the project is found.
     #[error("{0}")]
-    Unreachable(String),
+    NotFound(String),
+    /// The master cannot be reached, or refuses the connection.
+    #[error(transparent)]
+    Unreachable(ClientError),
     /// The queue is closed, or has lost its master.
     #[error(transparent)]
     Failed(#[from] QueueFailed),
@@ -39,9 +52,15 @@ impl CallError {
 impl From<QueueError> for CallError {
     fn from(error: QueueError) -> CallError {
         match error {
-            QueueError::Client(error) => CallError::Unreachable(error.to_string()),
+            QueueError::Client(error) => CallError::Unreachable(error),
             QueueError::System(error) => error.into(),
         }
+    }
+}
+
+impl From<InvalidOption> for CallError {
+    fn from(error: InvalidOption) -> CallError {
+        CallError::Invalid(error.to_string())
     }
 }
 

@@ -2,31 +2,30 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use muster_proto::Role;
 use muster_proto::limits::{BODY_BYTES_MAX, FILES_PER_TASK_MAX};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::OutputSource;
+use muster_proto::{Role, TaskId};
 
 use super::new_task::parse_outputs;
-use super::own_master::resolve;
 use super::task_inputs::{TaskInputs, buffers};
 use super::{
-    CallError, MasterSettings, NewTask, OutputReceiver, PendingTask, QueueConnection, QueueFailed,
-    QueueOptions, QueueRequest, QueueState, ReplySender, WatchedOutput, check_template,
-    parse_command, parse_name,
+    CallError, CheckedOptions, MasterSettings, NewTask, OutputReceiver, PendingTask,
+    QueueConnection, QueueOptions, QueueRequest, QueueState, RemoteMaster, ReplySender,
+    WatchedOutput, check_template, parse_command, parse_name,
 };
 use crate::local_sites::{LocalSites, LocalSitesPlan, StopMode};
-use crate::scratch::{Cleanup, Scratch};
+use crate::scratch::Scratch;
 use crate::{ClientOptions, EmbeddedMaster, MasterUse, ShareDir, issue_user_credentials};
 
 /// A queue of tasks at a master. Any thread may use it. In a forked process its calls fail with [`CallError::Forked`].
 #[derive(Debug)]
-pub struct Queue {
+pub struct QueueHandle {
     state: Arc<QueueState>,
     inputs: TaskInputs,
     /// The latest templates, the last one first.
@@ -34,6 +33,8 @@ pub struct Queue {
     /// `None` once the queue is closed.
     open: Mutex<Option<OpenQueue>>,
     address: SocketAddr,
+    /// Whether only its own workers can connect.
+    is_private: bool,
     /// The process that created the queue: threads do not survive a fork.
     pid: u32,
 }
@@ -57,6 +58,8 @@ pub(super) struct QueueParts {
     pub address: SocketAddr,
     pub reconnect_timeout: Duration,
     pub submission_log: Option<PathBuf>,
+    /// Whether only its own workers can connect.
+    pub is_private: bool,
 }
 
 /// Foremen and workers on this host.
@@ -74,32 +77,23 @@ pub struct LocalWorkers {
     pub memory_bytes: Option<u64>,
 }
 
-impl Queue {
-    /// Creates a queue whose master runs in this process.
-    pub fn open(settings: &MasterSettings) -> Result<Queue, CallError> {
-        Queue::start(settings.start()?)
+impl QueueHandle {
+    /// Creates a queue whose master runs in this process. Status pages show `program` as its kind.
+    pub fn open(settings: &MasterSettings, program: &str) -> Result<QueueHandle, CallError> {
+        QueueHandle::start(settings.start()?, program)
     }
 
-    /// Creates a queue at a master that runs elsewhere. Its files are in a new directory below `base`.
+    /// Creates a queue at a master in another process, given by its project or as `HOST:PORT`.
     pub fn connect(
-        address: &str,
-        keys: PathBuf,
-        base: &Path,
-        reconnect_timeout: Duration,
-    ) -> Result<Queue, CallError> {
-        Queue::start(QueueParts {
-            address: resolve(address)?,
-            scratch: Scratch::create(base, Cleanup::Remove)?,
-            keys,
-            master: None,
-            reconnect_timeout,
-            submission_log: None,
-        })
+        project: &str,
+        remote: RemoteMaster,
+        program: &str,
+    ) -> Result<QueueHandle, CallError> {
+        QueueHandle::start(remote.find(project)?, program)
     }
 
-    fn start(parts: QueueParts) -> Result<Queue, CallError> {
-        let credentials = issue_user_credentials(&parts.keys, "python")
-            .map_err(|error| QueueFailed::new(error.to_string()))?;
+    fn start(parts: QueueParts, program: &str) -> Result<QueueHandle, CallError> {
+        let credentials = issue_user_credentials(&parts.keys, program).map_err(CallError::Keys)?;
         let inputs = TaskInputs::new(&parts.scratch)?;
         let state = Arc::new(QueueState::default());
         let options = QueueOptions {
@@ -127,12 +121,13 @@ impl Queue {
             scratch: parts.scratch,
             keys: parts.keys,
         };
-        Ok(Queue {
+        Ok(QueueHandle {
             state,
             inputs,
             templates: Mutex::default(),
             open: Mutex::new(Some(open)),
             address: parts.address,
+            is_private: parts.is_private,
             pid: std::process::id(),
         })
     }
@@ -180,18 +175,46 @@ impl Queue {
     /// Checks a template. Returns one object for equal ones, because tasks are sent in groups that share an object.
     pub fn share_template(&self, template: Template) -> Result<Arc<Template>, CallError> {
         self.check_process()?;
+        check_template(&template)?;
+        Ok(self.find_equal(&Arc::new(template)))
+    }
+
+    /// Returns the remembered template that equals this one, or else remembers this one.
+    fn find_equal(&self, template: &Arc<Template>) -> Arc<Template> {
         let mut known = self
             .templates
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(equal) = known.iter().find(|known| ***known == template) {
-            return Ok(Arc::clone(equal));
+        if let Some(equal) = known.iter().find(|known| *known == template) {
+            return Arc::clone(equal);
         }
-        check_template(&template)?;
-        let template = Arc::new(template);
         known.truncate(TEMPLATES_MAX - 1);
-        known.push_front(Arc::clone(&template));
-        Ok(template)
+        known.push_front(Arc::clone(template));
+        Arc::clone(template)
+    }
+
+    /// Submits a task with the template and the files of `options`, as [`submit`](Self::submit) does.
+    pub fn submit_with(
+        &self,
+        number: u64,
+        options: &CheckedOptions,
+        mut task: NewTask,
+    ) -> Result<(), CallError> {
+        self.check_process()?;
+        let mut numbered = task.dependencies.iter().filter(|it| it.first != TaskId(0));
+        if let Some(later) = numbered.find(|it| it.last.0 >= number) {
+            let later = later.last.0;
+            return Err(CallError::invalid(format!(
+                "task {later} is not in this queue"
+            )));
+        }
+        options.add_files(&mut task)?;
+        let mut template = Arc::clone(options.template());
+        if self.is_private && !template.features.is_empty() {
+            // As under `muster run`, the queue's own workers take every task.
+            Arc::make_mut(&mut template).features.clear();
+        }
+        self.submit(number, &self.find_equal(&template), task)
     }
 
     /// Hashes the inputs of a task, and submits it under a reserved number. It is durable after the next flush.
@@ -201,26 +224,34 @@ impl Queue {
         template: &Arc<Template>,
         task: NewTask,
     ) -> Result<(), CallError> {
+        self.send_task(self.prepare(number, template, task)?)
+    }
+
+    /// Checks a task and hashes its inputs. It must then be sent or discarded.
+    pub fn prepare(
+        &self,
+        number: u64,
+        template: &Arc<Template>,
+        task: NewTask,
+    ) -> Result<PendingTask, CallError> {
         self.check_process()?;
+        check_counts(&task)?;
         let argv = parse_command(&task.command)?;
         let (outputs, mut destinations) = parse_outputs(task.outputs, template)?;
         if template.in_place.is_some() {
             // They are where the task writes them.
             destinations.clear();
         }
-        if task.inputs.len() > FILES_PER_TASK_MAX {
-            return Err(CallError::invalid(format!(
-                "a task has at most {FILES_PER_TASK_MAX} inputs; pack them into an archive"
-            )));
-        }
-        let (files, local) = match task.inputs.is_empty() {
-            true => (TaskBody::default(), Vec::new()),
-            false => self.inputs.add(task.inputs)?,
+        let (files, local) = if task.inputs.is_empty() {
+            (TaskBody::default(), Vec::new())
+        } else {
+            self.inputs.add(task.inputs)?
         };
         let buffers = buffers(&local);
         let body = TaskBody {
             argv,
             outputs: outputs.into(),
+            dependencies: task.dependencies.into(),
             ..files
         };
         if body.weight() + template.weight() > BODY_BYTES_MAX {
@@ -232,7 +263,7 @@ impl Queue {
         let files = local
             .into_iter()
             .map(|input| (input.file.digest, input.path));
-        let pending = PendingTask {
+        Ok(PendingTask {
             number,
             template: Arc::clone(template),
             body,
@@ -240,10 +271,20 @@ impl Queue {
             buffers,
             destinations,
             note: task.note,
-        };
+        })
+    }
+
+    /// Submits a prepared task.
+    pub fn send_task(&self, task: PendingTask) -> Result<(), CallError> {
         Ok(self
             .state
-            .send_request(QueueRequest::Submit(Box::new(pending)))?)
+            .send_request(QueueRequest::Submit(Box::new(task)))?)
+    }
+
+    /// Releases the inputs of a prepared task that is not submitted. Returns its body.
+    pub fn discard(&self, task: PendingTask) -> TaskBody {
+        self.inputs.release_buffers(task.buffers);
+        task.body
     }
 
     /// Copies outputs of a running task, given by their names in the sandbox, to these files as it writes them.
@@ -308,7 +349,7 @@ impl Queue {
     }
 }
 
-impl Drop for Queue {
+impl Drop for QueueHandle {
     fn drop(&mut self) {
         if self.check_process().is_err() {
             // The threads to wait for do not exist here, and the files belong to the parent process.
@@ -316,6 +357,25 @@ impl Drop for Queue {
             std::mem::forget(open.take());
         }
     }
+}
+
+fn check_counts(task: &NewTask) -> Result<(), CallError> {
+    if task.inputs.len() > FILES_PER_TASK_MAX {
+        return Err(CallError::invalid(format!(
+            "a task has at most {FILES_PER_TASK_MAX} inputs; pack them into an archive"
+        )));
+    }
+    // Consecutive numbers need not have consecutive ids, so each task counts.
+    let counts = task.dependencies.iter().map(|it| match it.first {
+        TaskId(0) => 1,
+        TaskId(first) => it.last.0 - first + 1,
+    });
+    if counts.sum::<u64>() > FILES_PER_TASK_MAX as u64 {
+        return Err(CallError::invalid(format!(
+            "a task waits for at most {FILES_PER_TASK_MAX} others"
+        )));
+    }
+    Ok(())
 }
 
 /// Templates that are remembered.

@@ -11,7 +11,7 @@ use muster_store::{DiskHashCache, HashCache, Stamp};
 use muster_transport::clock::wall_ms;
 
 use crate::ensemble::directory_files::{DirectoryFiles, attributes_of, list_directory};
-use crate::ensemble::generated_files::write_archive;
+use crate::ensemble::generated_files::{copy_piece, write_archive};
 
 /// The inputs of a queue.
 #[derive(Debug)]
@@ -119,6 +119,29 @@ impl QueueInputs {
         };
         Ok(QueueInput {
             file,
+            path,
+            kind: InputKind::Data,
+            is_buffer: true,
+        })
+    }
+
+    /// Adds the bytes of a file from `first` to `last`. They are released as contents from memory.
+    ///
+    /// # Errors
+    /// The file cannot be read or ends before them, or the copy cannot be written.
+    pub fn add_piece(&mut self, path: &Path, (first, last): (u64, u64)) -> io::Result<QueueInput> {
+        let mut copy = tempfile::NamedTempFile::new_in(&self.dir)?;
+        copy_piece(path, (first, last), copy.as_file_mut())?;
+        let mut hasher = blake3::Hasher::new();
+        hasher.update_reader(copy.reopen()?)?;
+        let (digest, bytes) = (Digest(*hasher.finalize().as_bytes()), hasher.count());
+        let path = self.buffer_path(digest);
+        if !self.buffers.contains_key(&digest) {
+            copy.persist(&path)?;
+        }
+        *self.buffers.entry(digest).or_default() += 1;
+        Ok(QueueInput {
+            file: FileRef { digest, bytes },
             path,
             kind: InputKind::Data,
             is_buffer: true,

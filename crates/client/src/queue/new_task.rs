@@ -25,6 +25,9 @@ pub struct NewTask {
     pub inputs: Vec<NewInput>,
     /// Its outputs.
     pub outputs: Vec<NewOutput>,
+    /// The tasks for which it waits, by their numbers at the queue. If `first` is 0, `last` is the
+    /// master's id of one task.
+    pub dependencies: Vec<Dependency>,
     /// A note that a later process receives with the outcome.
     pub note: Option<String>,
 }
@@ -49,8 +52,8 @@ pub enum InputSource {
     Path(PathBuf),
     /// The software in which the task runs.
     Software(PathBuf),
-    /// Another task. The input's name is not used.
-    Task(Dependency),
+    /// The bytes of a file from the first to the last, both counted from 0.
+    Piece(PathBuf, (u64, u64)),
 }
 
 /// An output of a task.
@@ -219,6 +222,11 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
                 "the name of a {kind} has at most {bytes_max} bytes and no control character"
             )));
         }
+    }
+    if template.features.iter().any(is_long) {
+        return Err(CallError::invalid(format!(
+            "a feature has at most {TEXT_BYTES_MAX} bytes"
+        )));
     }
     if template.weight() > BODY_BYTES_MAX / 2 {
         return Err(CallError::invalid(

@@ -1,5 +1,6 @@
 //! How a task of a queue ended, with what was downloaded of it.
 
+use std::io;
 use std::path::PathBuf;
 
 use muster_proto::AttemptNo;
@@ -144,6 +145,33 @@ impl EndedTask {
             detail,
             ..EndedTask::default()
         }
+    }
+}
+
+/// Describes the failure of an [`EndedTask`] in words that follow "the task".
+pub fn describe_failure(kind: &str, code: i32, detail: &str) -> String {
+    match kind {
+        "exit" => format!("ended with exit code {code}"),
+        "signal" => format!("was ended by signal {code}"),
+        "time_limit" => "ran longer than its limit".to_owned(),
+        "not_found" => "names a program that is not there".to_owned(),
+        "not_executable" => "names a program that cannot be executed".to_owned(),
+        "cannot_start" => format!(
+            "could not be started: {}",
+            io::Error::from_raw_os_error(code)
+        ),
+        "input_missing" => format!("has an input that could not be had: {detail}"),
+        "output_missing" => format!("did not leave {detail}"),
+        "too_much_output" => "wrote more than it may".to_owned(),
+        "lost_too_often" => "was lost too often".to_owned(),
+        "exhausted" => format!("occupied {detail}"),
+        "bad_archive" => format!("has an input that cannot be unpacked: {detail}"),
+        "cancelled" => "was cancelled".to_owned(),
+        "dependency" => format!("did not run, because {detail} ended otherwise than it needs"),
+        "delivered" => "has ended, and another command has taken its result".to_owned(),
+        "refused" => format!("was not taken: {detail}"),
+        "not_brought" => format!("has an output that could not be written here: {detail}"),
+        _ => format!("ended as {kind}"),
     }
 }
 

@@ -1,9 +1,9 @@
 //! Starts the master of a queue in the program's own process.
 
+use std::env;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{env, io};
 
 use muster_proto::peer::is_name;
 
@@ -37,16 +37,21 @@ pub struct MasterSettings {
 impl MasterSettings {
     /// A master that only the workers of its queue reach.
     pub fn private(project: &str) -> Result<MasterSettings, CallError> {
-        Ok(MasterSettings {
+        Ok(MasterSettings::private_below(project, queues_dir()?))
+    }
+
+    /// A private master whose files are below `base`.
+    pub fn private_below(project: &str, base: PathBuf) -> MasterSettings {
+        MasterSettings {
             project: project.to_owned(),
             host: "127.0.0.1".to_owned(),
             ports: (0, 0),
-            base: queues_dir()?,
+            base,
             kept: None,
             keys: None,
             register: None,
             catalog: Vec::new(),
-        })
+        }
     }
 
     /// A master that workers with the user's keys reach from any host.
@@ -67,12 +72,7 @@ impl MasterSettings {
     }
 
     pub(super) fn start(&self) -> Result<QueueParts, CallError> {
-        if !is_name(&self.project) {
-            return Err(CallError::invalid(format!(
-                "{:?} is no name of a project: 1 to 64 of A-Z a-z 0-9 . _ -, beginning with neither - nor .",
-                self.project
-            )));
-        }
+        check_project(&self.project)?;
         let scratch = match &self.kept {
             // A subdirectory, since `muster master` can use the same state directory.
             Some(path) => Scratch::open(&path.join("python"))?,
@@ -98,6 +98,7 @@ impl MasterSettings {
             address,
             reconnect_timeout: RECONNECT_TIMEOUT,
             submission_log,
+            is_private: self.keys.is_none(),
         })
     }
 
@@ -113,7 +114,7 @@ impl MasterSettings {
                 register: self.register.clone(),
                 catalog: self.catalog.clone(),
             });
-            master = started.map_err(|error| io::Error::other(error).into());
+            master = started.map_err(CallError::Master);
             if master.is_ok() {
                 break;
             }
@@ -145,10 +146,19 @@ fn state_subdirectory(name: &str) -> Result<PathBuf, CallError> {
     Ok(dir)
 }
 
+pub(super) fn check_project(project: &str) -> Result<(), CallError> {
+    if !is_name(project) {
+        return Err(CallError::invalid(format!(
+            "{project:?} is no name of a project: 1 to 64 of A-Z a-z 0-9 . _ -, beginning with neither - nor ."
+        )));
+    }
+    Ok(())
+}
+
 pub(super) fn resolve(text: &str) -> Result<SocketAddr, CallError> {
     resolve_address(text)
         .map_err(|_| CallError::invalid(format!("{text:?} is not an address: give HOST:PORT")))
 }
 
-/// The time that a master of this process may be unreachable.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time that a master may be unreachable by default.
+pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);

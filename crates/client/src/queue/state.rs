@@ -5,6 +5,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::mpsc::{Sender, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use muster_proto::diagnostic::Diagnostic;
@@ -17,7 +18,7 @@ use muster_transport::clock::wall_ms;
 use tokio::sync::Notify;
 
 use super::QueueError;
-use super::awaited::{AwaitedTasks, awaited_by};
+use super::awaited::AwaitedTasks;
 use super::live_output::{WatchedOutput, WatchedTask, WrittenPart};
 use super::outcome::{EndedTask, OutputDestination, TaskRecord};
 use super::submission_log::LoggedTask;
@@ -123,6 +124,8 @@ struct StateFields {
     new_ids: Option<Vec<(u64, TaskIdentity)>>,
     /// Tasks whose outcomes the connection does not watch yet.
     unwatched: Vec<TaskRange>,
+    /// The async callers that wait for an ended task.
+    wakers: Vec<Waker>,
 }
 
 impl Default for StateFields {
@@ -146,6 +149,7 @@ impl Default for StateFields {
             awaited: AwaitedTasks::default(),
             new_ids: None,
             unwatched: Vec::new(),
+            wakers: Vec::new(),
         }
     }
 }
@@ -199,6 +203,7 @@ impl QueueState {
         let mut state = self.lock();
         state.last_number = last_earlier.0;
         state.last_earlier = last_earlier;
+        state.awaited = AwaitedTasks::with_earlier(last_earlier);
         state.earlier_open = open;
         state.earlier_untaken = open;
         state.logged = logged;
@@ -232,10 +237,6 @@ impl QueueState {
                 task: None,
             };
             state.tasks.insert(pending.number, open_task);
-            for number in awaited_by(&pending.body) {
-                let id = state.task_id(number);
-                state.awaited.add(number, id);
-            }
         }
         let is_first = state.requests.is_empty();
         state.requests.push(request);
@@ -260,6 +261,7 @@ impl QueueState {
             state.tasks.insert(number, open_task);
             state.numbers.insert(task, number);
             state.unwatched.push((task, task));
+            state.awaited.register(number, task);
         }
         drop(state);
         self.tasks_registered.notify_one();
@@ -414,7 +416,6 @@ impl QueueState {
         let mut state = self.lock();
         let (number, open_task) = if let Some(number) = state.numbers.remove(&task) {
             state.watched.remove(&number);
-            state.awaited.end(number, task);
             (number, state.tasks.remove(&number)?)
         } else if task <= state.last_earlier && state.earlier_open > 0 {
             state.earlier_open -= 1;
@@ -455,7 +456,6 @@ impl QueueState {
                 state.ready.push_back(ended);
                 continue;
             };
-            state.awaited.take(ended.record.number);
             state
                 .accepted
                 .extend((ended.task > 0).then_some(TaskId(ended.task)));
@@ -465,7 +465,32 @@ impl QueueState {
             channel.send(ended).ok();
         }
         drop(state);
+        self.wake_waiters();
+    }
+
+    /// Wakes the threads and async callers that wait for an ended task.
+    pub fn wake_waiters(&self) {
         self.task_ended.notify_all();
+        let wakers = std::mem::take(&mut self.lock().wakers);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Removes and returns an ended task, or else wakes `waker` when there may be one.
+    ///
+    /// # Errors
+    /// There is none, and the connection has failed.
+    pub fn poll_ended(&self, waker: &Waker) -> Poll<Result<EndedTask, QueueFailed>> {
+        let mut state = self.lock();
+        if let Some(ended) = state.take_ended() {
+            return Poll::Ready(Ok(ended));
+        }
+        if let Some(failure) = &state.failure {
+            return Poll::Ready(Err(failure.clone()));
+        }
+        if !state.wakers.iter().any(|known| known.will_wake(waker)) {
+            state.wakers.push(waker.clone());
+        }
+        Poll::Pending
     }
 
     /// Makes the outcome of a task go to a channel, accepted, and not to [`take_ended`](Self::take_ended). `None` undoes it.
@@ -513,14 +538,9 @@ impl QueueState {
     /// Removes and returns up to `count_max` ended tasks. The program accepts each of them when it has processed it.
     pub fn take_ended(&self, count_max: usize) -> Vec<EndedTask> {
         let mut state = self.lock();
-        let count = count_max.min(state.ready.len());
-        let taken: Vec<EndedTask> = state.ready.drain(..count).collect();
-        let earlier = taken.iter().filter(|outcome| outcome.is_earlier()).count();
-        state.earlier_untaken -= earlier as u64;
-        for ended in &taken {
-            state.awaited.take(ended.record.number);
-        }
-        taken
+        std::iter::from_fn(|| state.take_ended())
+            .take(count_max)
+            .collect()
     }
 
     /// Accepts outcomes, so that the master may remove them.
@@ -551,7 +571,7 @@ impl QueueState {
         // Dropping the requests ends the wait for their replies.
         state.requests.clear();
         drop(state);
-        self.task_ended.notify_all();
+        self.wake_waiters();
     }
 
     /// Returns why the connection has ended.
@@ -562,6 +582,12 @@ impl QueueState {
 }
 
 impl StateFields {
+    fn take_ended(&mut self) -> Option<EndedTask> {
+        let ended = self.ready.pop_front()?;
+        self.earlier_untaken -= u64::from(ended.is_earlier());
+        Some(ended)
+    }
+
     fn task_id(&self, number: u64) -> Option<TaskId> {
         let earlier = || (number <= self.last_earlier.0).then_some(TaskId(number));
         self.tasks

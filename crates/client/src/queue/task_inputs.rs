@@ -63,13 +63,6 @@ impl TaskInputs {
                     kind: None,
                 } if path.is_dir() => add_directory(&mut inputs, path, name)?,
                 NewInput {
-                    source: InputSource::Task(dependency),
-                    ..
-                } => {
-                    body.dependencies.push(dependency.clone());
-                    Vec::new()
-                }
-                NewInput {
                     source: InputSource::Software(_),
                     ..
                 } => {
@@ -163,7 +156,10 @@ fn add_input(
 ) -> Result<(InputFile, Option<QueueInput>), CallError> {
     let name = parse_name(&name)?;
     let input = match source {
-        InputSource::Task(_) => return Err(CallError::invalid("a task is no file")),
+        InputSource::Piece(path, range) => {
+            let added = inputs.add_piece(&path, range);
+            added.map_err(|error| FileError::new(&path, error))?
+        }
         InputSource::Bytes(bytes) => inputs.add_bytes(&bytes)?,
         InputSource::Path(path) | InputSource::Software(path) => {
             if let Some(file) = path.to_str().and_then(FileRef::of_reference) {

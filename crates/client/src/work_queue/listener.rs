@@ -10,7 +10,7 @@ use muster_transport::clock::wall_ms;
 
 use super::keys_of_password;
 use crate::local_sites::StopMode;
-use crate::queue::{CallError, MasterSettings, Queue, QueueRequest, catalog_addresses};
+use crate::queue::{CallError, MasterSettings, QueueHandle, QueueRequest, catalog_addresses};
 
 /// A change for which the master starts again, on the same port.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub enum ListenerChange {
 #[derive(Debug)]
 pub struct Listener {
     /// The connection to it.
-    pub queue: Arc<Queue>,
+    pub queue: Arc<QueueHandle>,
     /// The name that the program has given it.
     pub name: Option<String>,
     /// The settings with which it was started.
@@ -51,7 +51,7 @@ impl Listener {
         if let Some(name) = &name {
             settings.register_as(project_name(name), catalog_addresses(None))?;
         }
-        let queue = Arc::new(Queue::open(&settings)?);
+        let queue = Arc::new(QueueHandle::open(&settings, "work_queue")?);
         settings.ports = (queue.address().port(), queue.address().port());
         Ok(Listener {
             queue,
@@ -78,7 +78,7 @@ impl Listener {
                 .register_as(project_name(name), catalog_addresses(self.catalog.clone()))?;
         }
         self.queue.close(StopMode::Kill);
-        self.queue = Arc::new(Queue::open(&self.settings)?);
+        self.queue = Arc::new(QueueHandle::open(&self.settings, "work_queue")?);
         self.change_drains(DrainChange::Add, self.blocked.values().cloned().collect())
     }
 

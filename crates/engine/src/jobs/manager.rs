@@ -2,34 +2,29 @@
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{self, Stdio};
-use std::sync::mpsc::{RecvTimeoutError, Sender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
-use muster_client::local_sites::{LocalSites, LocalSitesPlan};
+use muster_client::FileError;
+use muster_client::local_sites::StopMode;
 use muster_client::queue::{
-    EndedTask, OutputDestination, PendingTask, QueueConnection, QueueInput, QueueInputs,
-    QueueOptions, QueueRequest, QueueState,
+    CallError, EndedTask, InputSource, LocalWorkers, MasterSettings, NewInput, NewOutput, NewTask,
+    OutputDestination, PendingTask, QueueHandle, QueueRequest, QueueState, RemoteMaster,
+    default_template, shell_words,
 };
 use muster_client::sandbox_path::parse_sandbox_path;
-use muster_client::scratch::{Cleanup, Scratch, command_scratch};
-use muster_client::url_inputs::UrlInputs;
-use muster_client::{
-    ClientOptions, EmbeddedMaster, EmbeddedMasterOptions, FileError, MasterUse, ShareDir,
-    issue_user_credentials,
-};
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::task::{
-    Argv, Command, Dependency, DependencyKind, InputFile, OutputFile, OutputLocation, OutputNeed,
-    Policy, ReturnWhen, TaskBody, Template,
+    Dependency, DependencyKind, InputFile, OutputNeed, Policy, ReturnWhen, Template,
 };
-use muster_proto::{RelPath, Role, TaskId};
+use muster_proto::{RelPath, TaskId};
 
 use super::{Job, JobEnd, JobEvent, JobFile, JobSource, Skipped};
 
@@ -52,19 +47,10 @@ pub enum ManagerPlace {
 /// A queue of jobs at a master. Dropped, it closes the connection; its own master ends.
 #[derive(Debug)]
 pub struct JobManager {
-    // Dropped in this order.
     factory: Option<BatchWorkers>,
-    sites: Vec<LocalSites>,
-    _connection: QueueConnection,
-    _master: Option<EmbeddedMaster>,
-    state: Arc<QueueState>,
-    inputs: Arc<Mutex<QueueInputs>>,
-    scratch: Scratch,
+    queue: Arc<QueueHandle>,
     keys: PathBuf,
-    address: SocketAddr,
     policy: Policy,
-    /// The last template, which most jobs share.
-    last_template: Option<Arc<Template>>,
 }
 
 impl JobManager {
@@ -78,75 +64,23 @@ impl JobManager {
         policy: Policy,
         events: Sender<JobEvent>,
     ) -> Result<JobManager, CommandError> {
-        let scratch = command_scratch(Cleanup::Remove)?;
-        let (master, address, master_use) = match place {
-            ManagerPlace::At(address) => (None, *address, MasterUse::Shared),
-            ManagerPlace::Here {
-                listen,
-                project,
-                catalog,
-            } => {
-                let master = EmbeddedMaster::start(EmbeddedMasterOptions {
-                    project: project.clone(),
-                    listen: *listen,
-                    state_dir: scratch.path().join("master"),
-                    keys_dir: keys.clone(),
-                    register: None,
-                    catalog: catalog.clone(),
-                })?;
-                let mut address = master.address();
-                if address.ip().is_unspecified() {
-                    address.set_ip(IpAddr::from([127, 0, 0, 1]));
-                }
-                (Some(master), address, MasterUse::Exclusive)
-            }
-        };
-        let dir = |name: &str| {
-            let made = scratch.create_dir(name);
-            made.map_err(|source| FileError::new(scratch.path(), source))
-        };
-        let inputs = Arc::new(Mutex::new(QueueInputs::new(dir("buffers")?)));
-        let state = Arc::new(QueueState::default());
-        let options = QueueOptions {
-            client: ClientOptions {
-                role: Role::Master,
-                address,
-                project: None,
-                credentials: Arc::new(issue_user_credentials(&keys, "workflow")?),
-                reconnect_timeout: RECONNECT_TIMEOUT,
-                share_dir: ShareDir::PerUser,
-            },
-            master_use,
-            streams_dir: dir("streams")?,
-            submission_log: None,
-            inputs: Arc::clone(&inputs),
-            url_inputs: Arc::new(UrlInputs::new(dir("web")?)),
-        };
-        let connection =
-            QueueConnection::start(options, Arc::clone(&state)).map_err(queue_error)?;
-        let ended = Arc::clone(&state);
+        let queue = Arc::new(open_queue(place, keys.clone()).map_err(command_error)?);
+        let ended = Arc::clone(&queue);
         let thread = thread::Builder::new().name("outcomes".to_owned());
         thread
-            .spawn(move || pass_on(&ended, &events))
+            .spawn(move || pass_on(ended.state(), &events))
             .map_err(SystemError)?;
         Ok(JobManager {
             factory: None,
-            sites: Vec::new(),
-            _connection: connection,
-            _master: master,
-            state,
-            inputs,
-            scratch,
+            queue,
             keys,
-            address,
             policy,
-            last_template: None,
         })
     }
 
     /// The address at which workers find the master.
     pub fn address(&self) -> SocketAddr {
-        self.address
+        self.queue.address()
     }
 
     /// Starts a worker on this host as well.
@@ -154,19 +88,14 @@ impl JobManager {
     /// # Errors
     /// It cannot be started.
     pub fn add_local_worker(&mut self, cores: u32) -> Result<(), CommandError> {
-        let binary = std::env::current_exe().map_err(SystemError)?;
-        let sites = LocalSites::start(LocalSitesPlan {
-            binary,
-            dir: self.scratch.path().join("sites"),
-            keys: self.keys.clone(),
-            master: self.address,
+        let workers = LocalWorkers {
+            binary: std::env::current_exe().map_err(SystemError)?,
             sites: 0,
             workers: 1,
-            cores_per_worker: cores,
-            memory_bytes_per_worker: None,
-        });
-        self.sites.push(sites.map_err(SystemError)?);
-        Ok(())
+            cores,
+            memory_bytes: None,
+        };
+        self.queue.add_sites(workers).map_err(command_error)
     }
 
     /// Starts workers in jobs of a batch system as well, as long as jobs wait.
@@ -185,7 +114,7 @@ impl JobManager {
         command.args(options.map(|options| format!("--batch-options={options}")));
         command
             .arg("localhost")
-            .arg(self.address.port().to_string());
+            .arg(self.address().port().to_string());
         command.env("MUSTER_KEYS", &self.keys).stdin(Stdio::piped());
         let factory = command.spawn().map_err(SystemError)?;
         self.factory = Some(BatchWorkers(factory));
@@ -197,44 +126,9 @@ impl JobManager {
     /// # Errors
     /// One of its files cannot be read or has no name there.
     pub fn submit(&mut self, job: &Job) -> Result<Vec<InputFile>, CommandError> {
-        let (inputs, local) = self.add_inputs(job)?;
-        let destinations = destinations(&job.outputs)?;
-        let output = |name: &OutputDestination| {
-            Ok(OutputFile {
-                name: name_there(&name.name)?,
-                need: OutputNeed::Required,
-                when: ReturnWhen::Success,
-                location: OutputLocation::Master,
-            })
-        };
-        let outputs: Result<Vec<OutputFile>, CommandError> =
-            destinations.iter().map(output).collect();
-        let outputs = outputs?;
-        let words = ["/bin/sh", "-c", &job.command];
-        let argv = Argv::new(&words).map_err(|why| SystemError(io::Error::other(why)))?;
-        let body = TaskBody {
-            argv,
-            inputs: inputs.clone().into(),
-            dependencies: dependencies(job)?.into(),
-            outputs: outputs.into(),
-            ..TaskBody::default()
-        };
-        let buffers = local.iter().filter(|input| input.is_buffer);
-        let buffers = buffers.map(|input| input.file.digest).collect();
-        let pending = PendingTask {
-            number: number_of(job.number),
-            template: self.template(job),
-            body,
-            files: local
-                .into_iter()
-                .map(|input| (input.file.digest, input.path))
-                .collect(),
-            buffers,
-            destinations,
-            note: None,
-        };
-        let request = QueueRequest::Submit(Box::new(pending));
-        self.state.send_request(request)?;
+        let task = self.prepare(job)?;
+        let inputs = task.body.inputs.to_vec();
+        self.queue.send_task(task).map_err(command_error)?;
         Ok(inputs)
     }
 
@@ -243,11 +137,7 @@ impl JobManager {
     /// # Errors
     /// One of its files cannot be read or has no name there.
     pub fn hash_inputs(&self, job: &Job) -> Result<Vec<InputFile>, CommandError> {
-        let (inputs, local) = self.add_inputs(job)?;
-        let buffers = local.iter().filter(|input| input.is_buffer);
-        let mut all = self.inputs.lock().unwrap_or_else(PoisonError::into_inner);
-        all.release_buffers(buffers.map(|input| input.file.digest));
-        Ok(inputs)
+        Ok(self.queue.discard(self.prepare(job)?).inputs.to_vec())
     }
 
     /// Waits until the master has all jobs that were begun. `note` gets their ids as they come.
@@ -258,14 +148,16 @@ impl JobManager {
         &self,
         mut note: impl FnMut(Vec<(u64, TaskIdentity)>) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        let (reply, received) = sync_channel(1);
-        self.state.send_request(QueueRequest::Flush(reply))?;
+        let received = self
+            .queue
+            .send(QueueRequest::Flush)
+            .map_err(command_error)?;
         loop {
             let waited = received.recv_timeout(IDS_INTERVAL);
             if matches!(waited, Err(RecvTimeoutError::Disconnected)) {
-                return Err(self.state.failure().into());
+                return Err(self.queue.state().failure().into());
             }
-            let new = self.state.take_new_ids().into_iter();
+            let new = self.queue.state().take_new_ids().into_iter();
             note(new.map(|(number, task)| (job_of(number), task)).collect())?;
             if waited.is_ok() {
                 return Ok(());
@@ -275,12 +167,12 @@ impl JobManager {
 
     /// Begins to collect the ids of jobs.
     pub fn collect_ids(&self) {
-        self.state.take_new_ids();
+        self.queue.state().take_new_ids();
     }
 
     /// Notes that the result of a job is safe here, so the master may forget it.
     pub fn accept(&self, task: Option<TaskId>) {
-        self.state.accept_outcomes(task);
+        self.queue.state().accept_outcomes(task);
     }
 
     /// Takes over jobs that an earlier process has submitted, with their outputs.
@@ -293,17 +185,13 @@ impl JobManager {
             Ok((number_of(job), task, destinations))
         });
         let adopted = adopted.collect::<Result<Vec<_>, CommandError>>()?;
-        self.state.adopt(adopted);
+        self.queue.state().adopt(adopted);
         Ok(())
     }
 
-    fn template(&mut self, job: &Job) -> Arc<Template> {
+    fn prepare(&self, job: &Job) -> Result<PendingTask, CommandError> {
         let template = Template {
-            // Each job has its own command.
-            command: Command::Exec(Argv::new(&["/bin/true"]).unwrap_or_default()),
             environment: job.environment.to_vec(),
-            inputs: Vec::new(),
-            outputs: Vec::new(),
             resources: job.resources,
             policy: Policy {
                 retries: job.retries,
@@ -311,55 +199,87 @@ impl JobManager {
                 ..self.policy.clone()
             },
             category: job.category.clone(),
-            ..Template::default()
+            ..default_template()
         };
-        let last = self.last_template.take();
-        let shared = last.filter(|last| **last == template);
-        let shared = shared.unwrap_or_else(|| Arc::new(template));
-        self.last_template = Some(Arc::clone(&shared));
-        shared
-    }
-
-    fn add_inputs(&self, job: &Job) -> Result<(Vec<InputFile>, Vec<QueueInput>), CommandError> {
-        let mut all = self.inputs.lock().unwrap_or_else(PoisonError::into_inner);
-        let (mut files, mut local) = (Vec::new(), Vec::new());
-        for input in &job.inputs {
-            let name = name_there(&input.there)?;
-            let mut add = |name, added: QueueInput| {
-                files.push(InputFile {
-                    name,
-                    file: added.file,
-                    kind: added.kind,
-                });
-                local.push(added);
-            };
-            match &input.here {
-                JobSource::Bytes(bytes) => {
-                    let added = all.add_bytes(bytes);
-                    add(
-                        name,
-                        added.map_err(|source| FileError::new(self.scratch.path(), source))?,
-                    );
-                }
-                JobSource::Made(_) => {}
-                JobSource::Path(path) if path.is_dir() => {
-                    let found = all.add_directory(path);
-                    for (below, added) in found.map_err(|source| FileError::new(path, source))? {
-                        let full = match below.as_str() {
-                            "" => name.clone(),
-                            below => name_there(&format!("{name}/{below}"))?,
-                        };
-                        add(full, added);
-                    }
-                }
-                JobSource::Path(path) => {
-                    let added = all.add_file(path);
-                    add(name, added.map_err(|source| FileError::new(path, source))?);
-                }
-            }
+        let template = self.queue.share_template(template).map_err(command_error)?;
+        let outputs = destinations(&job.outputs)?
+            .into_iter()
+            .filter_map(|output| {
+                let required = NewOutput::required(output.name, output.path?);
+                Some(NewOutput {
+                    when: ReturnWhen::Success,
+                    ..required
+                })
+            });
+        let task = NewTask {
+            command: shell_words(job.command.clone()),
+            inputs: inputs(job)?,
+            outputs: outputs.collect(),
+            dependencies: dependencies(job)?,
+            note: None,
+        };
+        let prepared = self.queue.prepare(number_of(job.number), &template, task);
+        let mut prepared = prepared.map_err(command_error)?;
+        for output in &mut prepared.body.outputs {
+            // A job must make each of its files, also one whose name looks like a pattern.
+            output.need = OutputNeed::Required;
         }
-        Ok((files, local))
+        Ok(prepared)
     }
+}
+
+impl Drop for JobManager {
+    fn drop(&mut self) {
+        // Workers end while their master still runs.
+        drop(self.factory.take());
+        self.queue.close(StopMode::Kill);
+    }
+}
+
+fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallError> {
+    let keys = Some(keys);
+    match place {
+        ManagerPlace::At(address) => {
+            let remote = RemoteMaster {
+                keys,
+                ..RemoteMaster::default()
+            };
+            QueueHandle::connect(&address.to_string(), remote, PROGRAM)
+        }
+        ManagerPlace::Here {
+            listen,
+            project,
+            catalog,
+        } => {
+            let settings = MasterSettings {
+                host: listen.ip().to_string(),
+                ports: (listen.port(), listen.port()),
+                keys,
+                catalog: catalog.clone(),
+                ..MasterSettings::private(project)?
+            };
+            QueueHandle::open(&settings, PROGRAM)
+        }
+    }
+}
+
+/// Returns the inputs of a job that exist already.
+fn inputs(job: &Job) -> Result<Vec<NewInput>, CommandError> {
+    let mut inputs = Vec::new();
+    for input in &job.inputs {
+        let source = match &input.here {
+            JobSource::Bytes(bytes) => InputSource::Bytes(bytes.to_vec()),
+            JobSource::Path(path) => InputSource::Path(path.clone()),
+            JobSource::Made(_) => continue,
+        };
+        let name = name_there(&input.there)?.as_str().to_owned();
+        inputs.push(NewInput {
+            source,
+            name,
+            kind: None,
+        });
+    }
+    Ok(inputs)
 }
 
 /// Returns the outputs of other jobs that a job waits for.
@@ -416,10 +336,17 @@ fn name_there(name: &str) -> Result<RelPath, CommandError> {
     Ok(parsed?)
 }
 
-fn queue_error(error: muster_client::queue::QueueError) -> CommandError {
+fn command_error(error: CallError) -> CommandError {
     match error {
-        muster_client::queue::QueueError::Client(error) => error.into(),
-        muster_client::queue::QueueError::System(error) => SystemError(error).into(),
+        CallError::File(error) => error.into(),
+        CallError::System(error) => SystemError(error).into(),
+        CallError::Master(error) => error.into(),
+        CallError::Keys(error) => error.into(),
+        CallError::Unreachable(error) => error.into(),
+        CallError::Failed(error) => error.into(),
+        CallError::Invalid(_) | CallError::NotFound(_) | CallError::Forked => {
+            SystemError(io::Error::other(error)).into()
+        }
     }
 }
 
@@ -490,6 +417,7 @@ pub fn write_port(path: &Path, port: u16) -> Result<(), FileError> {
     written.map_err(|source| FileError::new(path, source))
 }
 
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The kind of program, as status pages show it.
+const PROGRAM: &str = "workflow";
 /// The time after which the thread looks whether anyone still listens.
 const WAIT: Duration = Duration::from_secs(1);

@@ -1,17 +1,22 @@
 //! Options that describe the tasks of an ensemble.
 
+#[cfg(test)]
+mod parity;
+
 use clap::Args;
 use muster_client::ensemble::{ArgumentOptions, EnsembleSpec};
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_client::task_options::values::{
+    SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_grace, parse_jobs, parse_memory,
+    parse_multiple, parse_name, parse_named_url, parse_time,
+};
+use muster_client::task_options::{TaskHosts, TaskOptions};
+use muster_proto::Span;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::diagnostic::Diagnostic;
-use muster_proto::task::{Algorithm, InPlace, Policy, Template};
-use muster_proto::{Resources, Span};
+use muster_proto::task::{Algorithm, InPlace};
 
-use crate::args::environment::{PassedVariables, select_variables};
-use crate::args::values::{
-    os_text_parser, parse_cores, parse_jobs, parse_memory, parse_name, parse_span,
-};
+use crate::args::values::{os_text_parser, parse_cores};
 
 /// Options that describe the tasks of an ensemble.
 #[derive(Args, Debug)]
@@ -86,16 +91,16 @@ pub struct TaskArgs {
     #[arg(long, value_name = "FILE", value_parser = os_text_parser(), help_heading = "Files")]
     software: Option<String>,
     /// Input file from a URL, downloaded once with curl
-    #[arg(long = "url", value_name = "NAME=URL", value_parser = parse_named_url, help_heading = "Files")]
-    urls: Vec<(String, String)>,
+    #[arg(long, value_name = "NAME=URL", value_parser = parse_named_url, help_heading = "Files")]
+    url: Vec<(String, String)>,
     /// Part of a file as input, such as data:0-1023; bytes count from 0, and both ends are included
     #[arg(
-        long = "piece",
+        long,
         value_name = "PATH:FIRST-LAST[=NAME]",
         value_parser = os_text_parser(),
         help_heading = "Files"
     )]
-    pieces: Vec<String>,
+    piece: Vec<String>,
     /// Output file or directory that the task writes; * ? [] match several, ** any directories
     #[arg(long = "output", value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     outputs: Vec<String>,
@@ -123,7 +128,7 @@ pub struct TaskArgs {
     /// this directory run them. --output only checks that a file was written.
     #[arg(
         long,
-        conflicts_with_all = ["unpack", "software", "urls", "pieces", "output_at_site"],
+        conflicts_with_all = TaskOptions::excluded_by("in_place"),
         help_heading = "Files"
     )]
     pub in_place: bool,
@@ -147,12 +152,11 @@ pub struct TaskArgs {
         value_name = "MODE",
         default_value = "fixed",
         value_parser = parse_allocation,
-        conflicts_with = "in_place",
         help_heading = "Resources"
     )]
     allocation: AllocationMode,
     /// Run time limit; a task that runs longer fails
-    #[arg(long, value_name = "TIME", value_parser = parse_span, help_heading = "Scheduling")]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
     time_limit: Option<Span>,
     /// Time that a task has to exit after SIGTERM, at its time limit or when it is cancelled, before it is killed
     /// [default: 10s]
@@ -162,14 +166,14 @@ pub struct TaskArgs {
     #[arg(short, short_alias = 'P', long, value_name = "N|P%", value_parser = parse_jobs, help_heading = "Scheduling")]
     pub jobs: Option<u32>,
     /// Least time between the starts of two tasks
-    #[arg(long, value_name = "TIME", value_parser = parse_span, help_heading = "Scheduling")]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
     delay: Option<Span>,
     /// Run only on workers with this feature, given to them by `muster worker --feature`; may be repeated. Workers on this
     /// host for this command alone take every task
     #[arg(long = "feature", value_name = "NAME", value_parser = parse_name, help_heading = "Scheduling")]
     features: Vec<String>,
     /// Keep the directories of failed tasks for this time, for `muster shell`
-    #[arg(long, value_name = "TIME", value_parser = parse_span, conflicts_with = "in_place", help_heading = "Scheduling")]
+    #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
     pub keep_failed: Option<Span>,
     /// Priority; greater numbers run first
     #[arg(
@@ -195,9 +199,9 @@ pub struct TaskArgs {
         value_name = "MULTIPLE",
         num_args = 0..=1,
         require_equals = true,
-        default_missing_value = "2",
+        default_missing_value = SPECULATE_DEFAULT,
         value_parser = parse_multiple,
-        conflicts_with_all = ["fast_abort", "in_place"],
+        conflicts_with_all = TaskOptions::excluded_by("speculate"),
         help_heading = "Scheduling"
     )]
     speculate: Option<u32>,
@@ -228,15 +232,6 @@ impl Diagnostic for NoMarker {
     }
 }
 
-/// The owner of the workers that run the tasks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TaskHosts {
-    /// Those of this command, which have its environment.
-    Own,
-    /// Those of a running federation.
-    Others,
-}
-
 impl TaskArgs {
     /// Returns how many tasks of the array may run at once.
     pub fn array_limit(&self) -> Option<u32> {
@@ -261,6 +256,7 @@ impl TaskArgs {
 
     /// Returns the ensemble that the options describe. Tasks that run in place do so in the directory of `in_place`.
     pub fn spec(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> EnsembleSpec {
+        let options = self.options();
         EnsembleSpec {
             command: self.command.clone(),
             array: self
@@ -269,19 +265,8 @@ impl TaskArgs {
                 .map(|text| split_limit(text).0.to_owned()),
             each_line: self.each_line.clone(),
             from_csv: self.from_csv.clone(),
-            inputs: self.inputs.clone(),
-            unpack: self.unpack.clone(),
-            software: self.software.clone(),
-            urls: self.urls.clone(),
-            pieces: self.pieces.clone(),
-            outputs: self.outputs.clone(),
-            output_on_success: self.output_on_success.clone(),
-            output_on_failure: self.output_on_failure.clone(),
-            output_at_site: self.output_at_site.clone(),
-            checkpoint: self.checkpoint.clone(),
-            settings: self.settings(hosts, in_place),
-            category: self.category.clone(),
-            allow_unchanged: self.allow_unchanged,
+            settings: options.template(hosts, in_place),
+            options,
             is_verbatim: false,
             may_read_stdin: true,
             argument_options: ArgumentOptions {
@@ -294,55 +279,42 @@ impl TaskArgs {
         }
     }
 
-    /// Returns the settings that all tasks share.
-    fn settings(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> Template {
-        // This command starts as many workers of its own as may run tasks, and they take every task.
-        let (running_max, features) = match hosts {
-            TaskHosts::Others => (self.jobs.or(self.array_limit()), self.features.clone()),
-            TaskHosts::Own => (None, Vec::new()),
-        };
-        Template {
-            environment: select_variables(&self.environment, self.variables_for(hosts)),
-            resources: Resources {
-                cores_milli: self.cores,
-                gpus: self.gpus,
-                memory_bytes: self.memory.unwrap_or(0),
-                disk_bytes: self.disk.unwrap_or(0),
-            },
-            policy: self.policy(),
-            grace: self.grace,
-            in_place,
-            running_max,
-            start_interval: self.delay,
-            features,
+    fn options(&self) -> TaskOptions {
+        TaskOptions {
+            input: self.inputs.clone(),
+            unpack: self.unpack.clone(),
+            software: self.software.clone(),
+            url: self.url.clone(),
+            piece: self.piece.clone(),
+            output: self.outputs.clone(),
+            output_on_success: self.output_on_success.clone(),
+            output_on_failure: self.output_on_failure.clone(),
+            output_at_site: self.output_at_site.clone(),
+            checkpoint: self.checkpoint.clone(),
+            allow_unchanged: self.allow_unchanged,
+            in_place: self.in_place,
+            // On the command line it is an option of receiving, and may have placeholders.
+            output_dir: None,
+            cores_milli: Some(self.cores),
+            memory_bytes: self.memory.unwrap_or(0),
+            disk_bytes: self.disk.unwrap_or(0),
+            gpus: self.gpus,
             allocation: self.allocation,
-            speculation: self.speculate.is_some(),
+            time_limit: self.time_limit,
+            grace: self.grace,
+            jobs: self.jobs.or(self.array_limit()),
+            delay: self.delay,
+            feature: self.features.clone(),
             keep_failed: self.keep_failed,
-            ..Template::default()
-        }
-    }
-
-    /// The variables that are passed on without being named.
-    fn variables_for(&self, hosts: TaskHosts) -> PassedVariables {
-        match hosts {
-            TaskHosts::Others if self.in_place => PassedVariables::All,
-            TaskHosts::Others if self.env_all => PassedVariables::AllButOwn,
-            TaskHosts::Own | TaskHosts::Others => PassedVariables::None,
-        }
-    }
-
-    fn policy(&self) -> Policy {
-        let preferring = match self.prefer.is_empty() {
-            true => Algorithm::FirstCome,
-            false => Algorithm::PreferredHosts,
-        };
-        Policy {
             priority: self.priority,
             retries: self.retries,
-            wall_max: self.time_limit,
-            fast_abort_percent: self.fast_abort.or(self.speculate),
-            algorithm: self.algorithm.unwrap_or(preferring),
-            preferred: self.prefer.clone(),
+            category: self.category.clone(),
+            fast_abort_percent: self.fast_abort,
+            speculate_percent: self.speculate,
+            algorithm: self.algorithm,
+            prefer: self.prefer.clone(),
+            env: self.environment.clone(),
+            env_all: self.env_all,
         }
     }
 }
@@ -371,54 +343,11 @@ fn parse_header(text: &str) -> Result<bool, String> {
     }
 }
 
-fn parse_allocation(text: &str) -> Result<AllocationMode, String> {
-    AllocationMode::named(text).ok_or_else(|| {
-        let names = AllocationMode::ALL.map(|(_, name)| name).join(", ");
-        format!("it is one of {names}")
-    })
-}
-
-fn parse_algorithm(text: &str) -> Result<Algorithm, String> {
-    let known = Algorithm::ALL.into_iter().find(|(_, name)| *name == text);
-    known.map(|(algorithm, _)| algorithm).ok_or_else(|| {
-        let names = Algorithm::ALL.map(|(_, name)| name).join(", ");
-        format!("it is one of {names}")
-    })
-}
-
-/// Parses a multiple into percent. A value below 1 would abort most attempts.
-fn parse_multiple(text: &str) -> Result<u32, String> {
-    let multiple = text.parse::<f64>().ok();
-    multiple
-        .filter(|multiple| (1.0..=1000.0).contains(multiple))
-        .map(|multiple| (multiple * 100.0).round() as u32)
-        .ok_or_else(|| "it is a number from 1 to 1000, such as 1.5".to_owned())
-}
-
-/// Parses a time that may be none.
-fn parse_grace(text: &str) -> Result<Span, String> {
-    match text {
-        "0" | "0s" => Ok(Span::ZERO),
-        _ => parse_span(text).map_err(|error| error.to_string()),
-    }
-}
-
-/// Parses `NAME=URL`. Both may contain `=`; the last one before the URL's scheme separates them.
-fn parse_named_url(text: &str) -> Result<(String, String), String> {
-    let before_scheme = text
-        .split_once("://")
-        .and_then(|(start, _)| start.rfind('='));
-    let equals = before_scheme
-        .or_else(|| text.find('='))
-        .filter(|at| *at > 0);
-    let pair = equals.map(|at| (&text[..at], &text[at + 1..]));
-    pair.map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .ok_or_else(|| "it begins with a name and =".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use clap::error::ErrorKind;
+    use muster_client::task_options::OptionValue;
 
     use super::*;
 
@@ -447,5 +376,47 @@ mod tests {
             [("A".to_owned(), "b=c".to_owned())]
         );
         assert_eq!(spec.command, ["/bin/true"]);
+    }
+
+    #[test]
+    fn the_libraries_read_each_option_as_the_command_line_does() {
+        let lines = [
+            "input=a=b unpack=c software=d url=e=file:///f piece=g:1-2 output=h output-on-success=i \
+             output-on-failure=j output-at-site=k checkpoint=l allow-unchanged cores=0.5 memory=4096 \
+             disk=2GB gpus=1 allocation=min-waste time-limit=1:30 grace=0 jobs=50% delay=1h30m \
+             feature=m keep-failed=2-12 priority=-1 retries=2 category=n speculate algorithm=time \
+             prefer=o env=P* env-all",
+            "cores=1 in-place fast-abort=1.5",
+        ];
+        for line in lines {
+            let mut options = TaskOptions::default();
+            let mut words = vec!["muster".to_owned()];
+            for option in line.split_whitespace() {
+                let (name, value) = match option.split_once('=') {
+                    Some((name, text)) => (name, OptionValue::Text(text.to_owned())),
+                    None => (option, OptionValue::Flag(true)),
+                };
+                options.set(name, &value).unwrap();
+                words.push(format!("--{option}"));
+            }
+            words.push("true".to_owned());
+            assert_eq!(Line::parse_from(words).tasks.options(), options);
+        }
+    }
+
+    #[test]
+    fn options_that_exclude_each_other_are_refused() {
+        for options in [
+            "--in-place --url=a=b",
+            "--keep-failed=1h --in-place",
+            "--speculate --fast-abort=2",
+        ] {
+            let line = format!("muster {options} true");
+            let error = Line::try_parse_from(line.split(' ')).err();
+            assert_eq!(
+                error.map(|error| error.kind()),
+                Some(ErrorKind::ArgumentConflict)
+            );
+        }
     }
 }

@@ -15,6 +15,7 @@ use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_client::result_places::ResultPlaces;
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
 use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmitOptions, submit_ensemble};
+use muster_client::task_options::{PassedVariables, TaskOptions, select_variables};
 use muster_client::{ClientError, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
@@ -24,7 +25,6 @@ use muster_report::escape::escape_control;
 use muster_report::outcome::describe_outcome;
 use tokio::sync::{mpsc, watch};
 
-use crate::args::environment::{PassedVariables, select_variables};
 use crate::args::values::{os_text_parser, parse_cores, parse_memory, parse_span};
 use crate::args::{CatalogAddressArgs, MasterAddressArgs, NoMarker, RECONNECT_TIMEOUT};
 use crate::host_capacity::HostCapacity;
@@ -116,8 +116,11 @@ impl ExecArgs {
             let mut spec = EnsembleSpec {
                 command: self.command.clone(),
                 is_verbatim: true,
-                inputs: self.inputs.clone(),
-                outputs: self.outputs.clone(),
+                options: TaskOptions {
+                    input: self.inputs.clone(),
+                    output: self.outputs.clone(),
+                    ..TaskOptions::default()
+                },
                 settings: Template {
                     resources: Resources {
                         cores_milli: self.cores,
@@ -136,7 +139,7 @@ impl ExecArgs {
                 },
                 ..EnsembleSpec::default()
             };
-            spec.inputs.extend(streams.input.clone());
+            spec.options.input.extend(streams.input.clone());
             let code = self.run_on_master(&spec, &scratch).await?;
             streams.finish().await.map_err(stdout_error)?;
             Ok(code)

@@ -13,10 +13,11 @@ import threading
 import time
 import weakref
 from collections import deque
-from typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator, Mapping, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator, Mapping, Sequence, TypeVar
 
 from . import _amounts, _files
 from ._calls import Call, Future
+from ._core import parse_time_limit
 from ._files import CallFiles
 from ._pool import ProcessPool
 
@@ -64,6 +65,8 @@ class Executor(concurrent.futures.Executor):
     :param time_limit: Seconds, or a text such as ``"5 min"``, after which a call is ended as failed.
     :param software: The environment of the workers' Python, packed by conda-pack or venv-pack, or an image of Apptainer; see
         :class:`muster.Task`.
+    :param feature: As for :class:`muster.Task`, like ``allocation``, ``delay``, ``fast_abort``, ``speculate``, ``algorithm``, ``prefer``
+        and ``env_all``. On this host such calls run in a federation. ``max_workers`` takes the place of ``jobs``.
     """
 
     def __init__(
@@ -87,6 +90,14 @@ class Executor(concurrent.futures.Executor):
         time_limit: Seconds | None = None,
         category: str = "calls",
         software: _files.PathLike | None = None,
+        feature: str | Sequence[str] = (),
+        allocation: str | None = None,
+        delay: Seconds | None = None,
+        fast_abort: float | None = None,
+        speculate: float | None = None,
+        algorithm: str | None = None,
+        prefer: str | Sequence[str] = (),
+        env_all: bool = False,
     ) -> None:
         if isinstance(queue, int):
             queue, max_workers = None, queue
@@ -104,8 +115,13 @@ class Executor(concurrent.futures.Executor):
         self._files: CallFiles | None = None
         self._of: Executor | None = None
         self._calls: Any
-        if queue is None and python is None and software is None and (cores, memory, disk, gpus) == (1, None, None, 0):
-            limit = None if time_limit is None else _amounts.seconds(time_limit, "time_limit")
+        scheduling: dict[str, Any] = {
+            "feature": feature, "allocation": allocation, "delay": delay, "fast_abort": fast_abort, "speculate": speculate,
+            "algorithm": algorithm, "prefer": prefer,
+        }  # fmt: skip
+        is_plain = (cores, memory, disk, gpus) == (1, None, None, 0) and not any(scheduling.values())
+        if queue is None and python is None and software is None and is_plain:
+            limit = None if time_limit is None else parse_time_limit(time_limit)
             retries = _amounts.whole(retries, "retries", 0, 65535)
             self._calls = ProcessPool(
                 self._max_workers, mp_context, initializer, initargs, max_tasks_per_child, variables, limit, retries
@@ -131,6 +147,8 @@ class Executor(concurrent.futures.Executor):
                 retries=retries,
                 time_limit=time_limit,
                 category=category,
+                env_all=env_all,
+                **scheduling,
             )
         # Submitted calls are completed although the executor is no longer referenced.
         self._end = weakref.finalize(self, self._calls.close, False)
@@ -175,15 +193,21 @@ class Executor(concurrent.futures.Executor):
         return future
 
     def with_files(
-        self, *, inputs: Inputs | None = None, outputs: Outputs | None = None, env: Mapping[str, str] | None = None
+        self,
+        *,
+        input: Inputs | None = None,
+        output: Outputs | None = None,
+        env: Mapping[str, str] | None = None,
+        inputs: Inputs | None = None,
+        outputs: Outputs | None = None,
     ) -> Executor:
         """The same executor for calls that have files of their own, wherever they run.
 
-        Each runs in an empty directory with ``inputs``, and leaves ``outputs`` there, which are brought here.
+        Each runs in an empty directory with ``input``, and leaves ``output`` there, which is brought here.
 
-        >>> executor.with_files(inputs=["common.prm"], outputs=["result.csv"]).submit(simulate, 3)
+        >>> executor.with_files(input=["common.prm"], output=["result.csv"]).submit(simulate, 3)
 
-        :param inputs: As for :class:`muster.Task`, like ``outputs``.
+        :param input: As for :class:`muster.Task`, like ``output`` and their other names, ``inputs`` and ``outputs``.
         :param env: Variables of the environment, for these calls alone.
         """
         same = Executor.__new__(Executor)
@@ -191,7 +215,9 @@ class Executor(concurrent.futures.Executor):
         # It lives as long as this.
         same._of = self
         variables = {str(name): str(value) for name, value in (env or {}).items()}
-        same._files = CallFiles(_files.present(inputs), _files.outputs(outputs), variables)
+        same._files = CallFiles(
+            _files.present(input) + _files.present(inputs), {**_files.outputs(output), **_files.outputs(outputs)}, variables
+        )
         return same
 
     def map(

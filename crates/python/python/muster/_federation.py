@@ -6,6 +6,7 @@ import os
 
 from . import _amounts, _binary, _places
 from ._amounts import Size
+from ._core import parse_memory
 from ._queue import Queue, _name, start_master
 
 
@@ -55,7 +56,7 @@ class Federation(Queue):
                     "sites": sites,
                     "workers": workers,
                     "cores": each,
-                    "memory_bytes": None if memory is None else _amounts.size(memory, "memory"),
+                    "memory_bytes": None if memory is None else parse_memory(memory),
                 }
             )
         except BaseException:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import urllib.parse
-from typing import TYPE_CHECKING, Iterable, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
+from typing import TYPE_CHECKING, Any, Iterable, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
 
 if TYPE_CHECKING:
     from ._task import Result
@@ -38,6 +38,9 @@ Inputs = Union[
 Source = Union[str, bytes, TaskOutput]
 #: Outputs: names, directories or patterns in the sandbox, with or without destinations.
 Outputs = Union[str, Sequence[str], Mapping[str, Optional[PathLike]]]
+
+#: A task that another waits for: its number, whether that is the master's, the option, and the name of an output.
+Awaited = Tuple[int, bool, str, str]
 
 #: A destination of outputs: the file stays at the site of its task, for later tasks.
 AT_SITE = "site:"
@@ -97,30 +100,36 @@ def present(given: Inputs | None) -> list[tuple[str | bytes, str]]:
     return pairs
 
 
-def staged(pairs: Iterable[tuple[Source, str]]) -> list[tuple[str | bytes, str, str]]:
-    """Returns inputs in the form of the core, which sends everything below a directory."""
-    return [_made(source) if isinstance(source, TaskOutput) else (source, name, "auto") for source, name in pairs]
+def made_inputs(given: TaskOutput | tuple[Maker, str] | Sequence[TaskOutput | tuple[Maker, str]]) -> list[tuple[Source, str]]:
+    """Returns the inputs that ``input_from`` names."""
+    pairs: Any = [given] if given and isinstance(given[0], Maker) else given
+    return [(TaskOutput(task, name), name) for task, name in pairs]
 
 
-def _made(output: TaskOutput) -> tuple[str, str, str]:
-    """Returns an output of a task that may still run in the form of the core."""
-    result = output.task.result
-    if result is not None and output.name in result.staying:
-        return result.staying[output.name], output.name, "auto"
-    if result is not None and output.name in result.outputs:
-        return os.path.abspath(result.outputs[output.name]), output.name, "auto"
-    return _number(output.task), output.name, "output"
+def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[tuple[str | bytes, str, str]]:
+    """Returns inputs in the form of the core. Outputs of tasks that are not here yet are added to ``awaited`` instead."""
+    files: list[tuple[str | bytes, str, str]] = []
+    for source, name in pairs:
+        if not isinstance(source, TaskOutput):
+            files.append((source, name, "auto"))
+            continue
+        result = source.task.result
+        if result is not None and name in result.staying:
+            files.append((result.staying[name], name, "auto"))
+        elif result is not None and name in result.outputs:
+            files.append((os.path.abspath(result.outputs[name]), name, "auto"))
+        else:
+            awaited.append(dependency(source.task, "input_from", name))
+    return files
 
 
-def _number(task: Maker) -> str:
+def dependency(task: Maker, option: str, name: str = "") -> Awaited:
+    """Returns a task that ``option`` names in the form of the core."""
     if task.id is None:
         raise ValueError(f"{task!r} has not been submitted, so no other task can wait for it")
-    return f"task:{task.id}" if task.result is None else f"id:{task.result.task_number}"
-
-
-def waits(tasks: Iterable[Maker]) -> list[tuple[str, str, str]]:
-    """Returns tasks that must succeed before in the form of the core."""
-    return [(_number(task), f".after-{place}", "succeeded") for place, task in enumerate(tasks)]
+    if task.result is None or task.result.task_number == 0:
+        return task.id, False, option, name
+    return task.result.task_number, True, option, name
 
 
 def software(path: PathLike) -> tuple[str, str, str]:
@@ -139,14 +148,14 @@ def outputs(given: Outputs | None) -> dict[str, str | None]:
     return {os.fspath(name): None for name in given}
 
 
-def landings(given: Mapping[str, str | None], base: str, when: str = "always") -> list[tuple[str, str | None, bool, str]]:
+def landings(given: Mapping[str, str | None], base: str) -> list[tuple[str, str | None, bool, str]]:
     """Returns outputs in the form of the core: name, destination, whether it is required, and when it is returned."""
     places: list[tuple[str, str | None, bool, str]] = []
     for name, path in given.items():
         if path == AT_SITE:
             places.append((name, None, True, "site"))
             continue
-        places.append((name, os.path.join(base, name if path is None else path), True, when))
+        places.append((name, os.path.join(base, name if path is None else path), True, "always"))
     return places
 
 

@@ -19,7 +19,7 @@ from ._core import MusterError
 from ._task import Result, Task
 
 if TYPE_CHECKING:
-    from ._core import Core, Outcome, Template, Written
+    from ._core import Core, Options, Outcome, Written
 
 #: A callback that receives the outcome of a call, or the reason why there is none. It must not block.
 Told = Callable[[Union["Outcome", MusterError]], None]
@@ -61,11 +61,11 @@ class Mailbox:
     def post(
         self,
         owner: Task | Told,
-        template: Template,
-        body: tuple[Sequence[str], list[Any], list[Any]],
+        options: Options,
+        body: tuple[Sequence[str], list[Any], list[Any], list[Any]],
         reader: Reader | None = None,
     ) -> int:
-        """Submits a task or call with its arguments, inputs and outputs. Returns its number."""
+        """Submits a task or call with its arguments, inputs, outputs and dependencies. Returns its number."""
         number = self._core.reserve()
         # Before its outcome can arrive.
         if isinstance(owner, Task):
@@ -79,7 +79,7 @@ class Mailbox:
             if reader is not None:
                 self._readers[number] = reader
         try:
-            self._core.submit(number, template, (*body, note))
+            self._core.submit(number, options, (*body, note))
         except BaseException:
             # A signal may have arrived after it was submitted.
             if not self._core.holds(number):

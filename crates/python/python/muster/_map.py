@@ -4,21 +4,29 @@ from __future__ import annotations
 
 import inspect
 import itertools
+import math
 import os
 import re
 import warnings
 from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, Sequence
 
-from . import _files
+from . import _files, _options
 from ._core import Pattern, find_matches, goes_along
 from ._progress import track
-from ._task import Result, Task, TaskFailed, meant
+from ._task import Result, Task, TaskFailed, meant, task_list
 
 if TYPE_CHECKING:
     from ._queue import Queue
 
-#: Arguments of ``map`` that are fields of every task; all others are parameters.
-_FIELDS = frozenset(inspect.signature(Task.__init__).parameters) - {"self", "command"}
+#: Keywords of ``map`` that are never parameters.
+_RESERVED = frozenset(
+    "inputs outputs env cores memory disk gpus category priority tag retries time_limit prefer algorithm fast_abort in_place "
+    "allow_unchanged grace software checkpoint after cases link output_dir".split()
+)
+#: Keywords that are options unless they are used as parameters. Released programs may have parameters of these names.
+_SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each"}) - {"self", "command"} - _RESERVED
+#: Those of them that take one value. With a list they are parameters.
+_SINGLE = _SHARED & set(_options.NAMES) - set(_options.REPEATED)
 
 #: The directory of outputs whose names are the same for all tasks.
 _OUTPUT_DIR = "muster-run/{#}"
@@ -28,7 +36,7 @@ class Ensemble:
     """The tasks of one ``map``: iterate over it for results as they come, or take :meth:`results` in order.
 
     >>> with muster.Federation.local() as federation:
-    ...     for result in federation.map("sha256sum {file} > sum", file=glob("*.dat"), outputs=["sum"]):
+    ...     for result in federation.map("sha256sum {file} > sum", file=glob("*.dat"), output="sum"):
     ...         print(result.tag["file"], result.outputs["sum"])
 
     :param queue: Where the tasks run.
@@ -37,35 +45,54 @@ class Ensemble:
         ``{name/.}`` for its base name without extension, ``{}`` for all values and ``{#}`` for the number of the task, from
         1 on: the placeholders of the command line. Other braces stay as they are. In a text, each value stays one word.
     :param fields: Parameters, each a list of values or a single one, and the fields of :class:`muster.Task`, in which
-        ``inputs``, ``outputs``, ``env``, ``prefer``, ``category`` and ``tag`` may hold placeholders as well. There is a
+        texts may hold placeholders as well. There is a
         task for each combination of values, also of parameters that the command does not name, such as ``run=[1, 2, 3]``; with ``link=True`` for the first values of all, the second ones and so on.
         ``cases`` is a list of mappings (or a data frame) to be used instead. A value that is the path of a file goes
         along as an input. Outputs go below ``output_dir``: by default where their names say if they hold a
-        placeholder, else below ``muster-run/{#}``.
+        placeholder, else below ``muster-run/{#}``. With ``after_each``, each task waits for the task with the same place in
+        another ensemble or list.
+
+    A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
+    ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``allocation``, ``jobs``, ``delay``, ``feature``,
+    ``keep_failed``, ``speculate``, ``env_all``, ``after_each``, ``after_end``, ``after_failure`` and ``input_from``. Such a keyword
+    is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
+    write ``{name}`` in a command that has these options.
     """
 
     def __init__(self, queue: Queue, command: str | Sequence[str], fields: Mapping[str, Any]) -> None:
-        given = dict(fields)
-        link = bool(given.pop("link", False))
-        cases = given.pop("cases", None)
-        output_dir = given.pop("output_dir", None)
-        common = {name: given.pop(name) for name in list(given) if name in _FIELDS}
+        self._plan(command, fields)
+        self._submit(queue)
+
+    def _plan(self, command: str | Sequence[str], fields: Mapping[str, Any]) -> None:
+        """Creates the tasks."""
+        given, common = _split_keywords(command, fields)
+        link = bool(common.pop("link", False))
+        cases = common.pop("cases", None)
+        output_dir = common.pop("output_dir", None)
+        output_dir = None if output_dir is None else os.fspath(output_dir)
+        after_each = common.pop("after_each", None)
+        common["outputs"] = {**_files.outputs(common.pop("output", None)), **_files.outputs(common.get("outputs"))}
         rows = _rows(given, cases, link)
         names = [str(name) for name in rows[0]] if rows else []
         pattern = Pattern(_text(command), names)
         _check_names(command, names, common, output_dir)
-        self._queue = queue
         #: The tasks, in the order of the parameters.
         self.tasks: list[Task] = [
             _task(pattern, _Row(pattern, number, row), common, output_dir, len(rows)) for number, row in enumerate(rows, 1)
         ]
+        if after_each is not None:
+            _wait_for_each(self.tasks, task_list(after_each))
+        _check_shared_limits(self.tasks)
         self._directory = os.getcwd()
         #: The patterns of outputs that are not checked yet, each with its filled text for every task.
         self._patterns = {
             name: [_Row(pattern, number, row).fill(name) for number, row in enumerate(rows, 1)]
-            for name in _files.outputs(common.get("outputs"))
+            for name in common["outputs"]
             if _files.is_pattern(name)
         }
+
+    def _submit(self, queue: Queue) -> None:
+        self._queue = queue
         for task in self.tasks:
             queue.submit(task)
 
@@ -131,8 +158,13 @@ def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = N
     """
     from ._federation import Federation
 
-    with Federation.local(sites=sites, workers=workers) as federation:
-        ensemble: Ensemble = federation.map(command, **fields)
+    ensemble = Ensemble.__new__(Ensemble)
+    ensemble._plan(command, fields)
+    # Each worker is large enough for any task.
+    cores = math.ceil(max((task._options().cores for task in ensemble.tasks), default=1))
+    default = (os.cpu_count() or 1) // workers if workers else 1
+    with Federation.local(sites=sites, workers=workers, cores=cores if cores > max(default, 1) else None) as federation:
+        ensemble._submit(federation)
         return ensemble.results()
 
 
@@ -166,6 +198,53 @@ def _known(task: Task) -> Result:
     return task.result
 
 
+def _split_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Returns the parameters and the options among the keywords of ``map``."""
+    names = [name for name in fields if name not in _RESERVED]
+    undecided = [name for name in names if name in _SHARED]
+    options = {name: value for name, value in fields.items() if name in _RESERVED}
+    if undecided and fields.get("cases") is None:
+        undecided = [name for name in undecided if name not in _SINGLE or not _is_list(fields[name])]
+        # The texts of these keywords count only if they turn out to be options, so they come second.
+        for with_undecided in (False, True):
+            values = [value for name, value in options.items() if name != "cases"]
+            texts = list(_texts([values, [fields[name] for name in undecided if with_undecided]]))
+            undecided = [name for name in undecided if not _is_used(name, names, command, texts)]
+    options.update((name, fields[name]) for name in undecided)
+    return {name: fields[name] for name in names if name not in options}, options
+
+
+def _is_used(name: str, names: list[str], command: str | Sequence[str], texts: list[str]) -> bool:
+    """Whether the command or one of the texts would be filled differently without the parameter ``name``."""
+
+    def fill(present: list[str]) -> list[Any]:
+        pattern = Pattern(_text(command), present)
+        values = [f"{each}/{each}.{each}" for each in present]
+        return [pattern.fill(1, values), *(pattern.fill_text(text, 1, values) for text in texts)]
+
+    filled = fill(names)
+    try:
+        return filled != fill([each for each in names if each != name])
+    except ValueError:
+        # Its placeholder now looks like another name that is misspelt.
+        return True
+
+
+def _wait_for_each(tasks: list[Task], earlier: list[Task]) -> None:
+    if len(earlier) != len(tasks):
+        raise ValueError(f"after_each has {len(earlier)} tasks, and this ensemble has {len(tasks)}")
+    for task, awaited in zip(tasks, earlier):
+        task.after.append(awaited)
+
+
+def _check_shared_limits(tasks: list[Task]) -> None:
+    """Refuses ``jobs`` and ``delay`` for tasks that the master would not count together."""
+    if tasks and (tasks[0].jobs is not None or tasks[0].delay is not None):
+        first = tasks[0]._options()
+        if not all(first.has_template_of(task._options()) for task in tasks):
+            raise ValueError("jobs and delay need tasks with one category and equal options: only commands and files may have placeholders")
+
+
 def _rows(parameters: Mapping[str, Any], cases: Any, link: bool) -> list[dict[str, Any]]:
     if cases is not None:
         if parameters:
@@ -187,9 +266,11 @@ def _rows(parameters: Mapping[str, Any], cases: Any, link: bool) -> list[dict[st
 
 
 def _values(value: Any) -> list[Any]:
-    if isinstance(value, (str, bytes, os.PathLike)) or not isinstance(value, Iterable):
-        return [value]
-    return list(value)
+    return list(value) if _is_list(value) else [value]
+
+
+def _is_list(value: Any) -> bool:
+    return isinstance(value, Iterable) and not isinstance(value, (str, bytes, os.PathLike))
 
 
 def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -> None:
@@ -198,11 +279,16 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
     has_all = any(re.search(r"\{[-+./\d]*\}", text) for text in texts)
     unnamed = [name for name in names if not any(re.search(r"\{" + re.escape(name) + r"[+./]*\}", text) for text in texts)]
     for name in () if has_all else unnamed:
-        field = meant(name, _FIELDS | {"cases", "link", "output_dir"})
+        if name in _SHARED:
+            continue
+        field = meant(name, _RESERVED)
         if field is not None:
             raise TypeError(
                 f"map() got an unexpected keyword argument {name!r}: did you mean {field!r}? A parameter stands in the command as {{{name}}}"
             )
+        field = meant(name, _SHARED)
+        if field is not None:
+            warnings.warn(f"{name!r} is a parameter that no placeholder uses: did you mean the option {field!r}?", stacklevel=5)
     if unnamed == names and not has_all and any(re.search(r"\{[A-Za-z_]\w*[+./]*\}", text) for text in _texts(command)):
         for name in names:
             raise TypeError(f"{name!r} is neither a field of a task nor a parameter that the command names")
@@ -241,6 +327,8 @@ class _Row:
             return self._pattern.fill_text(value, self.number, self._words) if "{" in value else value
         if isinstance(value, Mapping):
             return {self.fill(key): self.fill(item) for key, item in value.items()}
+        if isinstance(value, _files.TaskOutput):
+            return value._replace(name=self.fill(value.name))
         if isinstance(value, (list, tuple)):
             return type(value)(self.fill(item) for item in value)
         return value
@@ -248,7 +336,7 @@ class _Row:
 
 def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: str | None, count: int) -> Task:
     fields = {name: row.fill(value) for name, value in common.items()}
-    inputs = _files.inputs(fields.pop("inputs", None))
+    inputs = _files.inputs(fields.pop("input", None)) + _files.inputs(fields.pop("inputs", None))
     known = {name for _, name in inputs}
     words = []
     for value in row.values.values():
@@ -256,11 +344,13 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
         if _is_file(value) and words[-1] not in known:
             known.add(words[-1])
             inputs.append((os.fspath(value), words[-1]))
-    outputs = _files.outputs(fields.pop("outputs", None))
-    holes = _holes(pattern, common.get("outputs"))
+    outputs = _files.outputs(fields.pop("outputs"))
+    returned = [path or name for name, path in common["outputs"].items()] + list(_options.repeated(common.get("output_on_success")))
+    places = returned or [*_options.repeated(common.get("output_on_failure")), *_options.repeated(common.get("checkpoint"))]
+    holes = all(pattern.fills(os.fspath(place)) for place in places)
     if output_dir is None:
         output_dir = _OUTPUT_DIR if count > 1 and not holes else "."
-    elif count > 1 and outputs and not holes and not pattern.fills(output_dir):
+    elif count > 1 and returned and not holes and not pattern.fills(output_dir):
         raise ValueError(
             "every task would bring back the same files and only the last would be left; "
             "put a placeholder into outputs or output_dir, such as {#}"
@@ -268,8 +358,10 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
     base = row.fill(output_dir).replace("{#}", str(row.number))
     fields.setdefault("tag", row.values)
     command = pattern.fill(row.number, words)
-    task = Task(command, outputs={name: path or os.path.join(base, name) for name, path in outputs.items()}, **fields)
-    task.inputs = inputs
+    # A path that is given for an output does not begin at output_dir.
+    outputs = {name: os.path.join(os.getcwd(), path) if path and path != _files.AT_SITE else path or None for name, path in outputs.items()}
+    task = Task(command, output=outputs, output_dir=base if places else None, **fields)
+    task.inputs += inputs
     return task
 
 
@@ -286,16 +378,6 @@ def _is_file(value: Any) -> bool:
     if goes is False:
         warnings.warn(f"{value} is too large to go along by itself: name it in inputs, or use in_place=True", stacklevel=2)
     return bool(goes)
-
-
-def _holes(pattern: Pattern, outputs: Any) -> bool:
-    if outputs is None:
-        return False
-    if isinstance(outputs, Mapping):
-        names: list[Any] = [value if value is not None else name for name, value in outputs.items()]
-    else:
-        names = [outputs] if isinstance(outputs, (str, os.PathLike)) else list(outputs)
-    return all(pattern.fills(os.fspath(name)) for name in names)
 
 
 __all__ = ["Ensemble", "TaskFailed", "map", "to_pandas"]

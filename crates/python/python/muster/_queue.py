@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import json
-import os
 import time
 import weakref
 from typing import (
@@ -20,7 +19,7 @@ from typing import (
 )
 
 from . import _files, _places
-from ._core import Core, MusterError, find_project
+from ._core import Core, MusterError
 from ._mailbox import Mailbox
 from ._stats import Stats
 from ._task import Result, Task
@@ -101,14 +100,11 @@ class Queue:
             raise TypeError("fields belong to the Task that is given")
         if task.id is not None and task.result is None:
             raise ValueError(f"{task!r} has been submitted and has not come back")
-        # In place they are there already.
-        inputs = _files.staged(task.inputs) if task.inputs and not task.in_place else []
-        if task.software is not None:
-            inputs = [*inputs, _files.software(task.software)]
-        made = [source.task for source, _ in task.inputs if isinstance(source, _files.TaskOutput)]
-        inputs = [*inputs, *_files.waits([*task.after, *(made if task.in_place else [])])]
-        outputs = task._landings(os.getcwd()) if task.outputs or task.checkpoint else []
-        self._mailbox.post(task, task._template(), (task.words, inputs, outputs))
+        awaited = [_files.dependency(other, option) for option in ("after", "after_end", "after_failure") for other in getattr(task, option)]
+        # In place the files are there already.
+        sources = [pair for pair in task.inputs if isinstance(pair[0], _files.TaskOutput)] if task.in_place else task.inputs
+        inputs = _files.staged(sources, awaited)
+        self._mailbox.post(task, task._options(), (task.words, inputs, _files.landings(task.outputs, ""), awaited))
         return task
 
     def submit_all(self, tasks: Iterable[Task]) -> list[Task]:
@@ -355,23 +351,10 @@ def connect(
     :raises ConnectionError: if the master cannot be reached or refuses the connection.
     """
     keys = str(keys or _places.keys())
-    address = project if ":" in project else _find(_name(project), keys, _places.catalog(catalog))
     queue = Queue.__new__(Queue)
-    core = Core.connect(address, keys, str(_places.queues()), patience)
+    core = Core.connect(project, keys, _places.catalog(catalog), patience)
     queue._begin(core, False)
     return queue
-
-
-def _find(project: str, keys: str, catalog: list[str]) -> str:
-    """The address of a project's master."""
-    address = find_project(project, catalog, keys)
-    if address is None:
-        told = "the catalog knows no such project, and " if catalog else ""
-        raise ConnectionError(
-            f"{told}no master of project {project} runs under your name on this host: "
-            f"start one with muster master --project {project}, or give HOST:PORT"
-        )
-    return address
 
 
 def _name(project: str) -> str:

@@ -21,16 +21,16 @@ from typing import TYPE_CHECKING, Any, Callable, Mapping, Sequence
 
 import cloudpickle
 
-from . import _binary, _files, _runner, _starters
+from . import _binary, _files, _options, _runner, _starters
 from ._calls import Call, WorkerCrashed, WrongPython, error_of
 from ._core import MusterError, Outcome
 from ._files import CallFiles
 from ._printed_text import PrintedText
 from ._program import Definition, Definitions
-from ._task import environment, sentence, template
+from ._task import environment, sentence
 
 if TYPE_CHECKING:
-    from ._core import Template, Written
+    from ._core import Written
     from ._queue import Queue
 
 #: The greatest length of a pickle that is sent as an argument; longer ones are files, which a site gets once.
@@ -194,16 +194,9 @@ class QueueCalls:
             variables = {**environment(), "MUSTER_BIN": _binary.find(), **variables}
         variables["MUSTER_EXECUTOR"] = uuid.uuid4().hex
         self._call_context = CallContext(is_here)
-        self._template: Template = template(
-            server=runner(self._interpreter),
-            env=variables,
-            prefer=(),
-            algorithm=None,
-            fast_abort=None,
-            **fields,
-        )
+        self._options = _options.for_server(runner(self._interpreter), variables, fields)
         self._own = queue is None
-        self._queue: Queue = _federation(limit, fields["cores"]) if queue is None else queue
+        self._queue: Queue = _federation(limit, self._options.cores) if queue is None else queue
         self._limit = None if queue is None else limit
         self._initializer = None if initializer is None else functools.partial(initializer, *initargs)
         self._lock = threading.RLock()
@@ -233,7 +226,7 @@ class QueueCalls:
         """
         inputs: list[Any] = []
         if files is not None:
-            inputs = _files.staged(files.inputs)
+            inputs = _files.staged(files.inputs, [])
             call.outputs = _files.landings(files.outputs, os.getcwd())
         call_context = self._call_context.word(files)
         words, more = self._packer.words(function, args, kwargs, call_context, call.is_many, self._initializer)
@@ -322,8 +315,8 @@ class QueueCalls:
         reader: Callable[[Written], None] | None = None,
     ) -> int:
         place = f"{self._place.name}/{next(self._numbers)}"
-        body = (words, [*files, *self._software], [(ANSWER, place, False, "always"), *outputs])
-        return self._queue._mailbox.post(told, self._template, body, reader)
+        files, outputs = [*files, *self._software], [(ANSWER, place, False, "always"), *outputs]
+        return self._queue._mailbox.post(told, self._options, (words, files, outputs, []), reader)
 
     def _send(self, call: Call) -> None:
         with self._lock:

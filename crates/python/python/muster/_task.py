@@ -5,38 +5,38 @@ from __future__ import annotations
 import difflib
 import functools
 import inspect
+import operator
 import os
 import re
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Callable, Iterable, Mapping, Sequence, TypeVar
 
-from . import _amounts, _files
-from ._core import Template
+from . import _files, _options
+from ._core import describe_failure
 
 if TYPE_CHECKING:
     from ._amounts import Seconds, Size
-    from ._core import Outcome
-    from ._files import Inputs, Outputs
+    from ._core import Options, Outcome
+    from ._files import Inputs, Outputs, PathLike, TaskOutput
+    from ._map import Ensemble
+    from ._options import Names, Sources
 
 Call = TypeVar("Call", bound=Callable[..., None])
-
-#: The algorithms that choose a worker.
-ALGORITHMS = ("fcfs", "files", "time", "hosts", "random", "worst")
 
 #: A command that a shell would run as it is: an absolute program and words without meaning to the shell.
 _PLAIN = re.compile(r"/[\w./+-]+(?: +[\w./:=,+@%-]+)*")
 
-_templates: dict[tuple[Any, ...], Template] = {}
+_option_values = operator.attrgetter(*_options.NAMES)
 
 
 #: Other words for fields, for suggestions.
 _MEANT = {
-    "output": "outputs", "outfile": "outputs", "outfiles": "outputs", "input": "inputs", "infile": "inputs", "files": "inputs",
+    "outfile": "outputs", "outfiles": "outputs", "infile": "inputs", "files": "inputs",
     "timeout": "time_limit", "time": "time_limit", "walltime": "time_limit", "wall_time": "time_limit", "max_time": "time_limit",
     "environment": "env", "environ": "env", "core": "cores", "cpu": "cores", "cpus": "cores", "ncores": "cores", "threads": "cores",
     "mem": "memory", "ram": "memory", "gpu": "gpus", "retry": "retries", "max_retries": "retries", "hosts": "prefer", "host": "prefer",
-    "conda": "software", "image": "software",
+    "conda": "software", "image": "software", "features": "feature", "urls": "url",
     "outdir": "output_dir", "out_dir": "output_dir", "output_directory": "output_dir",
 }  # fmt: skip
 
@@ -67,32 +67,56 @@ def _known_fields(init: Call) -> Call:
 class Task(_files.Maker):
     """One run of an external program.
 
+    The options are those of ``muster submit``, with underscores for dashes. A size is a number of bytes or a text such as
+    ``"4G"``; a time is a number of seconds or a text such as ``"1h30m"``. Texts mean what they mean on the command line, so
+    ``"4096"`` is 4 GiB of memory. An option that may be repeated there takes one value or a list.
+
     :param command: A list of words, which is executed as it is, or a text for ``/bin/sh -c``.
-    :param inputs: Files and directories that go along, also tasks and their outputs (:meth:`output`): paths (a relative one keeps its name, an absolute one is known
+    :param input: Files and directories that go along, also tasks and their outputs (:meth:`output`): paths (a relative one keeps its name, an absolute one is known
         by its base name), pairs ``(path, name)``, or a mapping of names to paths or bytes. In place of a path a URL will do;
         it is fetched once, by ``curl``.
-    :param outputs: Files, directories or patterns that come back: names, which are placed under the same name below the
-        working directory, or a mapping of names to paths. :data:`AT_SITE` in place of a path leaves the file at the site
-        that made it; :attr:`Result.staying` has the input for later tasks, which preferably run there.
-    :param env: Variables of the task's environment, beyond what each worker gives.
-    :param cores: What the task occupies; also ``memory``, ``disk`` (bytes or texts such as ``"2 GB"``) and ``gpus``.
-    :param category: Tasks of one category are alike and share run-time statistics; else it is the program's name.
-    :param priority: Greater goes first.
-    :param tag: Anything that helps you to recognise the task.
-    :param retries: How often a failed attempt is followed by another. Losing a worker is never charged.
-    :param time_limit: Seconds, or a text such as ``"90 min"``, after which a running attempt is ended as failed.
-    :param prefer: Hosts or sites to run at, best first.
-    :param algorithm: How a worker is chosen: ``fcfs``, ``files``, ``time``, ``hosts``, ``random`` or ``worst``.
-    :param fast_abort: Give up an attempt that runs longer than this multiple of its category's mean; try elsewhere.
-    :param in_place: Run in the current directory instead of a sandbox, with the whole environment of this process. Workers that
-        do not see the directory run no such task. Inputs are there already, and ``outputs`` only checks that they were written.
-    :param allow_unchanged: Accept outputs that were there before and were not written.
+    :param unpack: Archives, tar or tar.gz, that are unpacked in the sandbox: paths, or a mapping of directories to paths.
     :param software: What the program runs in: an environment packed by conda-pack or venv-pack, or an image of Apptainer. Each worker
         unpacks it once.
+    :param url: A mapping of names to URLs, each fetched once by ``curl``.
+    :param piece: Parts of files, such as ``"data:0-1023"``, or a mapping of names to such texts. Both ends are included.
+    :param output: Files, directories or patterns that come back: names, which are placed under the same name below the
+        working directory, or a mapping of names to paths. :data:`AT_SITE` in place of a path is ``output_at_site``.
+    :param output_on_success: Names of outputs that come back only if the task succeeds.
+    :param output_on_failure: Names of outputs that come back only if it fails, such as a log.
+    :param output_at_site: Names of outputs that stay at the site that made them. :attr:`Result.staying` has the input for later
+        tasks, which preferably run there.
+    :param output_dir: The directory below which the relative paths of outputs begin.
     :param checkpoint: Names or patterns of files by which the program goes on after an interruption. They are saved when its worker
         leaves and tells it to exit, and when it ends with code 85. The next attempt finds them, with the other outputs.
+    :param allow_unchanged: Accept outputs that were there before and were not written.
+    :param in_place: Run in the current directory instead of a sandbox, with the whole environment of this process. Workers that
+        do not see the directory run no such task. Inputs are there already, and ``output`` only checks that they were written.
+    :param cores: What the task occupies; also ``memory``, ``disk`` and ``gpus``.
+    :param allocation: ``fixed``, or resources by what its category has used: ``max``, ``min-waste`` or ``max-throughput``.
+    :param time_limit: The time after which a running attempt is ended as failed.
+    :param grace: The time that the program has to save and exit after SIGTERM; 10 seconds by default.
+    :param jobs: How many tasks run at once, among those of the queue with the same category and options. Their commands and
+        files may differ.
+    :param delay: The least time between the starts of two tasks, counted as for ``jobs``.
+    :param feature: Features that its worker must have. The workers of a local federation take every task.
+    :param keep_failed: The time for which the sandbox of a failed task is kept, for ``muster shell``.
+    :param priority: Greater goes first.
+    :param retries: How often a failed attempt is followed by another. Losing a worker is never charged.
+    :param category: Tasks of one category are alike and share run-time statistics; else it is the program's name.
+    :param fast_abort: Give up an attempt that runs longer than this multiple of its category's mean; try elsewhere.
+    :param speculate: Start a second attempt elsewhere after this multiple of the mean; ``True`` is 2. The first result counts.
+    :param algorithm: How a worker is chosen: ``fcfs``, ``files``, ``time``, ``hosts``, ``random`` or ``worst``.
+    :param prefer: Hosts or sites to run at, best first.
+    :param env: Variables of the task's environment, beyond what each worker gives: a mapping, or names and patterns such as
+        ``"PYTHON*"`` of variables of this process.
+    :param env_all: Pass on all variables of this process.
     :param after: Tasks that must have succeeded before. If one fails, this one fails as well, with the status ``dependency``.
-    :param grace: Seconds that the program has to save and exit after SIGTERM, 10 if nothing is said.
+    :param after_end: Tasks that must have ended before, in any way.
+    :param after_failure: Tasks that must have failed before.
+    :param input_from: Outputs of other tasks, as pairs ``(task, name)`` or from :meth:`output`. This task waits for them.
+    :param tag: Anything that helps you to recognise the task.
+    :param inputs: Another name of ``input``, as ``outputs`` is of ``output``.
     """
 
     @_known_fields
@@ -100,56 +124,91 @@ class Task(_files.Maker):
         self,
         command: str | Sequence[str],
         *,
-        inputs: Inputs | None = None,
-        outputs: Outputs | None = None,
-        env: Mapping[str, str] | None = None,
-        cores: float = 1,
+        input: Inputs | None = None,
+        unpack: Sources = (),
+        software: PathLike | None = None,
+        url: Sources = (),
+        piece: Sources = (),
+        output: Outputs | None = None,
+        output_on_success: Names = (),
+        output_on_failure: Names = (),
+        output_at_site: Names = (),
+        output_dir: PathLike | None = None,
+        checkpoint: Names = (),
+        allow_unchanged: bool = False,
+        in_place: bool = False,
+        cores: float | str = 1,
         memory: Size | None = None,
         disk: Size | None = None,
         gpus: int = 0,
-        category: str | None = None,
-        priority: int = 0,
-        tag: Any = None,
-        retries: int = 0,
+        allocation: str | None = None,
         time_limit: Seconds | None = None,
-        prefer: str | Sequence[str] = (),
-        algorithm: str | None = None,
-        fast_abort: float | None = None,
-        in_place: bool = False,
-        allow_unchanged: bool = False,
         grace: Seconds | None = None,
-        software: _files.PathLike | None = None,
-        checkpoint: str | Sequence[str] = (),
-        after: Task | Iterable[Task] = (),
+        jobs: int | str | None = None,
+        delay: Seconds | None = None,
+        feature: str | Sequence[str] = (),
+        keep_failed: Seconds | None = None,
+        priority: int = 0,
+        retries: int = 0,
+        category: str | None = None,
+        fast_abort: float | None = None,
+        speculate: float | None = None,
+        algorithm: str | None = None,
+        prefer: str | Sequence[str] = (),
+        env: Mapping[str, str] | str | Sequence[str] | None = None,
+        env_all: bool = False,
+        after: Task | Iterable[Task] | Ensemble = (),
+        after_end: Task | Iterable[Task] | Ensemble = (),
+        after_failure: Task | Iterable[Task] | Ensemble = (),
+        input_from: TaskOutput | tuple[Task, str] | Sequence[TaskOutput | tuple[Task, str]] = (),
+        tag: Any = None,
+        inputs: Inputs | None = None,
+        outputs: Outputs | None = None,
     ) -> None:
         self.command = command
         self.words = _words(command)
-        self.inputs = _files.inputs(inputs)
-        self.outputs = _files.outputs(outputs)
-        self.env = {str(name): str(value) for name, value in (env or {}).items()}
+        self.inputs = _files.inputs(input) + _files.inputs(inputs) + _files.made_inputs(input_from)
+        self.unpack = _options.repeated(unpack)
+        self.software = software
+        self.url = _options.repeated(url)
+        self.piece = _options.repeated(piece)
+        self.outputs = {**_files.outputs(output), **_files.outputs(outputs)}
+        self.output_on_success = _options.repeated(output_on_success)
+        self.output_on_failure = _options.repeated(output_on_failure)
+        self.output_at_site = _options.repeated(output_at_site)
+        self.output_dir = output_dir
+        self.checkpoint = _options.repeated(checkpoint)
+        self.allow_unchanged = allow_unchanged
+        self.in_place = in_place
         self.cores = cores
         self.memory = memory
         self.disk = disk
         self.gpus = gpus
-        self.category = category
-        self.priority = priority
-        self.tag = tag
-        self.retries = retries
+        self.allocation = allocation
         self.time_limit = time_limit
-        self.prefer = (prefer,) if isinstance(prefer, str) else tuple(prefer)
-        self.algorithm = algorithm
-        self.fast_abort = fast_abort
-        self.in_place = in_place
-        self.allow_unchanged = allow_unchanged
         self.grace = grace
-        self.software = software
-        self.checkpoint = (checkpoint,) if isinstance(checkpoint, str) else tuple(checkpoint)
-        self.after = [after] if isinstance(after, Task) else list(after)
+        self.jobs = jobs
+        self.delay = delay
+        self.feature = _options.repeated(feature)
+        self.keep_failed = keep_failed
+        self.priority = priority
+        self.retries = retries
+        self.category = category
+        self.fast_abort = fast_abort
+        self.speculate = speculate
+        self.algorithm = algorithm
+        self.prefer = _options.repeated(prefer)
+        self.env = _options.variables(env)
+        self.env_all = env_all
+        self.after = task_list(after)
+        self.after_end = task_list(after_end)
+        self.after_failure = task_list(after_failure)
+        self.tag = tag
         #: The task's number at its queue, once it is submitted.
         self.id: int | None = None
         #: The result, when the task has ended.
         self.result: Result | None = None
-        self._template()
+        self._options()
 
     def __repr__(self) -> str:
         state = "new" if self.id is None else f"{self.id}{'' if self.result is None else ' ' + self.result.status}"
@@ -159,34 +218,18 @@ class Task(_files.Maker):
         """An output of this task as an input of another, which then waits for this one and gets the file under the same name."""
         return _files.TaskOutput(self, name)
 
-    def _template(self) -> Template:
-        category = self.category
-        if category is None:
-            program = self.words[0] if len(self.words) == 1 else _program(self.command)
-            category = _category_of(program)
-        return template(
-            env={**environment(), **self.env} if self.in_place else self.env,
-            place=os.getcwd() if self.in_place else None,
-            grace=self.grace,
-            cores=self.cores,
-            memory=self.memory,
-            disk=self.disk,
-            gpus=self.gpus,
-            category=category,
-            priority=self.priority,
-            retries=self.retries,
-            time_limit=self.time_limit,
-            prefer=self.prefer,
-            algorithm=self.algorithm,
-            fast_abort=self.fast_abort,
-            checkpoint=bool(self.checkpoint),
-        )
+    def _options(self) -> Options:
+        """Checks the options as they are now."""
+        program = self.words[0] if len(self.words) == 1 else _program(self.command)
+        return _options.for_program(program, self.env, _option_values(self), self.in_place or self.env_all)
 
-    def _landings(self, base: str) -> list[tuple[str, str | None, bool, str]]:
-        # What an earlier attempt has written is there before the last one.
-        may_be_there = self.allow_unchanged or self.checkpoint
-        saved = _files.landings(dict.fromkeys(self.checkpoint), base, "failure")
-        return _files.landings(self.outputs, base, "present" if may_be_there else "always") + saved
+
+def task_list(given: Task | Iterable[Task] | Ensemble) -> list[Task]:
+    """Returns the tasks that an option such as ``after`` names."""
+    if isinstance(given, Task):
+        return [given]
+    tasks: Any = getattr(given, "tasks", given)
+    return list(tasks)
 
 
 class Result:
@@ -352,86 +395,9 @@ class TaskFailed(Exception):
         return TaskFailed, (self.result,)
 
 
-def template(
-    *,
-    env: Mapping[str, str],
-    cores: float | None,
-    memory: Size | None,
-    disk: Size | None,
-    gpus: int,
-    category: str,
-    priority: int,
-    retries: int,
-    time_limit: Seconds | None,
-    prefer: Sequence[str],
-    algorithm: str | None,
-    fast_abort: float | None,
-    server: tuple[str, ...] | None = None,
-    place: str | None = None,
-    grace: Seconds | None = None,
-    checkpoint: bool = False,
-) -> Template:
-    """The template of these fields: equal fields, the same object."""
-    key: tuple[Any, ...] = (server, tuple(env.items()), cores, memory, disk, gpus, category, priority, retries)
-    key += (time_limit, tuple(prefer), algorithm, fast_abort, place, grace, checkpoint)
-    known = _templates.get(key)
-    if known is not None:
-        return known
-    if algorithm is None:
-        algorithm = "hosts" if prefer else "fcfs"
-    if algorithm not in ALGORITHMS:
-        raise ValueError(f"algorithm is one of {', '.join(ALGORITHMS)}, not {algorithm!r}")
-    if fast_abort is not None and not 1 <= fast_abort <= 1000:
-        raise ValueError("fast_abort is a multiple from 1 to 1000")
-    made = Template(
-        {
-            "server": None if server is None else list(server),
-            "environment": list(env.items()),
-            "grace_us": None if grace is None else round(_amounts.seconds(grace, "grace") * 1e6),
-            "in_place": place is not None,
-            "checkpoint": checkpoint,
-            "cores_milli": _amounts.cores(cores if cores is not None else 0),
-            "gpus": _amounts.whole(gpus, "gpus"),
-            "memory_bytes": _amounts.size(memory if memory is not None else 0, "memory"),
-            "disk_bytes": _amounts.size(disk if disk is not None else 0, "disk"),
-            "priority": _amounts.whole(priority, "priority", -(2**31)),
-            "retries": _amounts.whole(retries, "retries", 0, 65535),
-            "wall_us": None if time_limit is None else round(_amounts.seconds(time_limit, "time_limit") * 1e6),
-            "fast_abort_percent": None if fast_abort is None else round(fast_abort * 100),
-            "algorithm": algorithm,
-            "preferred": [str(name) for name in prefer],
-            "category": str(category),
-        }
-    )
-    if len(_templates) > 10_000:
-        _templates.clear()
-    _templates[key] = made
-    return made
-
-
 def sentence(outcome: Outcome) -> str | None:
     """What went wrong, in words that follow "the task"."""
-    code, detail = outcome.code, outcome.detail
-    return {
-        "done": None,
-        "exit": f"ended with exit code {code}",
-        "signal": f"was ended by signal {code}",
-        "time_limit": "ran longer than its limit",
-        "not_found": "names a program that is not there",
-        "not_executable": "names a program that cannot be executed",
-        "cannot_start": f"could not be started: {os.strerror(code)}",
-        "input_missing": f"has an input that could not be had: {detail}",
-        "output_missing": f"did not leave {detail}",
-        "too_much_output": "wrote more than it may",
-        "lost_too_often": "was lost too often",
-        "exhausted": f"occupied {detail}",
-        "bad_archive": f"has an input that cannot be unpacked: {detail}",
-        "cancelled": "was cancelled",
-        "dependency": f"did not run, because {detail} ended otherwise than it needs",
-        "delivered": "has ended, and another command has taken its result",
-        "refused": f"was not taken: {detail}",
-        "not_brought": f"has an output that could not be written here: {detail}",
-    }.get(outcome.kind, f"ended as {outcome.kind}")
+    return None if outcome.kind == "done" else describe_failure(outcome.kind, outcome.code, outcome.detail)
 
 
 def environment() -> dict[str, str]:
@@ -467,13 +433,6 @@ def _path(word: Any) -> str:
     if not isinstance(path, str):
         raise TypeError(f"a word of a command is a text, not {type(path).__name__}")
     return path
-
-
-@functools.lru_cache(maxsize=64)
-def _category_of(program: str) -> str:
-    """Returns the name of a program, as far as it fits the limits of a category."""
-    name = "".join(filter(str.isprintable, program.rpartition("/")[2]))
-    return name.encode()[:64].decode(errors="ignore") or "task"
 
 
 def _program(command: str | Sequence[str]) -> str:

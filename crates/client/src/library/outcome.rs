@@ -1,0 +1,199 @@
+//! The outcome of a task: success or failure, with what it wrote and measured.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fmt, io};
+
+use super::{Error, TaskNumber};
+use crate::StreamContents;
+use crate::queue::{EndedTask, describe_failure};
+
+/// The outcome of one task. It is `Ok` only if the program exited with code 0 and all its outputs
+/// are in place. A task that failed is [`Error::Task`].
+pub type Outcome = Result<FinishedTask, Error>;
+
+/// A task that has ended, with what it wrote and used.
+#[derive(Debug)]
+pub struct FinishedTask {
+    command: String,
+    ended: EndedTask,
+}
+
+/// A task that has ended without success. It prints as a sentence, with the last line of the
+/// task's standard error.
+#[derive(Debug)]
+pub struct TaskFailure {
+    task: FinishedTask,
+}
+
+/// The reason why a task has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum FailureKind {
+    /// The program exited with this code.
+    Exit(i32),
+    /// This signal ended the program.
+    Signal(i32),
+    /// It ran longer than its time limit.
+    TimeLimit,
+    /// It used more memory, disk space, files or processes than it may.
+    Exhausted,
+    /// The program does not exist, or cannot be executed.
+    CannotStart,
+    /// An input is missing, or cannot be unpacked.
+    Input,
+    /// It did not write an output.
+    OutputMissing,
+    /// A task that it waited for ended otherwise than it needs.
+    Dependency,
+    /// It was cancelled.
+    Cancelled,
+    /// Another reason, which the message names.
+    Other,
+}
+
+/// Returns the outcome of an ended task that ran `command`.
+pub(super) fn outcome_of(ended: EndedTask, command: String) -> Outcome {
+    let task = FinishedTask { command, ended };
+    if task.ended.kind == "done" {
+        Ok(task)
+    } else {
+        Err(Error::Task(Box::new(TaskFailure { task })))
+    }
+}
+
+impl FinishedTask {
+    /// Returns the number that `submit` returned.
+    pub fn number(&self) -> TaskNumber {
+        TaskNumber(self.ended.record.number)
+    }
+
+    /// Returns the master's number of the task, by which commands such as `muster explain` know it.
+    /// There is none if the master never had the task.
+    pub fn id(&self) -> Option<u64> {
+        Some(self.ended.task).filter(|id| *id > 0)
+    }
+
+    /// Returns its command line, for people to read.
+    pub fn command(&self) -> &str {
+        &self.command
+    }
+
+    /// Reads its standard output as text. Bytes that are not UTF-8 are replaced.
+    ///
+    /// # Errors
+    /// Long streams are in a temporary file, which cannot be read.
+    pub fn stdout(&self) -> io::Result<String> {
+        read_text(&self.ended.downloaded.stdout)
+    }
+
+    /// Reads its standard error as text, with the errors of [`stdout`](Self::stdout).
+    pub fn stderr(&self) -> io::Result<String> {
+        read_text(&self.ended.downloaded.stderr)
+    }
+
+    /// Copies the bytes of its standard output to `sink`.
+    ///
+    /// # Errors
+    /// The stream cannot be read, or `sink` cannot be written.
+    pub fn copy_stdout(&self, sink: &mut impl io::Write) -> io::Result<()> {
+        self.ended.downloaded.stdout.write_to(sink)
+    }
+
+    /// Copies the bytes of its standard error, as [`copy_stdout`](Self::copy_stdout) does.
+    pub fn copy_stderr(&self, sink: &mut impl io::Write) -> io::Result<()> {
+        self.ended.downloaded.stderr.write_to(sink)
+    }
+
+    /// Returns the downloaded files: the name of each in the sandbox, and its path here.
+    pub fn outputs(&self) -> impl Iterator<Item = (&str, &Path)> {
+        let outputs = self.ended.downloaded.outputs.iter();
+        outputs.filter_map(|output| Some((output.name.as_str(), output.path.as_deref()?)))
+    }
+
+    /// Returns the reference to an output that stays at its site. Later tasks give it to
+    /// [`Task::input_as`](crate::Task::input_as) in place of a path.
+    pub fn output_at_site(&self, name: &str) -> Option<&str> {
+        let mut outputs = self.ended.downloaded.site_outputs.iter();
+        let (_, reference) = outputs.find(|(output, _)| output == name)?;
+        Some(reference)
+    }
+
+    /// Returns the site that ran it; empty if it did not run.
+    pub fn site(&self) -> &str {
+        &self.ended.site
+    }
+
+    /// Returns the worker that ran it; empty if it did not run.
+    pub fn worker(&self) -> &str {
+        &self.ended.worker
+    }
+
+    /// Returns the number of its attempts.
+    pub fn attempts(&self) -> u32 {
+        self.ended.attempts
+    }
+
+    /// Returns the run time of its last attempt.
+    pub fn wall_time(&self) -> Duration {
+        Duration::from_micros(self.ended.usage.wall.0)
+    }
+
+    /// Returns the processor time of its last attempt.
+    pub fn cpu_time(&self) -> Duration {
+        Duration::from_micros(self.ended.usage.cpu.0)
+    }
+
+    /// Returns the greatest resident size of its last attempt.
+    pub fn memory_bytes(&self) -> u64 {
+        self.ended.usage.rss_bytes_max
+    }
+}
+
+impl TaskFailure {
+    /// Returns why the task has failed.
+    pub fn kind(&self) -> FailureKind {
+        let EndedTask { kind, code, .. } = self.task.ended;
+        match kind {
+            "exit" => FailureKind::Exit(code),
+            "signal" => FailureKind::Signal(code),
+            "time_limit" => FailureKind::TimeLimit,
+            "exhausted" => FailureKind::Exhausted,
+            "not_found" | "not_executable" | "cannot_start" => FailureKind::CannotStart,
+            "input_missing" | "bad_archive" => FailureKind::Input,
+            "output_missing" => FailureKind::OutputMissing,
+            "dependency" => FailureKind::Dependency,
+            "cancelled" => FailureKind::Cancelled,
+            _ => FailureKind::Other,
+        }
+    }
+
+    /// Returns the task, with its number, streams and the outputs that it left.
+    pub fn task(&self) -> &FinishedTask {
+        &self.task
+    }
+}
+
+impl fmt::Display for TaskFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let FinishedTask { command, ended } = &self.task;
+        let reason = describe_failure(ended.kind, ended.code, &ended.detail);
+        write!(f, "task {} ({command}) {reason}", ended.record.number)?;
+        // The reason is complete without a stream that cannot be read.
+        let stderr = self.task.stderr().unwrap_or_default();
+        let Some(line) = stderr.trim_end().lines().next_back() else {
+            return Ok(());
+        };
+        let printable = line.chars().filter(|c| !c.is_control());
+        write!(f, ": {}", String::from_iter(printable.take(LINE_CHARS_MAX)))
+    }
+}
+
+impl std::error::Error for TaskFailure {}
+
+fn read_text(stream: &StreamContents) -> io::Result<String> {
+    Ok(String::from_utf8_lossy(&stream.read()?).into_owned())
+}
+
+/// Characters of standard error in the message of a failure.
+const LINE_CHARS_MAX: usize = 300;

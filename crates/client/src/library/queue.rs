@@ -1,0 +1,263 @@
+//! The async queue.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::path;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
+
+use futures_core::Stream;
+use muster_node::host;
+use muster_proto::{Resources, TaskId};
+
+use super::outcome::outcome_of;
+use super::threads::unblock;
+use super::{ConnectOptions, Error, LocalOptions, Outcome, Task, TaskNumber};
+use crate::local_sites::StopMode;
+use crate::program::{check_program, find_program};
+use crate::queue::{CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest};
+
+/// A queue of tasks. Each submitted task has exactly one [`Outcome`].
+///
+/// The queue works on threads of its own, so it needs no particular async runtime, and tasks go on
+/// while your code computes. Clones share one queue. When the last one is dropped, the queue closes
+/// as by [`close`](Self::close), which blocks the thread meanwhile.
+#[derive(Clone, Debug)]
+pub struct Queue(Arc<SharedQueue>);
+
+#[derive(Debug)]
+struct SharedQueue {
+    handle: QueueHandle,
+    /// The command lines of the tasks whose outcomes were not returned, by number.
+    open: Mutex<BTreeMap<u64, String>>,
+    /// The cores and memory of the worker, if the queue is local.
+    capacity: Option<Resources>,
+}
+
+/// The stream of [`Queue::outcomes`].
+#[derive(Debug)]
+#[must_use = "a stream does nothing unless it is polled"]
+pub struct Outcomes(Queue);
+
+impl Queue {
+    /// Creates a queue that runs tasks on all cores of this computer. Its tasks end with it.
+    ///
+    /// # Errors
+    /// The program `muster`, which runs the worker, is neither named by `MUSTER_BIN` nor in `PATH`,
+    /// or does not start.
+    pub async fn local() -> Result<Queue, Error> {
+        Queue::local_with(LocalOptions::default()).await
+    }
+
+    /// Creates a queue as [`local`](Self::local) does, with options.
+    pub async fn local_with(options: LocalOptions) -> Result<Queue, Error> {
+        let cores = options.cores.unwrap_or_else(host::cores);
+        let handle = unblock(move || start_local(options, cores)).await??;
+        let capacity = Resources {
+            memory_bytes: host::memory_bytes(),
+            ..Resources::cores(cores)
+        };
+        Ok(Queue::new(handle, Some(capacity)))
+    }
+
+    /// Connects to a running master, given by the name of its project or as `HOST:PORT`. A name is
+    /// looked up in the catalog, and then among your masters on this computer.
+    ///
+    /// # Errors
+    /// The master is not found, or refuses your keys.
+    pub async fn connect(project: &str) -> Result<Queue, Error> {
+        Queue::connect_with(project, ConnectOptions::default()).await
+    }
+
+    /// Connects as [`connect`](Self::connect) does, with options.
+    pub async fn connect_with(project: &str, options: ConnectOptions) -> Result<Queue, Error> {
+        let project = project.to_owned();
+        let handle = unblock(move || QueueHandle::connect(&project, options.0, PROGRAM)).await??;
+        Ok(Queue::new(handle, None))
+    }
+
+    /// Reads the inputs of a task and submits it. It is sent to the master in the background.
+    ///
+    /// If the future is dropped before it is ready, the task may still be submitted.
+    ///
+    /// # Errors
+    /// An option is invalid, an input cannot be read, or the queue is disconnected. The task then
+    /// has no outcome.
+    pub async fn submit(&self, task: Task) -> Result<TaskNumber, Error> {
+        if !task.reads_files() {
+            return self.submit_blocking(task);
+        }
+        let queue = self.clone();
+        unblock(move || queue.submit_blocking(task)).await?
+    }
+
+    /// Waits for the next task to end, and returns its outcome. Its outputs are in place by then.
+    /// Returns `None` if no task is open.
+    ///
+    /// If the master is lost, one [`Error::Disconnected`] stands for all open tasks. Dropping the
+    /// future loses no outcome, so it can be used with a timeout or in `select!`.
+    #[must_use = "the task may have failed"]
+    pub async fn wait(&self) -> Option<Outcome> {
+        poll_fn(|context| self.poll_outcome(context)).await
+    }
+
+    /// Returns the outcomes of [`wait`](Self::wait) as a stream, which ends when no task is open.
+    pub fn outcomes(&self) -> Outcomes {
+        Outcomes(self.clone())
+    }
+
+    /// Cancels a task. It still has an outcome, which is a success if it has finished before.
+    ///
+    /// # Errors
+    /// The queue is disconnected.
+    pub async fn cancel(&self, task: TaskNumber) -> Result<(), Error> {
+        let queue = self.clone();
+        let request = move |reply| QueueRequest::Cancel(vec![task.0], reply);
+        unblock(move || queue.0.handle.request(request)).await??;
+        Ok(())
+    }
+
+    /// Waits until the master has all submitted tasks on its disk.
+    ///
+    /// # Errors
+    /// The queue is disconnected.
+    pub async fn flush(&self) -> Result<(), Error> {
+        let queue = self.clone();
+        Ok(unblock(move || queue.0.handle.request(QueueRequest::Flush)).await??)
+    }
+
+    /// Returns the number of open tasks: those whose outcomes have not been returned.
+    pub fn len(&self) -> usize {
+        self.lock_open().len()
+    }
+
+    /// Returns whether no task is open.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Closes the queue and its clones. A local queue kills its open tasks. At a running master they
+    /// go on, and `muster wait` receives their results.
+    ///
+    /// # Errors
+    /// The queue was disconnected, so the master may lack the last tasks.
+    pub async fn close(self) -> Result<(), Error> {
+        let close = move || {
+            let flushed = self.0.handle.request(QueueRequest::Flush);
+            self.0.handle.close(StopMode::Kill);
+            flushed
+        };
+        Ok(unblock(close).await??)
+    }
+
+    fn new(handle: QueueHandle, capacity: Option<Resources>) -> Queue {
+        Queue(Arc::new(SharedQueue {
+            handle,
+            open: Mutex::default(),
+            capacity,
+        }))
+    }
+
+    pub(crate) fn submit_blocking(&self, task: Task) -> Result<TaskNumber, Error> {
+        if let Some(capacity) = &self.0.capacity {
+            check_fit(&task.options.resources(), capacity)?;
+        }
+        let handle = &self.0.handle;
+        let number = handle.state().reserve_number();
+        // The outcome may arrive before the submit returns.
+        self.lock_open().insert(number, task.command_line());
+        if let Err(error) = task.submit_to(handle, number) {
+            self.lock_open().remove(&number);
+            handle.state().wake_waiters();
+            return Err(error.into());
+        }
+        Ok(TaskNumber(number))
+    }
+
+    fn poll_outcome(&self, context: &Context<'_>) -> Poll<Option<Outcome>> {
+        let mut open = self.lock_open();
+        if open.is_empty() {
+            return Poll::Ready(None);
+        }
+        let state = self.0.handle.state();
+        Poll::Ready(Some(match ready!(state.poll_ended(context.waker())) {
+            Ok(ended) => {
+                state.accept_outcomes((ended.task > 0).then_some(TaskId(ended.task)));
+                let command = open.remove(&ended.record.number).unwrap_or_default();
+                outcome_of(ended, command)
+            }
+            Err(failed) => {
+                let count = std::mem::take(&mut *open).len();
+                Err(Error::Disconnected(format!(
+                    "{failed}; tasks without an outcome: {count}"
+                )))
+            }
+        }))
+    }
+
+    fn lock_open(&self) -> MutexGuard<'_, BTreeMap<u64, String>> {
+        // The map is valid after each statement, so a poisoned lock is usable.
+        self.0.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Stream for Outcomes {
+    type Item = Outcome;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Outcome>> {
+        self.0.poll_outcome(context)
+    }
+}
+
+impl Drop for SharedQueue {
+    fn drop(&mut self) {
+        self.handle.close(StopMode::Kill);
+    }
+}
+
+/// Refuses a task that would wait for ever, because the only worker is too small.
+fn check_fit(task: &Resources, worker: &Resources) -> Result<(), Error> {
+    let cores = |it: &Resources| u64::from(it.cores_milli.div_ceil(1_000));
+    let amounts = [
+        (cores(task), cores(worker), "cores"),
+        (task.memory_bytes, worker.memory_bytes, "bytes of memory"),
+    ];
+    for (needed, present, unit) in amounts {
+        if needed > present {
+            let message = format!("the task needs {needed} {unit}, and this queue has {present}");
+            return Err(Error::Invalid(message));
+        }
+    }
+    Ok(())
+}
+
+/// Starts a master in this process, and one worker.
+fn start_local(options: LocalOptions, cores: u32) -> Result<QueueHandle, CallError> {
+    if !(1..=CORES_MAX).contains(&cores) {
+        return Err(CallError::invalid(format!(
+            "a local queue has 1 to {CORES_MAX} cores"
+        )));
+    }
+    let binary = match &options.program {
+        Some(program) => check_program(program, "LocalOptions::program")?,
+        None => find_program(&[])?,
+    };
+    let settings = match options.scratch_dir {
+        Some(dir) => MasterSettings::private_below("local", path::absolute(dir)?),
+        None => MasterSettings::private("local")?,
+    };
+    let handle = QueueHandle::open(&settings, PROGRAM)?;
+    handle.add_sites(LocalWorkers {
+        binary,
+        sites: 0,
+        workers: 1,
+        cores,
+        memory_bytes: None,
+    })?;
+    Ok(handle)
+}
+
+const CORES_MAX: u32 = 100_000;
+/// The kind of program, as status pages show it.
+const PROGRAM: &str = "rust";

@@ -1,0 +1,73 @@
+//! The options of new queues.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::queue::RemoteMaster;
+
+/// The subdirectory of a user's directory in which queues live. They remove what others have
+/// abandoned there, so it must hold nothing else.
+const SCRATCH_NAME: &str = "muster-queues";
+
+/// The options of [`Queue::local_with`](crate::Queue::local_with).
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct LocalOptions {
+    pub(super) cores: Option<u32>,
+    pub(super) program: Option<PathBuf>,
+    pub(super) scratch_dir: Option<PathBuf>,
+}
+
+impl LocalOptions {
+    /// Sets the cores that tasks share. The default is all that this process may use.
+    pub fn cores(mut self, cores: u32) -> LocalOptions {
+        self.cores = Some(cores);
+        self
+    }
+
+    /// Sets the path of the program `muster`. The default is `MUSTER_BIN`, or else that in `PATH`.
+    pub fn program(mut self, path: impl Into<PathBuf>) -> LocalOptions {
+        self.program = Some(path.into());
+        self
+    }
+
+    /// Sets the directory below which the queue keeps sandboxes and copies of files until it is
+    /// closed. The default is `~/.local/state/muster/queues`.
+    pub fn scratch_dir(mut self, path: impl Into<PathBuf>) -> LocalOptions {
+        self.scratch_dir = Some(path.into().join(SCRATCH_NAME));
+        self
+    }
+}
+
+/// The options of [`Queue::connect_with`](crate::Queue::connect_with).
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct ConnectOptions(pub(super) RemoteMaster);
+
+impl ConnectOptions {
+    /// Sets the directory with the keys of the federation. The default is that of the command line.
+    pub fn keys(mut self, path: impl Into<PathBuf>) -> ConnectOptions {
+        self.0.keys = Some(path.into());
+        self
+    }
+
+    /// Sets the addresses of the catalog's replicas, separated by commas. The default is
+    /// `MUSTER_CATALOG`.
+    pub fn catalog(mut self, addresses: impl Into<String>) -> ConnectOptions {
+        self.0.catalog = Some(addresses.into());
+        self
+    }
+
+    /// Sets how long the master may be unreachable before the queue fails. The default is a minute.
+    pub fn reconnect_timeout(mut self, timeout: Duration) -> ConnectOptions {
+        self.0.reconnect_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets the directory below which the queue keeps temporary files. The default is
+    /// `~/.local/state/muster/queues`.
+    pub fn scratch_dir(mut self, path: impl Into<PathBuf>) -> ConnectOptions {
+        self.0.base = Some(path.into().join(SCRATCH_NAME));
+        self
+    }
+}

@@ -1,0 +1,559 @@
+//! The builder of a task.
+
+use std::ffi::OsStr;
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_proto::allocation::AllocationMode;
+use muster_proto::task::{Algorithm, Dependency, DependencyKind};
+use muster_proto::{TaskId, os_text};
+
+use crate::queue::{
+    CallError, CheckedOptions, InputSource, NewInput, NewOutput, NewTask, QueueHandle, input_name,
+    parse_name, plain_words, shell_words,
+};
+use crate::task_options::{OptionValue, TaskOptions};
+
+/// A program to run, with its files and options.
+///
+/// Each option of `muster submit` is a method of the same name. Those that may be repeated there
+/// add a value with each call. An invalid value is reported by `submit`.
+///
+/// A task runs in an empty directory, its sandbox. It finds only the files that are declared as
+/// inputs, and only declared outputs come back.
+///
+/// ```
+/// use std::time::Duration;
+/// use muster_client::Task;
+///
+/// let task = Task::new("./simulate")
+///     .args(["--seed", "7"])
+///     .input("simulate")
+///     .output("result.csv")
+///     .memory("4G")
+///     .time_limit(Duration::from_secs(600));
+/// assert_eq!(task.command_line(), "./simulate --seed 7");
+/// ```
+#[derive(Clone, Debug, Default)]
+#[must_use = "a task does nothing until it is submitted"]
+pub struct Task {
+    /// The line, if the command is one for the shell.
+    line: Option<String>,
+    pub(super) options: TaskOptions,
+    body: NewTask,
+    /// The first invalid value.
+    error: Option<String>,
+}
+
+/// The number of a task at the queue to which it was submitted. It means nothing at another queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TaskNumber(pub(super) u64);
+
+/// An amount of memory or disk space: a `u64` of bytes, or a text of the command line such as
+/// `"4G"`. A text without a unit is mebibytes.
+#[derive(Clone, Debug)]
+pub struct Size(OptionValue);
+
+/// A time: a [`Duration`], or a text of the command line such as `"1h30m"` or `"1:30:00"`.
+#[derive(Clone, Debug)]
+pub struct Time(OptionValue);
+
+/// The command.
+impl Task {
+    /// Creates a task that runs `program`. A name without a slash is searched in the worker's `PATH`.
+    pub fn new(program: impl AsRef<OsStr>) -> Task {
+        Task::default().arg(program)
+    }
+
+    /// Creates a task that runs a line of `/bin/sh`.
+    pub fn shell(line: impl AsRef<OsStr>) -> Task {
+        Task::from_line(encode(line))
+    }
+
+    /// Adds an argument. No shell reads it.
+    pub fn arg(self, argument: impl AsRef<OsStr>) -> Task {
+        self.change(|task| task.add_word(encode(argument)))
+    }
+
+    /// Adds arguments.
+    pub fn args(self, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Task {
+        arguments.into_iter().fold(self, Task::arg)
+    }
+
+    /// Returns the command line, for people to read.
+    pub fn command_line(&self) -> String {
+        let words = || self.body.command.join(" ");
+        os_text::display(&self.line.clone().unwrap_or_else(words)).into_owned()
+    }
+
+    /// Sets an option by its name, to a text that means what it means on the command line. A switch
+    /// such as `in-place` takes `None`. This suits options that come from a configuration file.
+    pub fn option(self, name: &str, value: Option<&str>) -> Task {
+        let value = value.map_or(OptionValue::Flag(true), text);
+        self.with(name, value)
+    }
+}
+
+/// Files.
+impl Task {
+    /// Adds a file or directory, which `submit` reads. A relative path is the same in the sandbox.
+    /// An absolute path, or one with `..`, has its base name there.
+    pub fn input(self, path: impl AsRef<Path>) -> Task {
+        let path = path.as_ref();
+        self.change(|task| {
+            let name = input_name(&encode(path))?;
+            task.add_input(InputSource::Path(path.to_owned()), name)
+        })
+    }
+
+    /// Adds a file or directory under another name.
+    pub fn input_as(self, path: impl Into<PathBuf>, name: impl AsRef<Path>) -> Task {
+        let source = InputSource::Path(path.into());
+        self.change(|task| task.add_input(source, encode(name.as_ref())))
+    }
+
+    /// Adds a file with these contents.
+    pub fn input_bytes(self, contents: impl Into<Vec<u8>>, name: impl AsRef<Path>) -> Task {
+        let source = InputSource::Bytes(contents.into());
+        self.change(|task| task.add_input(source, encode(name.as_ref())))
+    }
+
+    /// Adds an archive, tar or tar.gz, that is unpacked into the directory `dir` of the sandbox.
+    pub fn unpack(self, archive: impl AsRef<Path>, dir: impl AsRef<Path>) -> Task {
+        self.with("unpack", named(dir.as_ref(), archive.as_ref()))
+    }
+
+    /// Runs the program in an environment packed by conda-pack or venv-pack, or in an image of
+    /// Apptainer. Each worker unpacks it once.
+    pub fn software(self, path: impl AsRef<Path>) -> Task {
+        self.with("software", text(path.as_ref()))
+    }
+
+    /// Adds the file `name`, which `submit` downloads once with curl.
+    pub fn url(self, url: &str, name: impl AsRef<Path>) -> Task {
+        self.with("url", named(name.as_ref(), url))
+    }
+
+    /// Adds a range of a file's bytes as the file `name`.
+    pub fn piece(
+        self,
+        path: impl AsRef<Path>,
+        bytes: RangeInclusive<u64>,
+        name: impl AsRef<Path>,
+    ) -> Task {
+        let piece = format!(
+            "{}:{}-{}",
+            encode(path.as_ref()),
+            bytes.start(),
+            bytes.end()
+        );
+        self.with("piece", OptionValue::Named(encode(name.as_ref()), piece))
+    }
+
+    /// Declares a file or directory that the task must write. It is downloaded to the same relative
+    /// path, and replaces a file there. `*`, `?` and `[]` match several, `**` any directories.
+    pub fn output(self, name: impl AsRef<Path>) -> Task {
+        self.with("output", text(name.as_ref()))
+    }
+
+    /// Declares an output that is downloaded to `path`.
+    pub fn output_to(self, name: impl AsRef<Path>, path: impl Into<PathBuf>) -> Task {
+        self.change(|task| task.add_output(encode(name.as_ref()), path.into()))
+    }
+
+    /// Declares an output that is downloaded only if the task succeeds.
+    pub fn output_on_success(self, name: impl AsRef<Path>) -> Task {
+        self.with("output_on_success", text(name.as_ref()))
+    }
+
+    /// Declares an output that is downloaded only if the task fails, such as a log.
+    pub fn output_on_failure(self, name: impl AsRef<Path>) -> Task {
+        self.with("output_on_failure", text(name.as_ref()))
+    }
+
+    /// Declares an output that stays at the task's site for later tasks; see
+    /// [`FinishedTask::output_at_site`](crate::FinishedTask::output_at_site).
+    pub fn output_at_site(self, name: impl AsRef<Path>) -> Task {
+        self.with("output_at_site", text(name.as_ref()))
+    }
+
+    /// Sets the directory below which the relative paths of outputs begin.
+    pub fn output_dir(self, dir: impl AsRef<Path>) -> Task {
+        self.with("output_dir", text(dir.as_ref()))
+    }
+
+    /// Declares files by which the task continues after an interruption. They are saved when its
+    /// worker leaves, and when the program exits with code 85.
+    pub fn checkpoint(self, name: impl AsRef<Path>) -> Task {
+        self.with("checkpoint", text(name.as_ref()))
+    }
+
+    /// Accepts an output that existed before and that the task has not written.
+    pub fn allow_unchanged(self) -> Task {
+        self.with("allow_unchanged", OptionValue::Flag(true))
+    }
+
+    /// Runs the task in the current directory, with the environment of this process. Nothing is
+    /// copied. Only workers of the same user that see the directory run it.
+    pub fn in_place(self) -> Task {
+        self.with("in_place", OptionValue::Flag(true))
+    }
+}
+
+/// Resources and environment.
+impl Task {
+    /// Sets its cores, which may be a fraction. The default is 1.
+    pub fn cores(self, cores: impl Into<f64>) -> Task {
+        self.with("cores", number(cores))
+    }
+
+    /// Limits its memory.
+    pub fn memory(self, size: impl Into<Size>) -> Task {
+        self.with("memory", size.into().0)
+    }
+
+    /// Limits its disk space beyond its inputs.
+    pub fn disk(self, size: impl Into<Size>) -> Task {
+        self.with("disk", size.into().0)
+    }
+
+    /// Sets its GPUs.
+    pub fn gpus(self, gpus: u32) -> Task {
+        self.with("gpus", number(gpus))
+    }
+
+    /// Chooses its resources by what other tasks of its category have used.
+    pub fn allocation(mut self, mode: AllocationMode) -> Task {
+        self.options.allocation = mode;
+        self
+    }
+
+    /// Sets an environment variable.
+    pub fn env(self, name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Task {
+        self.with("env", named(name, value))
+    }
+
+    /// Passes on the environment variables of this process.
+    pub fn env_all(self) -> Task {
+        self.with("env_all", OptionValue::Flag(true))
+    }
+}
+
+/// Scheduling.
+impl Task {
+    /// Limits its run time. A task that runs longer fails.
+    pub fn time_limit(self, time: impl Into<Time>) -> Task {
+        self.with("time_limit", time.into().0)
+    }
+
+    /// Sets the time that it has to exit after SIGTERM. The default is 10 seconds.
+    pub fn grace(self, time: impl Into<Time>) -> Task {
+        self.with("grace", time.into().0)
+    }
+
+    /// Limits how many tasks run at once, among those of the queue with the same category and
+    /// options. Their arguments and files may differ. 0 is the number of this computer's cores.
+    pub fn jobs(self, count: u32) -> Task {
+        self.with("jobs", number(count))
+    }
+
+    /// Sets the least time between the starts of two tasks, counted as for [`jobs`](Self::jobs).
+    pub fn delay(self, time: impl Into<Time>) -> Task {
+        self.with("delay", time.into().0)
+    }
+
+    /// Requires a worker with this feature. The worker of a local queue takes every task.
+    pub fn feature(self, name: &str) -> Task {
+        self.with("feature", text(name))
+    }
+
+    /// Keeps its sandbox for this time if it fails, for `muster shell`.
+    pub fn keep_failed(self, time: impl Into<Time>) -> Task {
+        self.with("keep_failed", time.into().0)
+    }
+
+    /// Sets its priority. Greater numbers run first.
+    pub fn priority(self, priority: i32) -> Task {
+        self.with("priority", number(priority))
+    }
+
+    /// Sets how often it runs again after a failure. Attempts lost with a worker do not count.
+    pub fn retries(self, count: u16) -> Task {
+        self.with("retries", number(count))
+    }
+
+    /// Sets its category, whose tasks share run time statistics. The default is the program's name.
+    pub fn category(self, name: &str) -> Task {
+        self.with("category", text(name))
+    }
+
+    /// Aborts an attempt that runs longer than this multiple of its category's mean, and retries on
+    /// another worker.
+    pub fn fast_abort(self, multiple: f64) -> Task {
+        self.with("fast_abort", number(multiple))
+    }
+
+    /// Starts a second attempt on another worker when the first runs longer than this multiple of
+    /// its category's mean. The first result counts.
+    pub fn speculate(self, multiple: f64) -> Task {
+        self.with("speculate", number(multiple))
+    }
+
+    /// Sets the algorithm that chooses its worker.
+    pub fn algorithm(mut self, algorithm: Algorithm) -> Task {
+        self.options.algorithm = Some(algorithm);
+        self
+    }
+
+    /// Adds a preferred host or site, the best one first.
+    pub fn prefer(self, name: &str) -> Task {
+        self.with("prefer", text(name))
+    }
+}
+
+/// Dependencies. If one cannot be met any more, the task fails without running.
+impl Task {
+    /// Runs it after another task has succeeded.
+    pub fn after(self, task: TaskNumber) -> Task {
+        self.option("after", Some(&task.to_string()))
+    }
+
+    /// Runs it after another task has ended in any way.
+    pub fn after_end(self, task: TaskNumber) -> Task {
+        self.option("after_end", Some(&task.to_string()))
+    }
+
+    /// Runs it after another task has failed.
+    pub fn after_failure(self, task: TaskNumber) -> Task {
+        self.option("after_failure", Some(&task.to_string()))
+    }
+
+    /// Runs it after another task has succeeded, with that task's output `name` as an input.
+    ///
+    /// Submit it before `wait` returns the other task. Later the master has dropped the output, and
+    /// the downloaded file is an ordinary [`input`](Self::input).
+    pub fn input_from(self, task: TaskNumber, name: impl AsRef<Path>) -> Task {
+        let value = format!("{task}:{}", encode(name.as_ref()));
+        self.with("input_from", OptionValue::Text(value))
+    }
+}
+
+/// The calls below the builder, which the C library uses too. Texts are as [`os_text`] says.
+#[doc(hidden)]
+impl Task {
+    pub fn from_line(line: String) -> Task {
+        let mut task = Task::default();
+        task.body.command = plain_words(&line).unwrap_or_else(|| shell_words(line.clone()));
+        task.line = Some(line);
+        task
+    }
+
+    pub fn add_word(&mut self, word: String) -> Result<(), CallError> {
+        if self.line.is_some() {
+            return Err(CallError::invalid(
+                "a line for the shell takes no arguments",
+            ));
+        }
+        self.body.command.push(word);
+        Ok(())
+    }
+
+    pub fn add_input(&mut self, source: InputSource, name: String) -> Result<(), CallError> {
+        parse_name(&name)?;
+        self.body.inputs.push(NewInput {
+            source,
+            name,
+            kind: None,
+        });
+        Ok(())
+    }
+
+    pub fn add_output(&mut self, name: String, path: PathBuf) -> Result<(), CallError> {
+        parse_name(&name)?;
+        self.body.outputs.push(NewOutput::required(name, path));
+        Ok(())
+    }
+
+    pub fn options_mut(&mut self) -> &mut TaskOptions {
+        &mut self.options
+    }
+
+    /// Sets an option by its name. Dependencies name tasks by their numbers at the queue.
+    pub fn set(&mut self, name: &str, value: &OptionValue) -> Result<(), CallError> {
+        let given = if let OptionValue::Text(text) = value {
+            text.as_str()
+        } else {
+            ""
+        };
+        let (tasks, kind) = match name.replace('-', "_").as_str() {
+            "after" => (given, DependencyKind::Succeeded),
+            "after_end" => (given, DependencyKind::Ended),
+            "after_failure" => (given, DependencyKind::Failed),
+            "input_from" => {
+                let parts = given.split_once(':');
+                let parts = parts.filter(|(task, _)| task.parse::<u64>().is_ok());
+                let (task, output) = parts.ok_or_else(|| {
+                    CallError::invalid(format!("{name} is TASK:NAME, such as 17:result.dat"))
+                })?;
+                (task, DependencyKind::Output(parse_name(output)?))
+            }
+            _ => return Ok(self.options.set(name, value)?),
+        };
+        let ranges = tasks
+            .split(',')
+            .map(parse_range)
+            .collect::<Option<Vec<_>>>();
+        let ranges = ranges.ok_or_else(|| {
+            CallError::invalid(format!(
+                "{name} takes numbers of tasks, such as 3 or 1-10,12"
+            ))
+        })?;
+        for (first, last) in ranges {
+            let kind = kind.clone();
+            self.body
+                .dependencies
+                .push(Dependency { first, last, kind });
+        }
+        Ok(())
+    }
+
+    /// Submits the task under a reserved number.
+    pub fn submit_to(self, queue: &QueueHandle, number: u64) -> Result<(), CallError> {
+        if let Some(error) = self.error {
+            return Err(CallError::Invalid(error));
+        }
+        let program = match &self.line {
+            Some(line) => line.split_whitespace().next(),
+            None => self.body.command.first().map(String::as_str),
+        };
+        let options = CheckedOptions::for_program(self.options, program.unwrap_or_default())?;
+        queue.submit_with(number, &options, self.body)
+    }
+}
+
+impl Task {
+    /// Returns whether submitting it may block on files or downloads.
+    pub(super) fn reads_files(&self) -> bool {
+        self.options.has_inputs() || self.options.in_place || !self.body.inputs.is_empty()
+    }
+
+    fn with(self, name: &str, value: OptionValue) -> Task {
+        self.change(|task| task.set(name, &value))
+    }
+
+    fn change(mut self, change: impl FnOnce(&mut Task) -> Result<(), CallError>) -> Task {
+        if let Err(error) = change(&mut self) {
+            self.error.get_or_insert(error.to_string());
+        }
+        self
+    }
+}
+
+impl fmt::Display for TaskNumber {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl From<u64> for Size {
+    fn from(bytes: u64) -> Size {
+        Size(OptionValue::Number(bytes as f64))
+    }
+}
+
+impl From<&str> for Size {
+    fn from(size: &str) -> Size {
+        Size(text(size))
+    }
+}
+
+impl From<Duration> for Time {
+    fn from(time: Duration) -> Time {
+        Time(OptionValue::Number(time.as_secs_f64()))
+    }
+}
+
+impl From<&str> for Time {
+    fn from(time: &str) -> Time {
+        Time(text(time))
+    }
+}
+
+/// Parses `NUMBER` or `FIRST-LAST`.
+fn parse_range(text: &str) -> Option<(TaskId, TaskId)> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    let (first, last) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+    (1 <= first && first <= last).then_some((TaskId(first), TaskId(last)))
+}
+
+fn encode(text: impl AsRef<OsStr>) -> String {
+    os_text::encode(text.as_ref().as_encoded_bytes()).into_owned()
+}
+
+fn text(text: impl AsRef<OsStr>) -> OptionValue {
+    OptionValue::Text(encode(text))
+}
+
+fn number(number: impl Into<f64>) -> OptionValue {
+    OptionValue::Number(number.into())
+}
+
+fn named(name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> OptionValue {
+    OptionValue::Named(encode(name), encode(value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_method_sets_the_option_of_its_name() {
+        let new = || Task::new("true");
+        let tasks = [
+            (new().unpack("a.tar", "d"), "unpack a.tar=d"),
+            (new().software("e.tar"), "software e.tar"),
+            (new().url("file:///a", "b"), "url b=file:///a"),
+            (new().piece("a", 2..=5, "b"), "piece a:2-5=b"),
+            (new().output("a"), "output a"),
+            (new().output_on_success("a"), "output-on-success a"),
+            (new().output_on_failure("a"), "output-on-failure a"),
+            (new().output_at_site("a"), "output-at-site a"),
+            (new().output_dir("a"), "output-dir a"),
+            (new().checkpoint("a"), "checkpoint a"),
+            (new().allow_unchanged(), "allow-unchanged"),
+            (new().in_place(), "in-place"),
+            (new().cores(2), "cores 2"),
+            (new().memory(4 << 30), "memory 4096"),
+            (new().disk("1G"), "disk 1GiB"),
+            (new().gpus(1), "gpus 1"),
+            (new().allocation(AllocationMode::Max), "allocation max"),
+            (new().env("A", "b=c"), "env A=b=c"),
+            (new().env_all(), "env-all"),
+            (new().time_limit(Duration::from_secs(90)), "time-limit 1:30"),
+            (new().grace(Duration::ZERO), "grace 0"),
+            (new().jobs(3), "jobs 3"),
+            (new().delay("1s"), "delay 1"),
+            (new().feature("gpu"), "feature gpu"),
+            (new().keep_failed("1h"), "keep-failed 60m"),
+            (new().priority(-2), "priority -2"),
+            (new().retries(2), "retries 2"),
+            (new().category("c"), "category c"),
+            (new().fast_abort(1.5), "fast-abort 1.5"),
+            (new().speculate(2.0), "speculate"),
+            (new().algorithm(Algorithm::Random), "algorithm random"),
+            (new().prefer("site-b"), "prefer site-b"),
+        ];
+        for (task, option) in tasks {
+            let mut words = option.split(' ');
+            let by_name = new().option(words.next().unwrap(), words.next());
+            assert_eq!(
+                (&task.error, &task.options),
+                (&None, &by_name.options),
+                "{option}"
+            );
+            assert_ne!(task.options, TaskOptions::default(), "{option}");
+        }
+    }
+}

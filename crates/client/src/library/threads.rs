@@ -1,0 +1,66 @@
+//! Connects blocking and async code without a runtime, so that the library works with any.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::Duration;
+use std::{io, panic};
+
+use muster_transport::clock::Clock;
+use tokio::sync::oneshot;
+
+/// Runs a blocking call on a thread of its own. The call goes on if the future is dropped.
+///
+/// # Errors
+/// The thread cannot be created.
+pub async fn unblock<T: Send + 'static>(
+    call: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let (sender, receiver) = oneshot::channel();
+    let thread = thread::Builder::new().name("muster-call".to_owned());
+    // Sending fails if the future was dropped.
+    let thread = thread.spawn(move || drop(sender.send(call())))?;
+    match receiver.await {
+        Ok(value) => Ok(value),
+        Err(_) => panic::resume_unwind(thread.join().expect_err("only a panic drops the sender")),
+    }
+}
+
+/// Blocks this thread until a future is ready.
+pub fn block_on<F: Future>(future: F) -> F::Output {
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(value) = block_for(Duration::MAX, &mut future) {
+            return value;
+        }
+    }
+}
+
+/// Blocks this thread until a future is ready, or the time is over.
+pub fn block_for<F: Future>(timeout: Duration, future: F) -> Poll<F::Output> {
+    thread_local! {
+        // One waker for each thread, so that a queue recognises it among those that it holds.
+        static WAKER: Waker = Arc::new(Unparker(thread::current())).into();
+    }
+    let waker = WAKER.with(Waker::clone);
+    let mut future = pin!(future);
+    let clock = Clock::start();
+    let begun = clock.now();
+    loop {
+        let polled = future.as_mut().poll(&mut Context::from_waker(&waker));
+        let left = timeout.saturating_sub(Duration::from_micros(clock.now().since(begun).0));
+        if polled.is_ready() || left.is_zero() {
+            return polled;
+        }
+        thread::park_timeout(left);
+    }
+}
+
+struct Unparker(Thread);
+
+impl Wake for Unparker {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}

@@ -1,0 +1,226 @@
+//! The library for Rust programs, with real workers.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use muster_client::blocking::{Queue, TimedOut};
+use muster_client::local_sites::StopMode;
+use muster_client::queue::{LocalWorkers, MasterSettings, QueueHandle};
+use muster_client::{ConnectOptions, Error, FailureKind, LocalOptions, Outcome, Task};
+use muster_testkit::built_program;
+use tempfile::{TempDir, tempdir};
+
+#[test]
+fn files_go_to_the_task_and_come_back() {
+    let (dir, queue) = local_queue();
+    let data = dir.path().join("da=ta");
+    fs::write(&data, "0123456789").unwrap();
+    let task = Task::shell("cat da=ta renamed bytes part > all; cp all copy; echo > log")
+        .input(&data)
+        .input_as(&data, "renamed")
+        .input_bytes("-", "bytes")
+        .piece(&data, 2..=4, "part")
+        .output("all")
+        .output_to("copy", "deep/other")
+        .output_on_failure("log")
+        .output_dir(dir.path().join("out"));
+
+    let number = queue.submit(task).unwrap();
+    let finished = queue.wait().unwrap().unwrap();
+
+    assert_eq!(finished.number(), number);
+    assert_eq!(finished.outputs().count(), 2);
+    for path in ["out/all", "out/deep/other"] {
+        let found = fs::read_to_string(dir.path().join(path)).unwrap();
+        assert_eq!(found, "01234567890123456789-234");
+    }
+    assert!(queue.wait().is_none());
+}
+
+#[test]
+fn every_kind_of_failure_is_an_error() {
+    let (dir, queue) = local_queue();
+    let in_the_way = dir.path().join("file");
+    fs::write(&in_the_way, "").unwrap();
+    for (task, kind) in [
+        (Task::shell("exit 3"), FailureKind::Exit(3)),
+        (Task::shell("kill -9 $$"), FailureKind::Signal(9)),
+        (Task::new("no-such-program"), FailureKind::CannotStart),
+        (
+            Task::new("true").output("absent"),
+            FailureKind::OutputMissing,
+        ),
+        (
+            Task::shell("sleep 100").time_limit("50ms"),
+            FailureKind::TimeLimit,
+        ),
+        (
+            Task::shell("echo > a").output("a").output_dir(&in_the_way),
+            FailureKind::Other,
+        ),
+    ] {
+        queue.submit(task).unwrap();
+        assert_eq!(failure_of(queue.wait()), kind);
+    }
+}
+
+#[test]
+fn an_invalid_task_is_refused_and_has_no_outcome() {
+    let (_dir, queue) = local_queue();
+    let new = || Task::new("true");
+    for (task, message) in [
+        (new().memory("much").cores(1), "memory cannot be \"much\""),
+        (
+            new().speculate(2.0).in_place(),
+            "speculate cannot be used with in_place",
+        ),
+        (new().cores(3), "needs 3 cores, and this queue has 2"),
+        (new().memory("1000T"), "bytes of memory"),
+        (new().input("/no/such/file"), "/no/such/file"),
+        (new().output("../up"), "name in a sandbox"),
+        (
+            new().option("after", Some("1-99999999999")),
+            "is not in this queue",
+        ),
+        (Task::shell("echo").arg("word"), "takes no arguments"),
+        (Task::default(), "needs a command"),
+    ] {
+        let error = queue.submit(task).unwrap_err().to_string();
+        assert!(error.contains(message), "{error}");
+    }
+    assert!(queue.wait().is_none());
+}
+
+#[test]
+fn tasks_wait_for_others_also_after_their_outcomes_were_returned() {
+    let (dir, queue) = local_queue();
+    let failed = queue.submit(Task::new("false")).unwrap();
+    assert_eq!(failure_of(queue.wait()), FailureKind::Exit(1));
+
+    let make = Task::shell("echo made > a")
+        .output("a")
+        .output_dir(dir.path());
+    let made = queue.submit(make.after_failure(failed)).unwrap();
+    queue
+        .submit(Task::shell("cat a").input_from(made, "a").after_end(failed))
+        .unwrap();
+    let printed = queue
+        .outcomes()
+        .map(|outcome| outcome.unwrap().stdout().unwrap());
+    assert_eq!(printed.collect::<String>(), "made\n");
+
+    queue
+        .submit(Task::new("true").after(made).after(failed))
+        .unwrap();
+    assert_eq!(failure_of(queue.wait()), FailureKind::Dependency);
+}
+
+#[test]
+fn a_wait_times_out_and_a_cancelled_task_has_an_outcome() {
+    let (_dir, queue) = local_queue();
+    let number = queue.submit(Task::shell("sleep 100")).unwrap();
+
+    assert!(matches!(
+        queue.wait_timeout(Duration::from_millis(10)),
+        Err(TimedOut)
+    ));
+    queue.cancel(number).unwrap();
+
+    assert_eq!(failure_of(queue.wait()), FailureKind::Cancelled);
+}
+
+#[tokio::test]
+async fn concurrent_streams_share_the_outcomes_and_all_end() {
+    let dir = tempdir().unwrap();
+    let queue = muster_client::Queue::local_with(local_options(dir.path()))
+        .await
+        .unwrap();
+    let mut submitted = Vec::new();
+    for count in 0..50 {
+        // The worker has no such feature, and takes every task.
+        let task = Task::new("cat")
+            .arg("n")
+            .input_bytes(count.to_string(), "n")
+            .feature("gpu");
+        submitted.push(queue.submit(task).await.unwrap());
+    }
+
+    let numbers = || {
+        queue
+            .outcomes()
+            .map(|outcome| outcome.unwrap().number())
+            .collect::<Vec<_>>()
+    };
+    let (mut returned, others) = tokio::join!(numbers(), numbers());
+
+    returned.extend(others);
+    returned.sort();
+    assert_eq!(returned, submitted);
+    queue.close().await.unwrap();
+    let left = fs::read_dir(dir.path().join("muster-queues")).unwrap();
+    assert_eq!(left.count(), 0);
+}
+
+#[test]
+fn a_connected_queue_runs_tasks_and_reports_the_loss_of_its_master_once() {
+    let dir = tempdir().unwrap();
+    let keys = dir.path().join("keys");
+    let mut settings = MasterSettings::private_below("test", dir.path().to_owned());
+    settings.keys = Some(keys.clone());
+    let master = QueueHandle::open(&settings, "test").unwrap();
+    let workers = LocalWorkers {
+        binary: built_program(),
+        sites: 0,
+        workers: 1,
+        cores: 1,
+        memory_bytes: None,
+    };
+    master.add_sites(workers).unwrap();
+    let options = ConnectOptions::default().keys(keys).scratch_dir(dir.path());
+    let options = options.reconnect_timeout(Duration::from_secs(3));
+    let queue = Queue::connect_with(&master.address().to_string(), options).unwrap();
+    for _ in 0..2 {
+        queue
+            .submit(Task::new("true").feature("absent").priority(1))
+            .unwrap();
+    }
+    queue.submit(Task::new("echo").arg("a  b")).unwrap();
+    assert_eq!(queue.wait().unwrap().unwrap().stdout().unwrap(), "a  b\n");
+
+    master.close(StopMode::Kill);
+
+    assert!(matches!(queue.wait(), Some(Err(Error::Disconnected(_)))));
+    assert!(queue.wait().is_none());
+    assert!(matches!(
+        queue.submit(Task::new("true")),
+        Err(Error::Disconnected(_))
+    ));
+}
+
+#[test]
+fn a_missing_program_is_named() {
+    let error = Queue::local_with(LocalOptions::default().program("/no/muster")).unwrap_err();
+    assert!(error.to_string().contains("/no/muster"), "{error}");
+}
+
+fn local_queue() -> (TempDir, Queue) {
+    let dir = tempdir().expect("a temporary directory");
+    let queue = Queue::local_with(local_options(dir.path())).expect("the queue starts");
+    (dir, queue)
+}
+
+fn local_options(dir: &Path) -> LocalOptions {
+    LocalOptions::default()
+        .cores(2)
+        .program(built_program())
+        .scratch_dir(dir)
+}
+
+fn failure_of(outcome: Option<Outcome>) -> FailureKind {
+    match outcome {
+        Some(Err(Error::Task(failure))) => failure.kind(),
+        other => panic!("a task has failed, but the outcome is {other:?}"),
+    }
+}

@@ -1,0 +1,85 @@
+//! Tests that each task option of `muster submit` exists in Rust, Python and C under its name.
+
+use clap::{Args, Command};
+use muster_client::Task;
+use muster_client::task_options::OptionValue;
+
+use crate::args::{AfterArgs, TaskArgs};
+
+const RUST: &str = include_str!("../../../../client/src/library/task.rs");
+const PYTHON: &str = include_str!("../../../../python/python/muster/_task.py");
+const C: &str = include_str!("../../../../capi/include/muster.h");
+
+const MAKES_TASKS: &str = "it makes many tasks of one command, for which a program has a loop";
+
+/// The options that a single task of a library does not have, with the reasons.
+const EXEMPT: [(&str, &str); 9] = [
+    ("array", MAKES_TASKS),
+    ("each-line", MAKES_TASKS),
+    ("from-csv", MAKES_TASKS),
+    ("null", MAKES_TASKS),
+    ("colsep", MAKES_TASKS),
+    ("header", MAKES_TASKS),
+    ("link", MAKES_TASKS),
+    ("max-args", MAKES_TASKS),
+    (
+        "after-each",
+        "for one task it is `after`; Python's `map` has it",
+    ),
+];
+
+#[test]
+fn each_option_exists_in_each_language() {
+    let signature = between(PYTHON, "def __init__(", ") -> None:");
+    let listed = between(C, "Sets the option that", "int muster_task_set_option");
+    let mut missing = Vec::new();
+    for option in options() {
+        if EXEMPT.iter().any(|(exempt, _)| *exempt == option) {
+            continue;
+        }
+        let name = option.replace('-', "_");
+        let set = Task::default().set(&option, &OptionValue::Flag(true));
+        let is_set = !set.is_err_and(|error| error.to_string().contains("has no option"));
+        let languages = [
+            ("Rust", RUST.contains(&format!("pub fn {name}("))),
+            ("Python", signature.contains(&format!(" {name}: "))),
+            ("C", is_set),
+            (
+                "muster.h",
+                listed.split_whitespace().any(|word| word == option),
+            ),
+        ];
+        let lacking = languages.into_iter().filter(|(_, has_it)| !has_it);
+        missing.extend(lacking.map(|(language, _)| format!("--{option} in {language}")));
+    }
+    assert!(
+        missing.is_empty(),
+        "add these, or a reason to EXEMPT: {missing:?}"
+    );
+}
+
+#[test]
+fn each_exempt_option_exists() {
+    let options = options();
+    for (name, reason) in EXEMPT {
+        assert!(
+            options.iter().any(|option| option == name),
+            "{name}: {reason}"
+        );
+    }
+}
+
+/// Returns the long names of the options that describe tasks.
+fn options() -> Vec<String> {
+    let command = AfterArgs::augment_args(TaskArgs::augment_args(Command::new("submit")));
+    let names = command
+        .get_arguments()
+        .filter_map(|option| option.get_long());
+    // It stands among the options for receiving results, which `wait` has too.
+    names.chain(["output-dir"]).map(str::to_owned).collect()
+}
+
+fn between<'a>(text: &'a str, start: &str, end: &str) -> &'a str {
+    let (_, rest) = text.split_once(start).expect("the start is in the source");
+    rest.split_once(end).expect("the end is in the source").0
+}

@@ -1,0 +1,84 @@
+"""Passes the options of tasks to the core, which checks them and gives them their meaning."""
+
+from __future__ import annotations
+
+import functools
+import os
+from typing import Any, Iterable, Iterator, Mapping, Sequence, Tuple, Union
+
+from ._core import Options
+from ._files import PathLike
+
+#: One name or path, or several.
+Names = Union[PathLike, Sequence[PathLike]]
+#: Sources of inputs: texts of the command line, pairs ``(source, name)``, or names with their sources.
+Sources = Union[PathLike, Sequence[Union[PathLike, Tuple[PathLike, PathLike]]], Mapping[str, PathLike]]
+
+#: Options that take several values.
+REPEATED = ("unpack", "url", "piece", "output_on_success", "output_on_failure", "output_at_site", "checkpoint", "feature", "prefer")
+_SWITCHES = ("allow_unchanged", "in_place", "env_all")
+#: The options that the core reads, except ``env``.
+NAMES = (
+    *REPEATED, *_SWITCHES, "software", "output_dir", "cores", "memory", "disk", "gpus", "allocation", "time_limit", "grace", "jobs",
+    "delay", "keep_failed", "priority", "retries", "category", "fast_abort", "speculate", "algorithm",
+)  # fmt: skip
+
+
+def repeated(given: Any) -> tuple[Any, ...]:
+    """Returns the values of an option that takes several. A mapping gives pairs ``(source, name)``."""
+    if not given:
+        return ()
+    if isinstance(given, (str, os.PathLike)):
+        return (given,)
+    if isinstance(given, Mapping):
+        return tuple((source, name) for name, source in given.items())
+    return tuple(given)
+
+
+def variables(given: Mapping[str, str] | str | Sequence[str] | None) -> dict[str, str | None]:
+    """Returns variables with their values; ``None`` for a name or pattern of those of this process."""
+    if not given:
+        return {}
+    if isinstance(given, Mapping):
+        return {str(name): str(value) for name, value in given.items()}
+    parts = (text.partition("=") for text in repeated(given))
+    return {name: value if equals else None for name, equals, value in parts}
+
+
+def for_program(program: str, env: Mapping[str, str | None], values: Sequence[Any], reads_process: bool) -> Options:
+    """Checks the options of a task. ``values`` are in the order of :data:`NAMES`.
+
+    :param reads_process: The options take the directory or the variables that this process has now, so they are not cached.
+    """
+    if not reads_process and None not in env.values():
+        try:
+            return _cached(program, tuple(env.items()), *values)
+        except TypeError:
+            # A value cannot be hashed, or the next call names its wrong type.
+            pass
+    return _cached.__wrapped__(program, tuple(env.items()), *values)
+
+
+def for_server(server: Sequence[str], env: Mapping[str, str | None], given: Mapping[str, Any]) -> Options:
+    """Checks the options of calls that a server executes."""
+    return Options.for_server(list(server), list(_settings(env.items(), given.items())))
+
+
+@functools.lru_cache(maxsize=10_000, typed=True)
+def _cached(program: str, env: tuple[tuple[str, str | None], ...], *values: Any) -> Options:
+    return Options.for_program(program, list(_settings(env, zip(NAMES, values))))
+
+
+def _settings(env: Iterable[tuple[str, str | None]], given: Iterable[tuple[str, Any]]) -> Iterator[tuple[str, Any]]:
+    """Yields each option with one value at a time."""
+    for name, text in env:
+        yield "env", name if text is None else (text, name)
+    for name, value in given:
+        if name in REPEATED:
+            yield from ((name, str(item) if name == "prefer" else item) for item in repeated(value))
+        elif name in _SWITCHES:
+            yield name, bool(value)
+        elif name == "cores":
+            yield name, 0 if value is None else value
+        elif value is not None:
+            yield name, str(value) if name == "category" else value

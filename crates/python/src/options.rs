@@ -1,0 +1,106 @@
+//! Converts Python's values to the options of tasks.
+
+use std::path::PathBuf;
+
+use muster_client::queue::CheckedOptions;
+use muster_client::task_options::{InvalidOption, OptionValue, TaskOptions};
+use muster_proto::os_text;
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+
+use crate::errors::{to_python, value_error};
+
+/// The checked options of tasks.
+#[pyclass(frozen, module = "muster._core")]
+#[derive(Debug)]
+pub struct Options(pub CheckedOptions);
+
+/// The name of an option, and one value.
+type Setting<'py> = (String, Bound<'py, PyAny>);
+
+#[pymethods]
+impl Options {
+    /// Checks the options of tasks that run `program`.
+    #[staticmethod]
+    fn for_program(program: &str, settings: Vec<Setting<'_>>) -> PyResult<Options> {
+        let checked = CheckedOptions::for_program(collect(&settings)?, program);
+        Ok(Options(checked.map_err(to_python)?))
+    }
+
+    /// Checks the options of calls that the command `server` executes.
+    #[staticmethod]
+    fn for_server(server: Vec<String>, settings: Vec<Setting<'_>>) -> PyResult<Options> {
+        let checked = CheckedOptions::for_server(collect(&settings)?, &server);
+        Ok(Options(checked.map_err(to_python)?))
+    }
+
+    /// The cores of each task.
+    #[getter]
+    fn cores(&self) -> f64 {
+        f64::from(self.0.template().resources.cores_milli) / 1e3
+    }
+
+    /// Returns whether tasks with these options and with the others share a template.
+    fn has_template_of(&self, other: &Options) -> bool {
+        self.0.template() == other.0.template()
+    }
+}
+
+/// Returns the bytes of a value of the option `memory`.
+#[pyfunction]
+pub fn parse_memory(value: Bound<'_, PyAny>) -> PyResult<u64> {
+    Ok(collect(&[("memory".to_owned(), value)])?.memory_bytes)
+}
+
+/// Returns the seconds of a value of the option `time_limit`.
+#[pyfunction]
+pub fn parse_time_limit(value: Bound<'_, PyAny>) -> PyResult<Option<f64>> {
+    let options = collect(&[("time_limit".to_owned(), value)])?;
+    Ok(options.time_limit.map(|limit| limit.as_secs_f64()))
+}
+
+fn collect(settings: &[Setting<'_>]) -> PyResult<TaskOptions> {
+    let mut options = TaskOptions::default();
+    for (name, value) in settings {
+        let wrong_type = |message: String| match value.get_type().name() {
+            Ok(found) => PyTypeError::new_err(format!("{message}, not {found}")),
+            Err(error) => error,
+        };
+        let converted =
+            convert(value).ok_or_else(|| wrong_type(format!("{name} is a text or a number")))?;
+        options.set(name, &converted).map_err(|error| match error {
+            InvalidOption::Type { .. } => wrong_type(error.to_string()),
+            InvalidOption::Unknown(_)
+            | InvalidOption::Value { .. }
+            | InvalidOption::Conflict(..) => value_error(error.to_string()),
+        })?;
+    }
+    Ok(options)
+}
+
+/// Converts a boolean, a text, a path, a number, or a pair of a value and its name.
+fn convert(value: &Bound<'_, PyAny>) -> Option<OptionValue> {
+    if let Ok(is_given) = value.extract() {
+        return Some(OptionValue::Flag(is_given));
+    }
+    if let Some(text) = convert_text(value) {
+        return Some(OptionValue::Text(text));
+    }
+    if let Ok(number) = value.extract() {
+        return Some(OptionValue::Number(number));
+    }
+    let (value, name): (Bound<'_, PyAny>, Bound<'_, PyAny>) = value.extract().ok()?;
+    Some(OptionValue::Named(
+        convert_text(&name)?,
+        convert_text(&value)?,
+    ))
+}
+
+fn convert_text(value: &Bound<'_, PyAny>) -> Option<String> {
+    if let Ok(text) = value.extract::<String>() {
+        return Some(os_text::encode(text.as_bytes()).into_owned());
+    }
+    // A path, or a text with bytes that are no UTF-8.
+    let path: PathBuf = value.extract().ok()?;
+    Some(os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned())
+}

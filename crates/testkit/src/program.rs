@@ -1,0 +1,43 @@
+//! The program `muster` for tests of the libraries.
+
+use std::env;
+use std::path::PathBuf;
+
+use tempfile::TempDir;
+
+/// Returns the program that `MUSTER_BIN` names, or else the one that cargo has built.
+///
+/// # Panics
+/// It has not been built.
+pub fn built_program() -> PathBuf {
+    if let Some(named) = env::var_os("MUSTER_BIN") {
+        return named.into();
+    }
+    // Cargo puts its output directories there for all tests, doc tests included.
+    let outputs = env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
+    let mut programs =
+        env::split_paths(&outputs).flat_map(|dir| [dir.join("muster"), dir.join("../muster")]);
+    let found = programs.find(|program| program.is_file());
+    found.expect("the program is built: run cargo build first")
+}
+
+/// Makes a temporary directory the current directory and the home of this process, and sets
+/// `MUSTER_BIN`. It is for doc tests, each of which is a process.
+///
+/// # Safety
+/// The process has no other thread.
+///
+/// # Panics
+/// The directory cannot be used, or the program has not been built.
+pub unsafe fn enter_test_home() -> TempDir {
+    let home = TempDir::new().expect("a temporary directory");
+    let program = built_program();
+    env::set_current_dir(home.path()).expect("it can be entered");
+    // SAFETY: no other thread reads the environment.
+    unsafe {
+        env::set_var("MUSTER_BIN", program);
+        env::set_var("MUSTER_STATE", home.path().join("state"));
+        env::set_var("MUSTER_KEYS", home.path().join("keys"));
+    }
+    home
+}
