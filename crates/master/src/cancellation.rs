@@ -1,12 +1,13 @@
 //! Cancels users' tasks, a bounded number in each turn. Running ones may be told to exit first, so that they can save.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::wire::Cancelled;
-use muster_proto::{LinkId, Span, TaskId, Time};
+use muster_proto::{LinkId, Lsn, Span, TaskId, Time};
 use muster_sched::send_after;
 
 use crate::delivery::merge_ranges;
@@ -14,9 +15,20 @@ use crate::history::TaskEvent;
 use crate::leases::{LiveTask, TaskStage};
 use crate::{Effect, Master};
 
+/// The requests to cancel tasks that are not answered yet.
+#[derive(Debug, Default)]
+pub(crate) struct Cancellations {
+    /// Requests that are not carried out completely, oldest first.
+    queue: VecDeque<Cancellation>,
+    /// Requests that wait for running tasks to exit.
+    unanswered: Vec<Cancellation>,
+    /// Running tasks that were told to exit, and when their attempts are given up.
+    stopping: BTreeMap<TaskId, Time>,
+}
+
 /// A user's request to cancel tasks.
 #[derive(Debug)]
-pub(crate) struct Cancellation {
+struct Cancellation {
     link: LinkId,
     /// The ranges that are not done.
     ranges: Vec<(TaskId, TaskId)>,
@@ -38,22 +50,46 @@ pub(crate) enum RunningTasks {
     Kept,
 }
 
-impl Cancellation {
-    pub fn new(link: LinkId, ranges: Vec<(TaskId, TaskId)>, running_tasks: RunningTasks) -> Self {
-        Self {
+impl Cancellations {
+    /// Queues a user's request.
+    pub fn push(
+        &mut self,
+        link: LinkId,
+        ranges: Vec<(TaskId, TaskId)>,
+        running_tasks: RunningTasks,
+    ) {
+        self.queue.push_back(Cancellation {
             link,
             ranges: merge_ranges(ranges),
             running_tasks,
             count: 0,
             stopping: Vec::new(),
-        }
+        });
+    }
+
+    /// Returns whether a running task was told to exit.
+    pub fn is_stopping(&self, task: TaskId) -> bool {
+        self.stopping.contains_key(&task)
+    }
+
+    /// Answers the requests whose tasks have all ended, once the record `lsn` is durable.
+    fn answer_finished(&mut self, lsn: Lsn, out: &mut Vec<Effect>) {
+        self.unanswered.retain_mut(|cancellation| {
+            let tasks = &mut cancellation.stopping;
+            tasks.retain(|task| self.stopping.contains_key(task));
+            if tasks.is_empty() {
+                let count = cancellation.count;
+                out.push(send_after(lsn, cancellation.link, Cancelled { count }));
+            }
+            !tasks.is_empty()
+        });
     }
 }
 
 impl Master {
     /// Carries out a bounded part of the oldest cancellation.
     pub(crate) fn cancel_some(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let Some(mut cancellation) = self.cancellations.pop_front() else {
+        let Some(mut cancellation) = self.cancellations.queue.pop_front() else {
             return;
         };
         let mut tasks = Vec::new();
@@ -88,9 +124,9 @@ impl Master {
         self.cancel_tasks(now, &tasks, out);
         self.needs_tick = true;
         if cancellation.ranges.is_empty() {
-            self.unanswered_cancellations.push(cancellation);
+            self.cancellations.unanswered.push(cancellation);
         } else {
-            self.cancellations.push_front(cancellation);
+            self.cancellations.queue.push_front(cancellation);
         }
     }
 
@@ -129,11 +165,13 @@ impl Master {
             return false;
         };
         let grace = shared.template.grace_time();
-        if self.stopping.contains_key(&task) {
+        if self.cancellations.is_stopping(task) {
             return false;
         }
         self.end_speculative_run(task);
-        self.stopping.insert(task, now + grace + REPORT_TIME_MAX);
+        self.cancellations
+            .stopping
+            .insert(task, now + grace + REPORT_TIME_MAX);
         self.outbox.stop(link, self.attempt(task, attempt_no));
         self.history.add(now, task, TaskEvent::Cancelled);
         true
@@ -142,10 +180,10 @@ impl Master {
     /// Cancels tasks that were told to exit and whose attempts are lost or late, and answers cancellations when all their
     /// tasks have outcomes.
     pub(crate) fn finish_stopping(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if !self.stopping.is_empty() {
+        if !self.cancellations.stopping.is_empty() {
             let mut over = Vec::new();
             let (live_tasks, open) = (&self.live_tasks, &self.state.open);
-            self.stopping.retain(|task, give_up_at| {
+            self.cancellations.stopping.retain(|task, give_up_at| {
                 let is_over = match live_tasks.get(task).map(|live| &live.stage) {
                     Some(TaskStage::Leased { .. }) => *give_up_at <= now,
                     Some(TaskStage::Arriving { .. }) => false,
@@ -156,17 +194,7 @@ impl Master {
             });
             self.cancel_tasks(now, &over, out);
         }
-        let stopping = &self.stopping;
-        let lsn = self.lsn;
-        self.unanswered_cancellations.retain_mut(|cancellation| {
-            let tasks = &mut cancellation.stopping;
-            tasks.retain(|task| stopping.contains_key(task));
-            if tasks.is_empty() {
-                let count = cancellation.count;
-                out.push(send_after(lsn, cancellation.link, Cancelled { count }));
-            }
-            !tasks.is_empty()
-        });
+        self.cancellations.answer_finished(self.journal.last(), out);
     }
 
     /// Returns the time at which the next attempt that was told to exit is given up.
@@ -176,7 +204,11 @@ impl Master {
             let live = self.live_tasks.get(task);
             live.is_some_and(|live| matches!(live.stage, TaskStage::Leased { .. }))
         };
-        let running = self.stopping.iter().filter(|(task, _)| is_leased(task));
+        let running = self
+            .cancellations
+            .stopping
+            .iter()
+            .filter(|(task, _)| is_leased(task));
         Some(Deadline {
             at: running.map(|(_, at)| *at).min()?,
             why: "a task does not exit",

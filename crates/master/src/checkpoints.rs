@@ -18,7 +18,7 @@ impl Master {
         let saves = shared.is_some_and(|shared| shared.template.checkpoint);
         // A user who cancels the task wants what it has saved.
         saves
-            && !self.stopping.contains_key(&task)
+            && !self.cancellations.is_stopping(task)
             && matches!(ran.result, Err(Failure::Exit(GO_ON) | Failure::Cancelled))
     }
 
@@ -30,7 +30,7 @@ impl Master {
             };
             let has_room = open.body.inputs.len() + saved.len() <= FILES_PER_TASK_MAX;
             if has_room && !saved.is_empty() {
-                self.assign_after = self.record(MasterEvent::Continued(task, saved), out);
+                self.record_before_assignments(MasterEvent::Continued(task, saved), out);
             }
             self.requeue(task, None);
         }

@@ -2,7 +2,7 @@
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Inventory, Offer};
-use muster_proto::{AttemptId, Digest, LinkId, Role, Time};
+use muster_proto::{AttemptId, LinkId, Role, Time};
 use muster_sched::ChildId;
 
 use crate::leases::{LiveTask, TaskStage};
@@ -12,20 +12,18 @@ impl Master {
     /// Takes over what a child offers.
     pub(crate) fn accept_offer(&mut self, link: LinkId, offer: &Offer) {
         self.children.set_offer(link, offer, &mut self.sched);
-        self.slots_changed.extend(self.children.child_at(link));
-        if let Some(pools) = &mut self.pools {
-            pools.set_offer(link, offer, &self.children);
-        }
+        self.event_log
+            .mark_slots_changed(self.children.child_at(link));
+        self.pools.set_offer(link, offer, &self.children);
     }
 
     /// Handles a lost link, of a child or a user.
     pub(crate) fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
         let child = self.children.disconnect(now, link, &mut self.sched);
-        self.slots_changed.extend(child);
+        self.event_log.mark_slots_changed(child);
         self.fetches.disconnect(link);
         // Tasks that waited for a file from this site wait for the site now.
-        let awaited: Vec<Digest> = self.waiting_for_output.keys().copied().collect();
-        for digest in awaited {
+        for digest in self.awaited_outputs.digests() {
             self.await_site(now, digest);
         }
         if let Some(session) = self
@@ -40,10 +38,7 @@ impl Master {
             self.end_sessions(vec![session], out);
         }
         self.queries.disconnect(link);
-        if let Some(pools) = &mut self.pools {
-            pools.disconnect(link);
-        }
-        self.demand_shares.disconnect(link);
+        self.pools.disconnect(link);
         self.outbox.disconnect(link);
     }
 
@@ -154,11 +149,7 @@ impl Master {
         let variants: Vec<_> = variants.collect();
         unused.extend(variants);
         for template in unused {
-            self.templates_near_outputs.remove(&template);
-            if let Some(class) = self.classes.remove(&template) {
-                self.start_pacing.remove(class);
-                self.sched.release_class(class);
-            }
+            self.classes.release(template, &mut self.sched);
             let master = self.state.master;
             for link in self.children.retire_template((master, template)) {
                 self.outbox.retire_template(link, master, template);

@@ -208,7 +208,11 @@ impl Master {
             for outcomes in batches {
                 unsent -= outcomes.len() as u64;
                 let open = watcher.open + unsent;
-                out.push(send_after(self.lsn, *link, Outcomes { outcomes, open }));
+                out.push(send_after(
+                    self.journal.last(),
+                    *link,
+                    Outcomes { outcomes, open },
+                ));
             }
         }
     }

@@ -14,9 +14,9 @@ impl Master {
         let site = child.and_then(|child| self.children.peer_of(child));
         let is_drained = site.is_some_and(|peer| drained.contains(&peer.site));
         let room = if is_drained { 0 } else { workers };
-        self.demand_shares.set_room(link, room);
+        self.pools.set_room(link, room);
         let waiting = self.sched.waiting_tasks();
-        let tasks = self.demand_shares.share(link, &waiting);
+        let tasks = self.pools.share(link, &waiting);
         out.push(send_now(link, Demand { tasks, drained }));
     }
 }

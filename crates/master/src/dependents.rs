@@ -291,7 +291,7 @@ impl Master {
             ITEM_BYTES + names.sum::<usize>()
         };
         for tasks in cut(found, weight) {
-            self.assign_after = self.record(MasterEvent::Ready(tasks.clone()), out);
+            self.record_before_assignments(MasterEvent::Ready(tasks.clone()), out);
             for (task, inputs) in tasks {
                 self.dependents.unmet.remove(&task);
                 let Some(template) = self.state.open.get(&task).map(|open| open.template) else {
@@ -315,7 +315,7 @@ impl Master {
         let at_site = digests.filter(|digest| self.state.site_outputs.contains_key(digest));
         let at_site: Vec<Digest> = at_site.collect();
         if let Some(open) = self.state.open.get(&task).filter(|_| !at_site.is_empty()) {
-            self.templates_near_outputs.insert(open.template);
+            self.classes.place_near_outputs(open.template);
             self.dependents.intermediate.extend(at_site);
         }
     }

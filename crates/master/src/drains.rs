@@ -14,12 +14,12 @@ impl Master {
         if windows != self.state.drains {
             self.record(MasterEvent::Drained(windows), out);
             self.sched
-                .set_drains(self.state.master, &self.state.drains, self.wall);
+                .set_drains(self.state.master, &self.state.drains, self.config.wall);
             for link in self.children.foreman_links() {
-                out.push(send_after(self.lsn, link, self.all_drains()));
+                out.push(send_after(self.journal.last(), link, self.all_drains()));
             }
         }
-        out.push(send_after(self.lsn, link, self.all_drains()));
+        out.push(send_after(self.journal.last(), link, self.all_drains()));
     }
 
     /// Tells a child that has connected of the drains, if it is a foreman and there are any.
@@ -27,13 +27,13 @@ impl Master {
         let child = self.children.child_at(link);
         let peer = child.and_then(|child| self.children.peer_of(child));
         if peer.is_some_and(|peer| peer.role == Role::Foreman) && !self.state.drains.is_empty() {
-            out.push(send_after(self.lsn, link, self.all_drains()));
+            out.push(send_after(self.journal.last(), link, self.all_drains()));
         }
     }
 
     /// Names the hosts and sites that get no tasks now.
     pub(crate) fn drain_notes(&self, now: Time) -> impl Iterator<Item = String> {
-        let wall = self.wall;
+        let wall = self.config.wall;
         let windows = self.state.drains.iter();
         let present = windows.filter(move |window| {
             let ends = wall.time_of(window.ends_ms);

@@ -1,26 +1,17 @@
 //! Deletes files that nothing refers to any more, here and at sites.
 
-use muster_proto::limits::{ANNOUNCED_GRACE, SITE_OUTPUT_GRACE, UNNEEDED_GRACE};
+use muster_proto::limits::SITE_OUTPUT_GRACE;
 use muster_proto::machine::{Gate, Output};
-use muster_proto::{Digest, Span, Time};
+use muster_proto::{Span, Time};
 
 use crate::{Effect, Master};
 
 impl Master {
-    /// Keeps a file until a submit names it: its user relies on the answer that it is here.
-    pub(crate) fn keep_for_submit(&mut self, now: Time, digest: Digest) {
-        self.announced.set(now + ANNOUNCED_GRACE, digest);
-    }
-
     /// Deletes files that neither the durable state nor an arriving result has referred to for a grace period.
     pub(crate) fn delete_unreferenced(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let mut unreferenced = std::mem::take(&mut self.maybe_unreferenced);
-        unreferenced.extend(self.state.take_unreferenced());
-        unreferenced.extend(std::iter::from_fn(|| self.announced.pop_due(now)));
-        unreferenced.sort_unstable();
-        unreferenced.dedup();
-        for digest in unreferenced {
-            self.unreferenced.set(now + UNNEEDED_GRACE, digest);
+        self.files.add_candidates(self.state.take_unreferenced());
+        for digest in self.files.take_candidates(now) {
+            self.files.schedule_here(now, digest);
             if self.state.site_outputs.contains_key(&digest) {
                 // Nobody looks at what was only made for other tasks.
                 let is_unneeded = !self.state.is_referenced(digest);
@@ -28,31 +19,28 @@ impl Master {
                     true => Span::ZERO,
                     false => SITE_OUTPUT_GRACE,
                 };
-                self.unreferenced_at_sites.set(now + grace, digest);
+                self.files.schedule_at_site(now + grace, digest);
             }
         }
         for digest in self.state.lineage.take_unneeded() {
-            self.unreferenced.set(now + UNNEEDED_GRACE, digest);
+            self.files.schedule_here(now, digest);
             // Without a timer the site's grace for the file is over.
             if self.state.site_outputs.contains_key(&digest)
-                && !self.unreferenced_at_sites.contains(digest)
+                && !self.files.is_scheduled_at_site(digest)
             {
-                self.unreferenced_at_sites.set(now, digest);
+                self.files.schedule_at_site(now, digest);
             }
         }
-        while let Some(digest) = self.unreferenced_at_sites.pop_due(now) {
+        while let Some(digest) = self.files.pop_due_at_site(now) {
             if !self.state.is_referenced(digest) {
                 self.free_site_output(now, digest, out);
             }
         }
-        while let Some(digest) = self.unreferenced.pop_due(now) {
-            let is_in_use = self.arriving_files.contains_key(&digest)
-                || self.announced.contains(digest)
-                || self.is_kept_here(digest);
-            if !self.state.is_referenced(digest) && !is_in_use {
+        while let Some(digest) = self.files.pop_due_here(now) {
+            if !self.state.is_referenced(digest) && !self.is_kept_here(digest) {
                 out.push(Output::Forget {
                     digest,
-                    gate: Gate::Durable(self.lsn),
+                    gate: Gate::Durable(self.journal.last()),
                 });
             }
         }

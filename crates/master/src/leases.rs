@@ -104,7 +104,7 @@ impl Master {
                 n: live.attempts,
             };
             live.stage = TaskStage::Leased { attempt_no, child };
-            self.attempt_count += 1;
+            self.attempts.add_lease();
             self.history
                 .add(now, task, TaskEvent::Leased(attempt_no, child));
             let assigned = self.assigned(task, attempt_no, open);
@@ -131,7 +131,7 @@ impl Master {
                 .or_else(|| variants.get(task.template))
                 .map(Arc::clone)
         };
-        let after = self.assign_after;
+        let after = self.journal.assign_after();
         self.children
             .assign(child, assignment, template_of, after, out);
     }
@@ -143,7 +143,7 @@ impl Master {
             .children
             .unrecorded_lessee(child, |peer| lessees.contains(peer));
         if let Some(peer) = lessee {
-            self.assign_after = self.record(MasterEvent::Leased(peer), out);
+            self.record_before_assignments(MasterEvent::Leased(peer), out);
         }
     }
 
@@ -201,7 +201,7 @@ impl Master {
         self.sched.note_loss(now, key, loss);
         // Not `forget`: the scheduler remembers how often the task was aborted.
         self.sched.remove(key);
-        *self.losses.entry(loss).or_default() += 1;
+        self.attempts.add_loss(loss);
         let cause = loss.as_str();
         self.log(LogEvent::Repeated { task, cause }, out);
         self.history
@@ -305,7 +305,8 @@ impl Master {
             }
         }
         assert_eq!(
-            arriving, self.arriving_count,
+            arriving,
+            self.files.arriving_count(),
             "arriving results are counted"
         );
         let counted = self.sched.counts().leased;

@@ -18,6 +18,7 @@
 //! The choice of a child is made in `muster-sched`. Bytes, sockets, files and clocks are the driver's.
 
 mod allocation;
+mod awaited_outputs;
 mod cancellation;
 mod checkpoints;
 mod children;
@@ -26,8 +27,10 @@ mod demand;
 mod dependents;
 mod drains;
 mod event;
+mod event_log;
 mod explain;
 mod failed_tasks;
+mod file_collector;
 mod file_timers;
 mod files;
 mod history;
@@ -54,6 +57,7 @@ mod submitters;
 mod suspects;
 mod task_list;
 mod task_states;
+mod template_classes;
 mod template_numbers;
 mod unsuccessful_tasks;
 mod variants;
@@ -68,38 +72,37 @@ pub use state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
 pub use submits::{SavedSubmit, SubmitPart};
 pub use task_list::{EndedTask, LISTED_MAX, ListedTasks, LogEntry, LogEvent, LogRequest};
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
-use muster_proto::allocation::AllocationMode;
 use muster_proto::machine::{Deadline, Input, Machine, Output, Relation};
-use muster_proto::outcome::Loss;
-use muster_proto::task::{Algorithm, FileRef, InputFile};
+use muster_proto::task::{FileRef, InputFile};
 use muster_proto::wire::{
     CancelTasks, CancelWaiting, CloseCode, ExplainReply, ExplainSubject, Frame, QueueSize,
     StopTasks,
 };
 use muster_proto::{
-    AttemptId, AttemptNo, Digest, Epoch, LinkId, Lsn, MasterId, Peer, TaskId, TaskKey, TemplateId,
-    Time, WallStart,
+    AttemptId, AttemptNo, Epoch, LinkId, Lsn, MasterId, Peer, TaskId, TaskKey, Time, WallStart,
 };
 use muster_sched::{
-    ChildId, ChildRegistry, ClassId, ClassSpec, DemandShares, Gates, LimitGroup, Outbox, PoolTable,
-    RecallTimer, ResultFetches, Scheduler, SeqMap, TaskInputs, UserQueries, send_now,
+    AttemptCounts, ChildRegistry, JournalPosition, Outbox, PoolTracker, RecallTimer, ResultFetches,
+    Scheduler, SeqMap, TaskInputs, UserQueries, send_now,
 };
 
-use crate::cancellation::{Cancellation, RunningTasks};
+use crate::awaited_outputs::AwaitedOutputs;
+use crate::cancellation::{Cancellations, RunningTasks};
 use crate::delivery::Watcher;
 use crate::dependents::Dependents;
-use crate::file_timers::FileTimers;
+use crate::event_log::EventLog;
+use crate::file_collector::FileCollector;
 use crate::history::TaskHistory;
 use crate::leases::LiveTask;
-use crate::pacing::StartPacing;
 use crate::recovery::Recovery;
 use crate::retry::FailedTaskTimers;
 use crate::site_data::DataRequests;
 use crate::starts::Start;
 use crate::submitters::Person;
 use crate::suspects::Suspects;
+use crate::template_classes::TemplateClasses;
 use crate::template_numbers::TemplateNumbers;
 use crate::variants::Variants;
 
@@ -131,75 +134,40 @@ pub struct MasterConfig {
 /// The state machine of a master.
 #[derive(Debug)]
 pub struct Master {
+    config: MasterConfig,
     state: DurableState,
+    /// Assignments wait for the records of the epoch and of the tasks that they refer to.
+    journal: JournalPosition,
+    event_log: EventLog,
     start: Start,
     template_numbers: TemplateNumbers,
-    open_max: QueueSize,
-    wall: WallStart,
-    /// The last record given to the journal.
-    lsn: Lsn,
-    /// Assignments wait until this record is durable: it makes durable the epoch and the tasks that they refer to.
-    assign_after: Lsn,
-    /// Whether an event log is kept.
-    has_event_log: bool,
-    /// Entries that the event log lacks, because the process was killed before they were written.
-    unlogged: Vec<LogEntry>,
     live_tasks: SeqMap<TaskId, LiveTask>,
     sched: Scheduler,
     children: ChildRegistry,
-    classes: BTreeMap<TemplateId, ClassId>,
-    start_pacing: StartPacing,
+    classes: TemplateClasses,
     recovery: Option<Recovery>,
     fetches: ResultFetches<TaskId>,
-    /// The number of arriving results that have each file.
-    arriving_files: BTreeMap<Digest, u32>,
-    /// Files whose references are counted again at the end of the turn.
-    maybe_unreferenced: Vec<Digest>,
-    /// Unreferenced files, by the time at which they are deleted here.
-    unreferenced: FileTimers,
-    /// Files for submits that have not come, by the time until which they are kept.
-    announced: FileTimers,
-    /// Unreferenced site outputs, by the time at which their site may delete them.
-    unreferenced_at_sites: FileTimers,
+    files: FileCollector,
     /// The timers after which failed tasks are dropped.
     failed_timers: FailedTaskTimers,
     /// Site outputs of accepted results, until they are recorded.
     unrecorded_outputs: Vec<(Peer, Vec<FileRef>)>,
-    /// Templates whose tasks need site outputs, and are placed where these are.
-    templates_near_outputs: BTreeSet<TemplateId>,
     /// Tasks that wait for others.
     dependents: Dependents,
-    /// Tasks that wait for a site output until its site is connected, or until it is computed again.
-    waiting_for_output: BTreeMap<Digest, BTreeSet<TaskId>>,
-    /// Outputs of disconnected sites, by the time at which they are computed again.
-    absent_outputs: FileTimers,
+    awaited_outputs: AwaitedOutputs,
     watchers: BTreeMap<LinkId, Watcher>,
-    cancellations: VecDeque<Cancellation>,
-    /// Cancellations that wait for running tasks to exit.
-    unanswered_cancellations: Vec<Cancellation>,
-    /// Running tasks that were told to exit, and when their attempts are given up.
-    stopping: BTreeMap<TaskId, Time>,
+    cancellations: Cancellations,
     outbox: Outbox,
     history: TaskHistory,
-    losses: BTreeMap<Loss, u64>,
-    /// Attempts leased since the start.
-    attempt_count: u64,
-    /// Results whose files are being fetched.
-    arriving_count: u64,
+    attempts: AttemptCounts,
     queries: UserQueries,
-    demand_shares: DemandShares,
-    /// None where nobody reads it, as in simulations.
-    pools: Option<Box<PoolTable>>,
+    pools: PoolTracker,
     data_requests: DataRequests,
     recall_timer: RecallTimer,
     variants: Variants,
     suspects: Suspects,
     /// Tasks that were interrupted in this turn, with what they have saved.
     interrupted: Vec<(TaskId, Vec<InputFile>)>,
-    /// Children whose slots may be others than the log says.
-    slots_changed: BTreeSet<ChildId>,
-    /// What the log says.
-    logged_slots: BTreeMap<ChildId, u32>,
     is_draining: bool,
     /// Whether the next tick has effects to hand out.
     needs_tick: bool,
@@ -224,52 +192,35 @@ impl Master {
         let mut sched = Scheduler::new(config.seed);
         sched.set_drains(start.opened.master, &state.drains, config.wall);
         Self {
+            config,
             state,
+            journal: JournalPosition::new(lsn),
+            event_log: EventLog::new(config.logged.is_some(), unlogged),
             start,
             template_numbers: TemplateNumbers(start.incarnation.template_count),
-            open_max: config.open_max,
-            wall: config.wall,
-            lsn,
-            assign_after: Lsn(0),
-            has_event_log: config.logged.is_some(),
-            unlogged,
             live_tasks: SeqMap::new(),
             sched,
             children: ChildRegistry::default(),
-            classes: BTreeMap::new(),
-            start_pacing: StartPacing::default(),
+            classes: TemplateClasses::default(),
             recovery,
             fetches: ResultFetches::default(),
-            arriving_files: BTreeMap::new(),
-            maybe_unreferenced: files.into_iter().map(|file| file.digest).collect(),
-            unreferenced: FileTimers::default(),
-            announced: FileTimers::default(),
-            unreferenced_at_sites: FileTimers::default(),
+            files: FileCollector::new(files.into_iter().map(|file| file.digest).collect()),
             failed_timers,
             unrecorded_outputs: Vec::new(),
-            templates_near_outputs: BTreeSet::new(),
             dependents,
-            waiting_for_output: BTreeMap::new(),
-            absent_outputs: FileTimers::default(),
+            awaited_outputs: AwaitedOutputs::default(),
             watchers: BTreeMap::new(),
-            cancellations: VecDeque::new(),
-            unanswered_cancellations: Vec::new(),
-            stopping: BTreeMap::new(),
+            cancellations: Cancellations::default(),
             outbox: Outbox::default(),
             history: TaskHistory::default(),
-            losses: BTreeMap::new(),
-            attempt_count: 0,
-            arriving_count: 0,
+            attempts: AttemptCounts::default(),
             queries: UserQueries::default(),
-            demand_shares: DemandShares::default(),
-            pools: None,
+            pools: PoolTracker::default(),
             data_requests: DataRequests::default(),
             recall_timer: RecallTimer::default(),
             variants: Variants::default(),
             suspects: Suspects::default(),
             interrupted: Vec::new(),
-            slots_changed: BTreeSet::new(),
-            logged_slots: BTreeMap::new(),
             is_draining: false,
             needs_tick: true,
         }
@@ -286,15 +237,17 @@ impl Master {
     }
 
     /// Applies an event to the durable state and appends it to the journal.
-    fn record(&mut self, event: MasterEvent, out: &mut Vec<Effect>) -> Lsn {
-        self.lsn.0 += 1;
-        if self.has_event_log {
-            let entry = LogEntry::of(&self.state, self.lsn, &event);
-            out.extend(entry.map(|entry| Output::Local(LogRequest::Add(entry))));
-        }
+    fn record(&mut self, event: MasterEvent, out: &mut Vec<Effect>) {
+        let lsn = self.journal.advance();
+        self.event_log.add_record(&self.state, lsn, &event, out);
         self.state.apply(&event);
         out.push(Output::Record(event));
-        self.lsn
+    }
+
+    /// Records an event that must be durable before the next assignment leaves.
+    fn record_before_assignments(&mut self, event: MasterEvent, out: &mut Vec<Effect>) {
+        self.record(event, out);
+        self.journal.hold_assignments();
     }
 
     /// Ends a turn: hands out the effects that its inputs called for.
@@ -314,20 +267,16 @@ impl Master {
         self.recompute_absent(now, out);
         self.drop_failed(now, out);
         if !self.is_draining {
-            self.start_pacing.permit_due(now, &mut self.sched);
+            self.classes.pacing().permit_due(now, &mut self.sched);
             self.place_tasks(now, out);
-            self.start_pacing.note_starts(now, &self.sched);
+            self.classes.note_starts(now, &self.sched);
             // Slots that are free now are free for long runs, too.
             self.handle_stragglers(now, out);
         }
         self.recall_tasks(now, out);
         self.push_outcomes(out);
         self.retire_templates();
-        let gates = Gates {
-            recorded: self.lsn,
-            assigned: self.assign_after,
-        };
-        self.outbox.flush(gates, out);
+        self.outbox.flush(self.journal.gates(), out);
         self.delete_unreferenced(now, out);
         for (link, answer) in self.queries.take_answers(now, &self.children) {
             out.push(send_now(link, self.complete_answer(now, answer)));
@@ -352,18 +301,18 @@ impl Master {
             Frame::QuerySubmit(query) => self.send_submit(link, query, out),
             Frame::RaiseEpoch(raise) => self.raise_epoch(link, raise, out),
             Frame::Delivered(delivered) => self.record_delivered(link, delivered, out),
-            Frame::CancelTasks(CancelTasks { ranges }) => self
-                .cancellations
-                .push_back(Cancellation::new(link, ranges, RunningTasks::Dropped)),
-            Frame::StopTasks(StopTasks { ranges }) => self
-                .cancellations
-                .push_back(Cancellation::new(link, ranges, RunningTasks::Stopped)),
-            Frame::CancelWaiting(CancelWaiting { ranges }) => self
-                .cancellations
-                .push_back(Cancellation::new(link, ranges, RunningTasks::Kept)),
+            Frame::CancelTasks(CancelTasks { ranges }) => {
+                self.cancellations.push(link, ranges, RunningTasks::Dropped)
+            }
+            Frame::StopTasks(StopTasks { ranges }) => {
+                self.cancellations.push(link, ranges, RunningTasks::Stopped)
+            }
+            Frame::CancelWaiting(CancelWaiting { ranges }) => {
+                self.cancellations.push(link, ranges, RunningTasks::Kept)
+            }
             Frame::RetryTasks(frame) => self.retry_tasks(now, link, frame, out),
             Frame::Drains(drains) => self.change_drains(link, &drains, out),
-            Frame::Pools(frame) => self.set_reported_pools(link, frame),
+            Frame::Pools(frame) => self.pools.set_reported(link, frame, &self.children),
             Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &self.children),
             Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
@@ -418,9 +367,10 @@ impl Master {
 
     /// Returns the time in milliseconds since 1970.
     fn wall_ms(&self, now: Time) -> u64 {
-        self.wall
+        self.config
+            .wall
             .ms
-            .saturating_add(now.since(self.wall.at).0 / 1_000)
+            .saturating_add(now.since(self.config.wall.at).0 / 1_000)
     }
 
     fn attempt(&self, task: TaskId, attempt_no: AttemptNo) -> AttemptId {
@@ -436,39 +386,6 @@ impl Master {
             task,
         }
     }
-
-    /// The scheduler's class of first attempts at a submitted template's tasks, or of those of a variant.
-    fn class_of(&mut self, template: TemplateId) -> Option<ClassId> {
-        let template = self.variants.first(template);
-        if let Some(class) = self.classes.get(&template) {
-            return Some(*class);
-        }
-        let shared = self.state.templates.get(&template);
-        let contents = shared.map(|shared| &shared.template);
-        let contents = contents.or_else(|| self.variants.get(template))?;
-        let mut spec = ClassSpec::of(self.state.master, contents);
-        let origin = self.variants.origin(template);
-        if self.templates_near_outputs.contains(&origin)
-            && spec.policy.algorithm == Algorithm::FirstCome
-        {
-            spec.policy.algorithm = Algorithm::CachedFiles;
-        }
-        let interval = contents.start_interval;
-        spec.needs_permits = interval.is_some();
-        let is_limited = interval.is_some() || spec.leased_max.is_some();
-        if let Some(key) = contents.submit.filter(|_| is_limited && origin == template) {
-            spec.group = Some(LimitGroup::Submit(key));
-        } else if is_limited || origin != template || contents.allocation != AllocationMode::Fixed {
-            // A new allocation moves all waiting tasks of the class to a variant of this template.
-            spec.group = Some(LimitGroup::Template(template));
-        }
-        let class = self.sched.acquire_class(spec);
-        if let Some(interval) = interval {
-            self.start_pacing.add(class, interval);
-        }
-        self.classes.insert(template, class);
-        Some(class)
-    }
 }
 
 impl Machine for Master {
@@ -478,16 +395,12 @@ impl Machine for Master {
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
         if !std::mem::replace(&mut self.start.is_recorded, true) {
             self.record(MasterEvent::Opened(self.start.opened), out);
-            self.assign_after =
-                self.record(MasterEvent::NewIncarnation(self.start.incarnation), out);
+            self.record_before_assignments(
+                MasterEvent::NewIncarnation(self.start.incarnation),
+                out,
+            );
             self.end_sessions(self.state.sessions.keys().copied().collect(), out);
-            let unlogged = std::mem::take(&mut self.unlogged).into_iter();
-            out.extend(unlogged.map(|entry| {
-                Output::Local(LogRequest::Add(LogEntry {
-                    is_replayed: true,
-                    ..entry
-                }))
-            }));
+            self.event_log.add_replayed(out);
         }
         match input {
             Input::Tick => return self.finish_turn(now, out),
@@ -518,7 +431,7 @@ impl Machine for Master {
             Input::Missed { digest } => self.fetch_from_site(now, digest, out),
             // An outcome is recorded when its files are stored as a whole.
             Input::Arriving { .. } => {}
-            Input::Announced { digest } => self.keep_for_submit(now, digest),
+            Input::Announced { digest } => self.files.keep_for_submit(now, digest),
             Input::Drain => self.is_draining = true,
             Input::Local(ListedTasks { link, lines }) => {
                 out.push(send_now(link, ExplainReply { lines }));
@@ -537,16 +450,14 @@ impl Machine for Master {
             tick,
             recovery,
             self.stopping_deadline(),
-            self.unreferenced.deadline(),
-            self.announced.deadline(),
-            self.unreferenced_at_sites.deadline(),
-            self.absent_outputs.deadline(),
+            self.files.deadline(),
+            self.awaited_outputs.deadline(),
             self.failed_timers.deadline(),
             self.recall_timer.deadline(),
             self.queries.deadline(),
             self.children.deadline(),
             self.sched.deadline(),
-            self.start_pacing.deadline(&self.sched),
+            self.classes.pacing().deadline(&self.sched),
         ]
         .into_iter()
         .flatten()

@@ -52,7 +52,9 @@ impl Master {
             // Attempts of earlier epochs are not counted.
             let is_counted = attempt_no.epoch == self.state.epoch;
             live.returned += u32::from(is_counted);
-            self.attempt_count -= u64::from(is_counted);
+            if is_counted {
+                self.attempts.undo_lease();
+            }
             self.history.add(now, task, TaskEvent::Returned(attempt_no));
         }
         self.sched.remove(key);

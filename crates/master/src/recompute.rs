@@ -53,10 +53,9 @@ impl Master {
     pub(crate) fn await_site(&mut self, now: Time, digest: Digest) {
         if let Some((_, maker)) = self.state.lineage.maker(digest)
             && self.is_site_disconnected(digest)
-            && !self.absent_outputs.contains(digest)
         {
             let timeout = maker.wall.max(FOREMAN_GRACE);
-            self.absent_outputs.set(now + timeout, digest);
+            self.awaited_outputs.start_timeout(now + timeout, digest);
         }
     }
 
@@ -70,9 +69,8 @@ impl Master {
 
     /// Recomputes outputs whose site has been disconnected for too long, if a task still waits for them.
     pub(crate) fn recompute_absent(&mut self, now: Time, out: &mut Vec<Effect>) {
-        while let Some(digest) = self.absent_outputs.pop_due(now) {
-            let is_awaited = self.waiting_for_output.contains_key(&digest);
-            if is_awaited && self.is_site_disconnected(digest) {
+        while let Some(digest) = self.awaited_outputs.pop_timed_out(now) {
+            if self.is_site_disconnected(digest) {
                 self.recompute(now, digest, out);
             }
         }

@@ -154,9 +154,7 @@ impl Master {
         if !is_current {
             self.replace_attempt(attempt);
         }
-        for file in ran.files() {
-            *self.arriving_files.entry(file.digest).or_default() += 1;
-        }
+        self.files.begin_arrival(&ran);
         let result = Box::new(ArrivingResult {
             child,
             link,
@@ -164,7 +162,6 @@ impl Master {
             missing: files.keys().copied().collect(),
         });
         self.live_tasks.or_default(key.task).stage = TaskStage::Arriving { attempt_no, result };
-        self.arriving_count += 1;
         self.children.add_arriving(child, key);
         self.history
             .add(now, key.task, TaskEvent::Arriving(attempt_no));
@@ -320,7 +317,7 @@ impl Master {
     ) {
         match self.fetches.finish(link, digest, result, out) {
             ResultFetchEnd::Stored(_, waiting) => {
-                self.maybe_unreferenced.push(digest);
+                self.files.add_candidates([digest]);
                 let complete: Vec<Outcome> = waiting
                     .into_iter()
                     .filter_map(|task| self.add_arrived_file(now, link, digest, task, out))
@@ -368,17 +365,8 @@ impl Master {
 
     /// Notes that a result is not arriving any more: it is here, or not wanted.
     pub(crate) fn end_arrival(&mut self, task: TaskId, result: &ArrivingResult) {
-        self.arriving_count -= 1;
         self.children.remove_arriving(result.child, self.key(task));
-        for file in result.ran.files() {
-            self.maybe_unreferenced.push(file.digest);
-            if let Some(results) = self.arriving_files.get_mut(&file.digest) {
-                *results -= 1;
-                if *results == 0 {
-                    self.arriving_files.remove(&file.digest);
-                }
-            }
-        }
+        self.files.end_arrival(&result.ran);
     }
 
     /// Gives up a result because one of its files cannot be had: the child may drop it, and the task is tried again.

@@ -104,13 +104,13 @@ impl Master {
             self.record_retried(now, events, out);
         }
         let tasks = retried;
-        out.push(send_after(self.lsn, link, Retried { tasks }));
+        out.push(send_after(self.journal.last(), link, Retried { tasks }));
     }
 
     /// Records which tasks run again, and puts those that are new into their queues.
     fn record_retried(&mut self, now: Time, tasks: Vec<(TaskId, TaskId)>, out: &mut Vec<Effect>) {
         let first_new = self.state.numbering.next_task();
-        self.assign_after = self.record(MasterEvent::Retried(tasks.clone()), out);
+        self.record_before_assignments(MasterEvent::Retried(tasks.clone()), out);
         self.watch_new_tasks(first_new);
         for (task, new) in tasks {
             if new < first_new {

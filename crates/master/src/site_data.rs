@@ -76,7 +76,11 @@ impl Master {
         }
         let ask = request.ask;
         let found = reply.found;
-        out.push(send_after(self.lsn, request.user, FoundData { ask, found }));
+        out.push(send_after(
+            self.journal.last(),
+            request.user,
+            FoundData { ask, found },
+        ));
     }
 
     /// Passes on what a foreman says of a task's output. A foreman of an earlier release answers requests for data like this, too.

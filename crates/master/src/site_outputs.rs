@@ -64,7 +64,7 @@ impl Master {
             for digest in &digests {
                 self.requeue_waiting(*digest);
             }
-            self.maybe_unreferenced.extend(digests);
+            self.files.add_candidates(digests);
         }
     }
 
@@ -197,13 +197,10 @@ impl Master {
         self.sched.remove_file(child, file);
         self.sched.remove(key);
         self.live_tasks.or_default(key.task).stage = TaskStage::Ready;
-        *self.losses.entry(Loss::NotStaged).or_default() += 1;
+        self.attempts.add_loss(Loss::NotStaged);
         let event = TaskEvent::Lost(attempt_no, Loss::NotStaged);
         self.history.add(now, key.task, event);
-        self.waiting_for_output
-            .entry(file.digest)
-            .or_default()
-            .insert(key.task);
+        self.awaited_outputs.add(file.digest, key.task);
         // If the site is connected, the fetch shows whether it still has the file.
         self.fetch_from_site(now, file.digest, out);
         self.await_site(now, file.digest);
@@ -214,15 +211,14 @@ impl Master {
 
     /// The input that a task waits for, if it waits for a site output.
     pub(crate) fn awaited_output(&self, task: TaskId) -> Option<&InputFile> {
-        self.state.inputs(task).find(|input| {
-            let waiting = self.waiting_for_output.get(&input.file.digest);
-            waiting.is_some_and(|tasks| tasks.contains(&task))
-        })
+        self.state
+            .inputs(task)
+            .find(|input| self.awaited_outputs.is_waiting(input.file.digest, task))
     }
 
     /// Puts the tasks that wait for an output back into their queues: it is available again, or lost for good.
     pub(crate) fn requeue_waiting(&mut self, digest: Digest) {
-        for task in self.waiting_for_output.remove(&digest).unwrap_or_default() {
+        for task in self.awaited_outputs.take_tasks(digest) {
             if self.state.open.contains_key(&task) {
                 self.requeue(task, None);
             }
@@ -241,13 +237,11 @@ impl Master {
             return;
         };
         if !retains_outputs(&output.holder) {
-            self.maybe_unreferenced.push(digest);
+            self.files.add_candidates([digest]);
         } else if let Some((_, link)) = self.children.find(&output.holder) {
             self.end_retention(link, [digest]);
         } else {
-            return self
-                .unreferenced_at_sites
-                .set(now + SITE_OUTPUT_GRACE, digest);
+            return self.files.schedule_at_site(now + SITE_OUTPUT_GRACE, digest);
         }
         self.needs_tick = true;
         self.record(MasterEvent::Freed(vec![digest]), out);

@@ -96,11 +96,11 @@ impl Master {
                 epoch,
                 take_over_age,
             };
-            out.push(send_after(self.lsn, link, copy));
+            out.push(send_after(self.journal.last(), link, copy));
         }
         if role == Role::Foreman {
             out.push(send_after(
-                self.lsn,
+                self.journal.last(),
                 link,
                 MasterProcess {
                     master,
@@ -121,7 +121,7 @@ impl Master {
         }
         let mut links = vec![link];
         if epoch > self.state.epoch {
-            self.assign_after = self.record(MasterEvent::EpochRaised(epoch), out);
+            self.record_before_assignments(MasterEvent::EpochRaised(epoch), out);
             links = self.children.connected().map(|(_, link, _)| link).collect();
         }
         let code = CloseCode::Done;

@@ -1,7 +1,7 @@
 //! Reports the master's status, and passes on requests for the live output of tasks.
 
 use muster_proto::outcome::Loss;
-use muster_proto::wire::{Frame, OutputUnavailable, Pools, ReadOutput, StatusReply, TaskCounts};
+use muster_proto::wire::{Frame, OutputUnavailable, ReadOutput, StatusReply, TaskCounts};
 use muster_proto::{LinkId, TaskId, Time};
 use muster_sched::{SiteReplies, UserAnswer};
 
@@ -13,15 +13,8 @@ impl Master {
     /// Makes it count workers by pool, for its status and its event log.
     #[must_use]
     pub fn with_pool_table(mut self) -> Self {
-        self.pools = Some(Box::default());
+        self.pools.enable_table();
         self
-    }
-
-    /// Notes what a peer reports about pools.
-    pub(crate) fn set_reported_pools(&mut self, link: LinkId, frame: Pools) {
-        if let Some(pools) = &mut self.pools {
-            pools.set_reported(link, frame, &self.children);
-        }
     }
 
     /// Returns the number of one-core tasks that the connected children can run at once. Costs O(children).
@@ -33,7 +26,7 @@ impl Master {
 
     /// Returns the number of tasks in each state. Costs O(1).
     pub fn counts(&self) -> TaskCounts {
-        let leased = self.sched.counts().leased + self.arriving_count;
+        let leased = self.sched.counts().leased + self.files.arriving_count();
         TaskCounts {
             submitted: self.state.submitted,
             waiting: self.state.open.len() as u64 - leased,
@@ -41,7 +34,7 @@ impl Master {
             accounted: self.state.accounted(),
             delivered: self.state.delivered,
             undelivered: self.state.undelivered.len() as u64,
-            attempts: self.attempt_count,
+            attempts: self.attempts.leased(),
         }
     }
 
@@ -83,7 +76,7 @@ impl Master {
     }
 
     fn status(&self, now: Time, below: SiteReplies) -> StatusReply {
-        let losses = Loss::count_by_name(&self.losses);
+        let losses = Loss::count_by_name(self.attempts.losses());
         let notes = self
             .recovery
             .iter()
@@ -105,11 +98,7 @@ impl Master {
             sites: below.sites,
             failed: self.state.failed.len() as u64,
             master: self.state.master,
-            pools: self
-                .pools
-                .iter()
-                .flat_map(|pools| pools.summaries())
-                .collect(),
+            pools: self.pools.summaries(),
         }
         .cut()
     }

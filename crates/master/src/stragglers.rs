@@ -50,7 +50,7 @@ impl Master {
             && let TaskStage::Leased { attempt_no, .. } = live.stage
         {
             let assigned = self.assigned(task, attempt_no, open);
-            self.attempt_count += 1;
+            self.attempts.add_lease();
             self.history
                 .add(now, task, TaskEvent::SpeculativeRun(attempt_no, child));
             self.assign(child, vec![assigned], out);
@@ -86,7 +86,7 @@ impl Master {
             return false;
         }
         self.sched.note_loss(now, key, loss);
-        *self.losses.entry(loss).or_default() += 1;
+        self.attempts.add_loss(loss);
         if let Some(TaskStage::Leased { attempt_no, .. }) =
             self.live_tasks.get(&task).map(|live| &live.stage)
         {

@@ -36,7 +36,7 @@ impl Master {
         let reply = |result| wire::Submitted { sequence, result };
         if let Some(before) = before.filter(|before| before.sequence >= sequence) {
             let accepted = reply(Ok((before.first, before.count)));
-            return out.push(send_after(self.lsn, link, accepted));
+            return out.push(send_after(self.journal.last(), link, accepted));
         }
         if session == RECOMPUTE_SESSION {
             let code = CloseCode::Protocol;
@@ -50,7 +50,7 @@ impl Master {
             .flat_map(TaskBody::files)
             .chain(template.files())
         {
-            self.announced.remove(input.file.digest);
+            self.files.mark_submitted(input.file.digest);
         }
         let first = self.state.numbering.next_task();
         let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
@@ -84,7 +84,11 @@ impl Master {
         }
         self.accept(now, submitted, QueueEnd::Back, out);
         self.watch_new_tasks(first);
-        out.push(send_after(self.lsn, link, reply(Ok((first, count)))));
+        out.push(send_after(
+            self.journal.last(),
+            link,
+            reply(Ok((first, count))),
+        ));
     }
 
     /// Checks that the master can accept tasks.
@@ -103,7 +107,7 @@ impl Master {
         let added = QueueSize::of(tasks.len() as u64, weight);
         self.state
             .open_size()
-            .check_room(added, self.open_max, numbering)
+            .check_room(added, self.config.open_max, numbering)
     }
 
     /// Releases the templates of sessions without a link, and with them their common inputs.
@@ -130,9 +134,9 @@ impl Master {
             .chain(shared.flat_map(|contents| contents.files()))
             .any(|input| self.state.site_outputs.contains_key(&input.file.digest))
         {
-            self.templates_near_outputs.insert(template);
+            self.classes.place_near_outputs(template);
         }
-        self.assign_after = self.record(MasterEvent::Submitted(submitted), out);
+        self.record_before_assignments(MasterEvent::Submitted(submitted), out);
         if let Some(class) = self.class_of(template) {
             for task in (first.0..).take(count).map(TaskId) {
                 self.history.add(now, task, TaskEvent::Submitted);

@@ -79,7 +79,7 @@ impl Master {
             }
         };
         let record = name.and_then(|name| submits.record(&name, query.range));
-        out.push(send_after(self.lsn, link, SubmitInfo { record }));
+        out.push(send_after(self.journal.last(), link, SubmitInfo { record }));
     }
 
     /// Says which submit a task belongs to.

@@ -11,9 +11,8 @@ use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Argv, InputFile, Template};
 use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::tasks_of;
-use muster_proto::wire::{Assigned, PoolSummary};
+use muster_proto::wire::PoolSummary;
 use muster_proto::{LinkId, Lsn, Peer, TaskId};
-use muster_sched::ChildId;
 
 use crate::leases::{LiveTask, TaskStage};
 use crate::state::OpenTask;
@@ -149,60 +148,6 @@ impl EndedTask {
             record.inputs = names.take(INPUTS_NAMED_MAX).collect();
         }
         record
-    }
-}
-
-impl Master {
-    /// Adds an event to the log that is not in the journal.
-    pub(crate) fn log(&self, event: LogEvent, out: &mut Vec<Effect>) {
-        if self.has_event_log {
-            out.push(Output::Local(LogRequest::Add(LogEntry {
-                lsn: self.lsn,
-                event,
-                is_replayed: false,
-            })));
-        }
-    }
-
-    /// Tells the log that tasks are handed to a child.
-    pub(crate) fn log_started(&self, child: ChildId, tasks: &[Assigned], out: &mut Vec<Effect>) {
-        if self.has_event_log
-            && let Some(peer) = self.children.peer_of(child).cloned()
-        {
-            let tasks = tasks.iter().map(|assigned| assigned.task).collect();
-            self.log(LogEvent::Started { peer, tasks }, out);
-        }
-    }
-
-    /// Tells the log the pools, if they have changed.
-    pub(crate) fn log_pools(&mut self, out: &mut Vec<Effect>) {
-        if let Some(table) = &mut self.pools
-            && table.take_changed()
-        {
-            let event = LogEvent::Pools(table.summaries());
-            self.log(event, out);
-        }
-    }
-
-    /// Tells the log which children have more or fewer slots than before.
-    pub(crate) fn log_slots(&mut self, out: &mut Vec<Effect>) {
-        for child in std::mem::take(&mut self.slots_changed) {
-            let Some(peer) = self.children.peer_of(child) else {
-                continue;
-            };
-            let slots = match self.children.link_of(child) {
-                Some(_) => self.sched.slot_count(child),
-                None => 0,
-            };
-            let before = match slots {
-                0 => self.logged_slots.remove(&child),
-                some => self.logged_slots.insert(child, some),
-            };
-            if before.unwrap_or(0) != slots {
-                let peer = peer.clone();
-                self.log(LogEvent::Slots { peer, slots }, out);
-            }
-        }
     }
 }
 

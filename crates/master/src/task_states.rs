@@ -15,7 +15,7 @@ impl Master {
         let info = QueueInfo {
             numbering: self.state.numbering.clone(),
             open: self.state.open_size(),
-            open_max: self.open_max,
+            open_max: self.config.open_max,
         };
         // It acknowledges nothing, and a user needs it while the disk is full too.
         out.push(send_now(link, info));
@@ -34,7 +34,7 @@ impl Master {
                 break;
             }
         }
-        out.push(send_after(self.lsn, link, TaskStates { ranges }));
+        out.push(send_after(self.journal.last(), link, TaskStates { ranges }));
     }
 }
 

@@ -36,7 +36,7 @@ impl Master {
     pub(crate) fn record_template_numbers(&mut self, out: &mut Vec<Effect>) {
         let count = self.template_numbers.0;
         if count != self.state.template_count {
-            self.assign_after = self.record(MasterEvent::TemplatesNumbered(count), out);
+            self.record_before_assignments(MasterEvent::TemplatesNumbered(count), out);
         }
     }
 }

@@ -253,7 +253,7 @@ impl Master {
         if first == before {
             return;
         }
-        let waiting = self.classes.get(&before).copied();
+        let waiting = self.classes.get(before);
         self.variants.first.insert(origin, first);
         if let (Some(from), Some(to)) = (waiting, self.class_of(first)) {
             self.sched.move_waiting(from, to);

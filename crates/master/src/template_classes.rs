@@ -1,0 +1,86 @@
+//! Maps templates to the classes of the scheduler.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::allocation::AllocationMode;
+use muster_proto::task::Algorithm;
+use muster_proto::{TemplateId, Time};
+use muster_sched::{ClassId, ClassSpec, LimitGroup, Scheduler};
+
+use crate::Master;
+use crate::pacing::StartPacing;
+
+/// The classes that the master holds in its scheduler.
+#[derive(Debug, Default)]
+pub(crate) struct TemplateClasses {
+    by_template: BTreeMap<TemplateId, ClassId>,
+    /// Templates whose tasks need site outputs, and are placed where these are.
+    near_outputs: BTreeSet<TemplateId>,
+    pacing: StartPacing,
+}
+
+impl TemplateClasses {
+    /// Returns the class of a template, if it has one yet.
+    pub fn get(&self, template: TemplateId) -> Option<ClassId> {
+        self.by_template.get(&template).copied()
+    }
+
+    /// Makes a template's future classes prefer the sites that have their inputs.
+    pub fn place_near_outputs(&mut self, template: TemplateId) {
+        self.near_outputs.insert(template);
+    }
+
+    /// Releases the class of a template that has no more tasks.
+    pub fn release(&mut self, template: TemplateId, sched: &mut Scheduler) {
+        self.near_outputs.remove(&template);
+        if let Some(class) = self.by_template.remove(&template) {
+            self.pacing.remove(class);
+            sched.release_class(class);
+        }
+    }
+
+    /// Returns the pacing of the classes with a start interval.
+    pub fn pacing(&self) -> &StartPacing {
+        &self.pacing
+    }
+
+    /// Begins the next start interval of each class of which a task has started.
+    pub fn note_starts(&mut self, now: Time, sched: &Scheduler) {
+        self.pacing.note_starts(now, sched);
+    }
+}
+
+impl Master {
+    /// The scheduler's class of first attempts at a submitted template's tasks, or of those of a variant.
+    pub(crate) fn class_of(&mut self, template: TemplateId) -> Option<ClassId> {
+        let template = self.variants.first(template);
+        if let Some(class) = self.classes.get(template) {
+            return Some(class);
+        }
+        let shared = self.state.templates.get(&template);
+        let contents = shared.map(|shared| &shared.template);
+        let contents = contents.or_else(|| self.variants.get(template))?;
+        let mut spec = ClassSpec::of(self.state.master, contents);
+        let origin = self.variants.origin(template);
+        if self.classes.near_outputs.contains(&origin)
+            && spec.policy.algorithm == Algorithm::FirstCome
+        {
+            spec.policy.algorithm = Algorithm::CachedFiles;
+        }
+        let interval = contents.start_interval;
+        spec.needs_permits = interval.is_some();
+        let is_limited = interval.is_some() || spec.leased_max.is_some();
+        if let Some(key) = contents.submit.filter(|_| is_limited && origin == template) {
+            spec.group = Some(LimitGroup::Submit(key));
+        } else if is_limited || origin != template || contents.allocation != AllocationMode::Fixed {
+            // A new allocation moves all waiting tasks of the class to a variant of this template.
+            spec.group = Some(LimitGroup::Template(template));
+        }
+        let class = self.sched.acquire_class(spec);
+        if let Some(interval) = interval {
+            self.classes.pacing.add(class, interval);
+        }
+        self.classes.by_template.insert(template, class);
+        Some(class)
+    }
+}
