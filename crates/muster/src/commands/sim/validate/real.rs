@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use muster_client::Client;
 use muster_client::embedded::{Federation, FederationPlan};
+use muster_client::{Client, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::StatusReply;
 use muster_proto::{Role, Span, TaskId};
@@ -79,18 +79,10 @@ pub async fn work(
     clock: Clock,
 ) -> Result<(Span, u64), CommandError> {
     let begun = clock.now();
-    let before = client.status().await?.tasks.submitted;
-    let count = tasks.bodies.len() as u64;
-    let all = (TaskId(before + 1), TaskId(before + count));
-    let mut watching = client.watch(vec![all]).await?;
-    client.submit(&tasks.template, tasks.bodies.clone()).await?;
-    let (mut left, mut done) = (count, 0);
-    while left > 0 {
-        let Some(outcomes) = watching.next().await? else {
-            break;
-        };
-        let outcomes = outcomes.outcomes;
-        left = left.saturating_sub(outcomes.len() as u64);
+    let submitted = client.submit(&tasks.template, tasks.bodies.clone()).await?;
+    let mut watch = OutcomeWatch::of(client, submitted);
+    let mut done = 0;
+    while let Some(outcomes) = watch.next_outcomes().await? {
         done += outcomes.iter().filter(|outcome| outcome.is_done()).count() as u64;
         let ended: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
         client.mark_delivered(&ended).await?;
