@@ -60,6 +60,9 @@ def test_mistyped_words_are_refused_with_the_right_ones(federation: Federation) 
             federation.map("echo {x}", x=[1, 2], **{word: 1})
         with pytest.raises(TypeError, match=f"{word!r}: did you mean {field!r}"):
             muster.Task("true", **{word: 1})  # type: ignore[arg-type]
+    for word in ("input", "output"):
+        with pytest.raises(TypeError, match=f"{word!r}: did you mean '{word}s'"):
+            federation.map("echo {x}", x=[1, 2], **{word: ["a", "b"]})
     with pytest.raises(ValueError, match="{temprature} is no parameter; there is {temperature}"):
         federation.map("echo {temprature}", temperature=[1])
     assert [result.stdout for result in federation.map("echo {input}", input=[1, 2]).results()] == ["1\n", "2\n"]

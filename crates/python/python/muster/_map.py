@@ -56,7 +56,7 @@ class Ensemble:
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``allocation``, ``jobs``, ``delay``, ``feature``,
     ``keep_failed``, ``speculate``, ``env_all``, ``after_each``, ``after_end``, ``after_failure`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
-    write ``{name}`` in a command that has these options.
+    write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
     """
 
     def __init__(self, queue: Queue, command: str | Sequence[str], fields: Mapping[str, Any]) -> None:
@@ -210,6 +210,10 @@ def _split_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> 
             values = [value for name, value in options.items() if name != "cases"]
             texts = list(_texts([values, [fields[name] for name in undecided if with_undecided]]))
             undecided = [name for name in undecided if not _is_used(name, names, command, texts)]
+    for name in ("input", "output"):
+        # A list could mean a task for each file, or all files for each task.
+        if name in undecided and _is_list(fields[name]) and not isinstance(fields[name], Mapping):
+            raise TypeError(f"map() got a list as {name!r}: did you mean '{name}s'? A parameter stands in the command as {{{name}}}")
     options.update((name, fields[name]) for name in undecided)
     return {name: fields[name] for name in names if name not in options}, options
 
