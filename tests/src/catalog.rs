@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -233,16 +234,20 @@ fn check_histories(
         let at_work: Vec<_> = (0..clients)
             .map(|n| scope.spawn(move || work.client(Rng::from_env_or(100 + n))))
             .collect();
-        inject(replicas);
-        let healed = replicas.writable();
-        assert!(
-            healed < Duration::from_secs(5),
-            "writes resume after {healed:?}"
-        );
-        until_true("clients have made calls", SOON, || {
-            work.next.load(Ordering::Relaxed) > 100
-        });
+        let checked = catch_unwind(AssertUnwindSafe(|| {
+            inject(replicas);
+            let healed = replicas.writable();
+            assert!(
+                healed < Duration::from_secs(5),
+                "writes resume after {healed:?}"
+            );
+            until_true("clients have made calls", SOON, || {
+                work.next.load(Ordering::Relaxed) > 100
+            });
+        }));
+        // The scope waits for the clients, also after a failure.
         work.is_over.store(true, Ordering::Relaxed);
+        checked.unwrap_or_else(|panic| resume_unwind(panic));
         for client in at_work {
             for (key, call) in client.join().expect("no client panics") {
                 by_key.entry(key).or_default().push(call);

@@ -13,10 +13,10 @@ fn patterns_match_in_directories_and_follow_no_link() {
          echo 3 > out/b/c/x.log; echo 4 > y.log; echo 5 > hidden/stats; \
          ln -s ../hidden out/link; ln -s . out/loop",
     );
-    let line = format!("run -q --output out/*/stats --output-on-success **/*.log -- {script}");
+    let line = format!("run --output out/*/stats --output-on-success **/*.log -- {script}");
     let ran = fixture.run(line, SOON).ended_with(0);
     assert!(
-        ran.stderr.ends_with("lead elsewhere: out/link, out/loop\n"),
+        ran.stderr.contains("lead elsewhere: out/link, out/loop\n"),
         "{ran:?}"
     );
     assert_eq!(

@@ -147,11 +147,9 @@ fn slots_that_need_new_environments_at_once_all_run() {
 fn a_shared_lock_of_another_slot_does_not_delay_unpacking() {
     let world = World::new("software-shared");
     let mut run = exec(&["true"]);
-    run.software = Some(environment(&world, &[]));
+    let digest = run.software.insert(environment(&world, &[])).file.digest;
     fs::create_dir(world.root.join("software")).expect("a directory");
-    let lock = world
-        .root
-        .join(format!("software/{}.lock", run.inputs[0].file.digest));
+    let lock = world.root.join(format!("software/{digest}.lock"));
     let lock = fs::File::create(lock).expect("a file");
     lock.lock_shared().expect("locked");
     assert_eq!(world.supervisor(0).run(&run).reason, ExitReason::Exited(0));

@@ -138,6 +138,7 @@ fn links() -> Vec<Case> {
             "ln -s $PROTECTED link",
             &["l*k/precious"],
         )
+        .leaves_out("link")
         .misses("l*k/precious", Absent),
         case(
             "output/links-in-directory",
