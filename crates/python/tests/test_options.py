@@ -164,3 +164,15 @@ def test_an_executor_has_the_options_of_scheduling() -> None:
         assert executor.submit(abs, -1).result(60) == 1
     with pytest.raises(ValueError, match="cannot be used with"):
         muster.Executor(speculate=True, fast_abort=2)
+
+
+def test_a_late_consumer_gets_no_file_of_a_failed_or_of_another_task(federation: Federation) -> None:
+    failed = federation.submit("echo half > part; exit 1", output="part")
+    federation.wait_for(failed)
+    late = federation.wait_for(federation.submit("cat part", input_from=(failed, "part")))
+    assert late is not None and late.status == "dependency"
+    first = federation.submit("echo first > made", output="made")
+    federation.wait_for(first)
+    federation.wait_for(federation.submit("echo second > made", output="made"))
+    with pytest.raises(ValueError, match="another task has replaced"):
+        federation.submit("cat made", input_from=(first, "made"))

@@ -113,7 +113,10 @@ def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[
         if not isinstance(source, TaskOutput):
             files.append((source, name, "auto"))
             continue
-        result = source.task.result
+        # The master fails a task that needs a file of a failed one.
+        result = source.task.result if source.task.result is not None and source.task.result.ok else None
+        if result is not None and name in result._replaced:
+            raise ValueError(f"another task has replaced the output {name!r} of {source.task!r}: give each task its own output_dir")
         if result is not None and name in result.staying:
             files.append((result.staying[name], name, "auto"))
         elif result is not None and name in result.outputs:

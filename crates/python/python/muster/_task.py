@@ -8,6 +8,7 @@ import inspect
 import operator
 import os
 import re
+import weakref
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Callable, Iterable, Mapping, Sequence, TypeVar
@@ -232,10 +233,14 @@ def task_list(given: Task | Iterable[Task] | Ensemble) -> list[Task]:
     return list(tasks)
 
 
+#: The last result that has written each file.
+_writers: weakref.WeakValueDictionary[str, Result] = weakref.WeakValueDictionary()
+
+
 class Result:
     """The result of a task, which has exactly one."""
 
-    __slots__ = ("task", "id", "_outcome", "outputs", "staying")
+    __slots__ = ("task", "id", "_outcome", "outputs", "staying", "_replaced", "__weakref__")
 
     def __init__(self, task: Task | None, outcome: Outcome) -> None:
         #: The task, if it was submitted by this process.
@@ -247,6 +252,13 @@ class Result:
         self.outputs: dict[str, Path] = {
             name: Path(path) for name, path, _ in outcome.outputs if path is not None
         }
+        #: The outputs whose files a later result has replaced.
+        self._replaced: tuple[str, ...] = ()
+        for path in self.outputs.values():
+            earlier = _writers.get(os.path.abspath(path))
+            if earlier is not None and earlier._outcome is not outcome:
+                earlier._replaced += tuple(name for name, other in earlier.outputs.items() if other == path)
+            _writers[os.path.abspath(path)] = self
         if task is not None and task.in_place and self.ok:
             self.outputs = {name: Path(name) for name in task.outputs if not _files.is_pattern(name)}
         #: The outputs that stay at their site, by their names in the sandbox: each is an input of other tasks,
