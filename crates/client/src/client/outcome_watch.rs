@@ -156,7 +156,11 @@ impl<'a> OutcomeWatch<'a> {
         Ok(arrivals)
     }
 
-    async fn subscribe(&mut self) -> Result<(), ClientError> {
+    /// Tells the master the tasks now. Otherwise [`OutcomeWatch::next`] does it.
+    ///
+    /// # Errors
+    /// As [`OutcomeWatch::next`].
+    pub async fn subscribe(&mut self) -> Result<(), ClientError> {
         let ranges: Vec<TaskRange> = match self.master_use {
             MasterUse::Exclusive => vec![(TaskId(1), TaskId(u64::MAX))],
             MasterUse::Shared => self.awaited.ranges().take(RANGES_MAX).collect(),

@@ -188,6 +188,7 @@ async fn burst(
     let (first, last) = (TaskId(before + 1), TaskId(before + u64::from(tasks)));
     let mut watching = OutcomeWatch::new(client, MasterUse::Exclusive);
     watching.add([(first, last)]);
+    watching.subscribe().await?;
     let begun = clock.now();
     let bodies = vec![TaskBody::default(); tasks as usize];
     let submitted = async {
