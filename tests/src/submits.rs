@@ -11,6 +11,12 @@ fn a_resumed_run_takes_up_only_the_tasks_that_it_would_submit() {
     let first = "--env V=old --input s 'sh s {}' ::: a/in";
     for (second, edit, expected, submitted) in [
         (first, None, "old a\n", 1),
+        (
+            "--time-limit 1h --env V=old --input s 'sh s {}' ::: a/in",
+            None,
+            "old a\n",
+            2,
+        ),
         (first, Some("echo edited"), "edited\n", 2),
         (
             "--env V=new --input s 'sh s {}' ::: a/in",
@@ -87,6 +93,45 @@ fn a_retry_replaces_the_files_of_the_failure_in_their_directory() {
     assert_eq!(fixture.read("first/o"), "fixed\n");
     assert_eq!(fixture.read("second/p"), "fixed\n");
     assert!(!fixture.work().join("p").exists());
+}
+
+#[test]
+fn a_retry_reads_the_files_of_a_dependent_task_again() {
+    for option in ["--after 1", "--after-each 1", "--input-from 1:x"] {
+        let fixture = Fixture::new();
+        let mut master = Daemon::master(&fixture, "p");
+        let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+        let run = |line: &str| fixture.run(line, LONG);
+        fixture.write("a", "exit 1");
+        fixture.write("b", "echo old");
+        run("submit --project p --output x sh a").ended_with(0);
+        run(&format!("submit --project p {option} sh b")).ended_with(0);
+        run("wait --project p all").ended_with(1);
+        assert_eq!(run("retry --project p").ended_with(0).stdout, "3-4\n");
+        run("wait --project p last").ended_with(1);
+        fixture.write("a", "touch x");
+        fixture.write("b", "echo fixed");
+        assert_eq!(run("retry --project p").ended_with(0).stdout, "5-6\n");
+        assert_eq!(run("wait --project p last").ended_with(0).stdout, "fixed\n");
+    }
+}
+
+#[test]
+fn a_retry_runs_no_other_row_of_a_table_that_has_changed() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    let run = |line: &str| fixture.run(line, LONG);
+    for name in ["x", "y", "z"] {
+        fixture.write(&format!("{name}.in"), name);
+    }
+    fixture.write("t.csv", "f,n\nx,1\ny,1\nz,1\n");
+    fixture.write("s", "cat in; ! grep -q y in");
+    run("submit --project p --from-csv t.csv --input {f}.in=in sh s {n}").ended_with(0);
+    run("wait --project p last").ended_with(1);
+    fixture.write("t.csv", "f,n\ny,1\nz,1\n");
+    run("retry --project p").ended_with(0);
+    assert_eq!(run("wait --project p last").stdout, "y");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_proto::submit::{OutputDir, SubmitKey};
 use muster_proto::tagged;
-use muster_proto::task::{InputFile, InputKind, OutputFile, TaskBody, Template};
+use muster_proto::task::{Command, InputFile, InputKind, OutputFile, TaskBody, Template};
 
 use super::Ensemble;
 use crate::arguments::{PlaceholderText, Row};
@@ -38,8 +38,7 @@ impl Ensemble {
     }
 }
 
-/// Computes digests of all that decides the results of tasks: commands, variables, the contents of
-/// inputs, software, outputs and features. Resources and the order of service do not count.
+/// Computes digests of all that a user says of tasks, with the contents of their inputs.
 #[derive(Debug)]
 pub struct TaskDigests<'a> {
     template: &'a Template,
@@ -55,7 +54,18 @@ impl TaskDigests<'_> {
         let files = contents(template.files(), &[&template.outputs]);
         let mut bytes = Vec::new();
         tagged::append(&(Vec::from_iter(variables), directory, files), &mut bytes);
-        tagged::append(&(&template.outputs, &template.features), &mut bytes);
+        // Every other field counts, also one that is added later.
+        let options = Template {
+            command: Command::Noop,
+            environment: Vec::new(),
+            inputs: Vec::new(),
+            software: None,
+            in_place: None,
+            output_dir: None,
+            submit: None,
+            ..template.clone()
+        };
+        tagged::append(&options, &mut bytes);
         let mut shared = blake3::Hasher::new();
         shared.update(&bytes);
         TaskDigests { template, shared }
@@ -71,7 +81,12 @@ impl TaskDigests<'_> {
         let files = contents(task.files(), &[&self.template.outputs, &task.outputs]);
         let mut bytes = Vec::new();
         tagged::append(
-            &(common.unwrap_or(&task.argv), files, &task.outputs),
+            &(
+                common.unwrap_or(&task.argv),
+                files,
+                &task.outputs,
+                &task.dependencies,
+            ),
             &mut bytes,
         );
         let mut digest = [0; 8];

@@ -233,6 +233,13 @@ impl Diagnostic for NoMarker {
 }
 
 impl TaskArgs {
+    /// Whether the rows may come from a file.
+    pub fn has_table(&self) -> bool {
+        self.each_line.is_some()
+            || self.from_csv.is_some()
+            || self.command.iter().any(|word| word.starts_with("::::"))
+    }
+
     /// Returns how many tasks of the array may run at once.
     pub fn array_limit(&self) -> Option<u32> {
         split_limit(self.array.as_deref()?).1

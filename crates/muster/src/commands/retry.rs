@@ -25,7 +25,7 @@ use muster_report::escape::escape_control;
 use crate::args::{MasterAddressArgs, TaskSelector, describe_tasks, existing_tasks, format_ranges};
 use crate::output::{print, shell_quote};
 use crate::submitted::LastSubmit;
-use crate::submitted::{RememberedSubmit, RememberedSubmits};
+use crate::submitted::{AgainTasks, RememberedSubmit, RememberedSubmits};
 use crate::task_list::TaskFilter;
 
 /// Submit tasks again, such as those that have failed
@@ -74,30 +74,51 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
         eprintln!(" no such tasks");
         return Ok(ExitCode::Success);
     }
-    let mut by_submit: BTreeMap<usize, Vec<TaskId>> = BTreeMap::new();
-    for (task, record) in &tasks {
-        // The master runs it again together with the task that has prevented it.
-        if matches!(record.failure, Some(Failure::Dependency(first)) if tasks.contains_key(&first))
-        {
-            continue;
-        }
-        // A number is used anew by a new master, so the last submit counts.
-        let has_task = |submit: &RememberedSubmit| submit.row(*task).is_some();
-        if let Some(at) = submits.iter().rposition(has_task) {
-            by_submit.entry(at).or_default().push(*task);
-        }
-    }
-    let mut printed = String::new();
-    for (at, tasks) in by_submit {
-        for tasks in tasks.chunks(RANGES_MAX) {
-            printed += &submit_again(&submits[at], tasks, &args.master, &name);
-        }
-    }
-    let submitted = parse_pairs(&printed);
+    let submitted = submit_all_again(&submits, &tasks, (&args.master, &name));
     args.master.with_client(async |client| {
         let retried = retry_at_master((client, master), &name, &tasks, &submitted).await?;
         report((client, master), &name, tasks, &retried)
     })
+}
+
+/// Submits those tasks again whose files can be read here. Returns their new numbers.
+fn submit_all_again(
+    submits: &[RememberedSubmit],
+    tasks: &BTreeMap<TaskId, TaskRecord>,
+    (master, name): (&MasterAddressArgs, &str),
+) -> BTreeMap<TaskId, TaskId> {
+    // A number is used anew by a new master, so the last submit counts.
+    let submit_of = |task: TaskId| submits.iter().rposition(|it| it.row(task).is_some());
+    let known = tasks
+        .keys()
+        .filter_map(|task| Some((submit_of(*task)?, *task)));
+    let known: Vec<(usize, TaskId)> = known.collect();
+    let mut submitted = BTreeMap::new();
+    // In the order of their numbers, so that a task follows those for which it waits.
+    for group in known
+        .chunk_by(|a, b| a.0 == b.0)
+        .flat_map(|it| it.chunks(RANGES_MAX))
+    {
+        let (mut again, mut has_waited) = (AgainTasks::default(), false);
+        for (_, task) in group {
+            if let Some(Failure::Dependency(first)) = tasks[task].failure {
+                // The master runs it again together with the task that has prevented it.
+                if tasks.contains_key(&first) && !submitted.contains_key(&first) {
+                    continue;
+                }
+                has_waited = true;
+            }
+            again.tasks.insert(*task);
+        }
+        if has_waited {
+            again.replaced.clone_from(&submitted);
+        }
+        if !again.tasks.is_empty() {
+            let printed = submit_again(&submits[group[0].0], &again, master, name);
+            submitted.extend(parse_pairs(&printed));
+        }
+    }
+    submitted
 }
 
 fn is_open(record: &TaskRecord) -> bool {
@@ -222,15 +243,14 @@ fn parse_pairs(printed: &str) -> BTreeMap<TaskId, TaskId> {
 /// master.
 fn submit_again(
     submit: &RememberedSubmit,
-    tasks: &[TaskId],
+    again: &AgainTasks,
     master: &MasterAddressArgs,
     name: &str,
 ) -> String {
     let directory = local_path(&submit.directory);
     let run = || -> io::Result<String> {
-        let ranges = to_ranges(tasks.iter().copied().collect::<BTreeSet<_>>());
         let mut command = Command::new(env::current_exe()?);
-        command.args(["submit", "--again", &format_ranges(&ranges)]);
+        command.args(["submit", "--again", &again.to_argument()]);
         command.args(submit.arguments.iter().map(|word| local_path(word)));
         command.current_dir(&directory);
         command.stdin(Stdio::null()).stderr(Stdio::null());

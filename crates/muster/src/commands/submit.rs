@@ -36,7 +36,9 @@ use crate::output::{print, stdout_error};
 use crate::receive::{self, Selection};
 use crate::runtime::runtime;
 use crate::submitted::{LastSubmit, RememberedSubmit, TaskRows};
-use again::{own_arguments, pair_with_new, remember_arguments, select_again};
+use again::{own_arguments, pair_with_new, remember_arguments, select_again, table_digest};
+
+use crate::submitted::AgainTasks;
 
 /// Submit tasks to a running master and print their ids
 #[derive(Args, Debug)]
@@ -56,8 +58,8 @@ pub struct SubmitArgs {
     #[command(flatten)]
     receive: ReceiveArgs,
     /// Submit only what these tasks were; used by `muster retry`
-    #[arg(long, value_name = "TASKS", hide = true)]
-    again: Option<String>,
+    #[arg(long, value_name = "TASKS", hide = true, value_parser = AgainTasks::parse)]
+    again: Option<AgainTasks>,
 }
 
 /// Submits an ensemble, and waits for it if told to.
@@ -67,9 +69,15 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let spec = args.tasks.spec(TaskHosts::Others, in_place);
     let name = args.master.name()?;
     let mut ensemble = Ensemble::new(&spec)?;
-    ensemble.wait_for(args.after.dependencies(&args.master, &name)?);
+    let mut dependencies = args.after.dependencies(&args.master, &name)?;
+    if let Some(again) = args.again.as_ref().filter(|_| !dependencies.is_empty()) {
+        let redirect = async |client: &Client| again.redirect(client, dependencies).await;
+        dependencies = args.master.with_client(redirect)?;
+    }
+    ensemble.wait_for(dependencies);
+    let table = args.tasks.has_table().then(|| table_digest(&ensemble));
     let again = match &args.again {
-        Some(tasks) => select_again(&mut ensemble, tasks, (&args.master, &name))?,
+        Some(tasks) => select_again(&mut ensemble, (&tasks.tasks, table), (&args.master, &name))?,
         None => Vec::new(),
     };
     if args.again.is_some() && again.is_empty() {
@@ -89,6 +97,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
         output_dir,
         description,
         again,
+        table,
     };
     let places = ResultPlaces::begin(args.receive.output_dir());
     let runtime = runtime()?;
@@ -128,6 +137,8 @@ struct Submission<'a> {
     description: SubmitDescription,
     /// The tasks that its rows run again.
     again: Vec<TaskId>,
+    /// The digest of its rows, if they come from a file.
+    table: Option<u64>,
 }
 
 impl Submission<'_> {
@@ -211,7 +222,7 @@ impl Submission<'_> {
         if self.again.is_empty() {
             LastSubmit::write_key(client, &self.name, key)?;
         }
-        let begins = RememberedSubmit::note(&signer, arguments);
+        let begins = RememberedSubmit::note(&signer, arguments, self.table);
         let has_note = begins.is_some();
         Ok((
             SubmitOptions {

@@ -47,15 +47,18 @@ pub struct RememberedSubmit {
     /// Its key, if the master keeps it.
     #[serde(skip)]
     pub key: Option<SubmitKey>,
+    /// The digest of its rows, if they came from a file and the master keeps it.
+    #[serde(skip)]
+    pub table: Option<u64>,
 }
 
 impl RememberedSubmit {
     /// Returns the note for a submit with these arguments in the current directory; none if they
     /// are too long.
-    pub fn note(signer: &Signer, arguments: &[String]) -> Option<Vec<u8>> {
+    pub fn note(signer: &Signer, arguments: &[String], table: Option<u64>) -> Option<Vec<u8>> {
         let directory = env::current_dir().ok()?;
         let directory = os_text::encode(directory.as_os_str().as_encoded_bytes());
-        let note = signer.seal(&serde_json::to_vec(&(directory, arguments)).ok()?);
+        let note = signer.seal(&serde_json::to_vec(&(directory, arguments, table)).ok()?);
         (note.len() <= SUBMIT_NOTE_BYTES_MAX).then_some(note)
     }
 
@@ -87,7 +90,7 @@ impl RememberedSubmit {
                     .chain([(task, first.max(task))]),
             );
             let note = signer.unseal(&record.note).map(serde_json::from_slice);
-            if let Some(Ok((directory, arguments))) = note {
+            if let Some(Ok((directory, arguments, table))) = note {
                 let runs = record.runs.iter().map(|it| (it.first.0, it.row, it.count));
                 let (runs, key) = (runs.collect(), Some(record.key));
                 submits.push(RememberedSubmit {
@@ -96,6 +99,7 @@ impl RememberedSubmit {
                     runs,
                     last: None,
                     key,
+                    table,
                 });
             }
         }
@@ -157,6 +161,7 @@ impl RememberedSubmits {
             runs,
             last,
             key: None,
+            table: None,
         };
         // A master that counts from 1 is a new one.
         let is_first = rows

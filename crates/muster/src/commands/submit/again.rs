@@ -10,10 +10,10 @@ use muster_client::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::task_record::TaskRecord;
-use muster_proto::task_set::tasks_of;
+use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{TaskId, os_text};
 
-use crate::args::{MasterAddressArgs, TaskSelector, format_ranges};
+use crate::args::{MasterAddressArgs, format_ranges};
 use crate::submitted::LastSubmit;
 use crate::submitted::RememberedSubmits;
 use crate::submitted::TaskRows;
@@ -37,12 +37,12 @@ pub fn pair_with_new(again: &[TaskId], rows: &TaskRows) -> String {
 /// arguments came from a pipe or have changed since are left out, and so are those whose inputs are gone.
 pub fn select_again(
     ensemble: &mut Ensemble,
-    tasks: &str,
+    (tasks, table): (&TaskSet, Option<u64>),
     (master, name): (&MasterAddressArgs, &str),
 ) -> Result<Vec<TaskId>, CommandError> {
     let mut records = BTreeMap::new();
-    let ranges = TaskSelector::parse(tasks)?.ranges(name)?;
-    let listed = TaskFilter::of(ranges.clone());
+    let ranges = Vec::from_iter(tasks.ranges());
+    let listed = TaskFilter::of(ranges);
     let submits = master.with_client(async |client| {
         let add = |record: &TaskRecord| {
             records.insert(record.task, record.clone());
@@ -50,21 +50,33 @@ pub fn select_again(
         };
         listed.for_each(client, add).await?;
         let (mut submits, _) = RememberedSubmits::of_master(name).read(&client.numbering().await?);
-        submits
-            .extend(RememberedSubmit::at_master(client, &ranges.iter().copied().collect()).await?);
+        submits.extend(RememberedSubmit::at_master(client, tasks).await?);
         Ok(submits)
     })?;
     // The new tasks join their submit, and share its limits.
     if let Some(key) = submits.last().and_then(|submit| submit.key) {
         ensemble.join_submit(key);
     }
+    let has_other_table = submits
+        .iter()
+        .any(|it| it.table.is_some() && it.table != table);
+    let values = ensemble.parse_placeholders("{}");
     let (mut left, mut rows) = (Vec::new(), Vec::new());
     let mut files = InputFiles::with_hash_cache();
     for (task, record) in records {
         let row = submits.iter().rev().find_map(|submit| submit.row(task));
         let row = row.filter(|row| *row < ensemble.task_count());
         let is_same = |row: &u64| is_same_command(&record, &ensemble.command_of(*row));
-        if let Some(row) = row.filter(is_same)
+        // In a table that has changed, only a command with all values of a row identifies it.
+        let is_identified = |row: &u64| {
+            let is_in_command = |value| record.command.iter().any(|word| word.contains(value));
+            !has_other_table
+                || ensemble
+                    .fill(&values, *row)
+                    .split_whitespace()
+                    .all(is_in_command)
+        };
+        if let Some(row) = row.filter(is_same).filter(is_identified)
             && !lacks_input(ensemble, row, &record, &mut files)
         {
             left.push(task);
@@ -73,6 +85,19 @@ pub fn select_again(
     }
     ensemble.select(rows);
     Ok(left)
+}
+
+/// Returns a digest of the values of all rows.
+pub fn table_digest(ensemble: &Ensemble) -> u64 {
+    let (values, mut hasher) = (ensemble.parse_placeholders("{}"), blake3::Hasher::new());
+    for row in 0..ensemble.task_count() {
+        hasher
+            .update(ensemble.fill(&values, row).as_bytes())
+            .update(&[0]);
+    }
+    let mut digest = [0; 8];
+    hasher.finalize_xof().fill(&mut digest);
+    u64::from_le_bytes(digest)
 }
 
 /// Returns the arguments of this command as `muster retry` repeats them. Call it before its tasks
