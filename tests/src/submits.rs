@@ -117,6 +117,24 @@ fn a_retry_reads_the_files_of_a_dependent_task_again() {
 }
 
 #[test]
+fn a_retry_does_not_evaluate_a_selection_of_dependencies_again() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    let run = |line: &str| fixture.run(line, LONG);
+    fixture.write("a", "exit 1");
+    run("submit --project p sh a").ended_with(0);
+    run("submit --project p --after all echo second").ended_with(0);
+    run("wait --project p all").ended_with(1);
+    fixture.write("a", "true");
+    assert_eq!(run("retry --project p").ended_with(0).stdout, "3-4\n");
+    assert_eq!(
+        run("wait --project p last").ended_with(0).stdout,
+        "second\n"
+    );
+}
+
+#[test]
 fn a_retry_runs_no_other_row_of_a_table_that_has_changed() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");

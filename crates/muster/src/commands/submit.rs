@@ -71,6 +71,10 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let mut ensemble = Ensemble::new(&spec)?;
     let mut dependencies = args.after.dependencies(&args.master, &name)?;
     if let Some(again) = args.again.as_ref().filter(|_| !dependencies.is_empty()) {
+        if again.precede_any(&dependencies) {
+            // The master knows the real ones, and runs the tasks again itself.
+            return Ok(ExitCode::Success);
+        }
         let redirect = async |client: &Client| again.redirect(client, dependencies).await;
         dependencies = args.master.with_client(redirect)?;
     }

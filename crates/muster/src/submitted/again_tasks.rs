@@ -55,6 +55,16 @@ impl AgainTasks {
         })
     }
 
+    /// Whether these cannot be the tasks' dependencies, because some are not older than they are.
+    /// `last` and `all` mean other tasks now than at the submit.
+    pub fn precede_any(&self, dependencies: &[TaskDependency]) -> bool {
+        let is_later = |last: TaskId| self.tasks.ranges().next().is_some_and(|it| it.0 <= last);
+        dependencies.iter().any(|dependency| match dependency {
+            TaskDependency::Common(it) => is_later(it.last),
+            TaskDependency::Each(ranges) => ranges.iter().any(|it| is_later(it.1)),
+        })
+    }
+
     /// Makes dependencies name the latest runs of their tasks.
     ///
     /// # Errors
