@@ -137,7 +137,10 @@ pub fn factory(args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
         .scratch_dir
         .clone()
         .unwrap_or_else(env::temp_dir)
-        .join("work-queue-factory");
+        .join(format!(
+            "work-queue-factory-{}",
+            rustix::process::geteuid().as_raw()
+        ));
     let scratch =
         Scratch::create(&base, Cleanup::Remove).map_err(|source| FileError::new(&base, source))?;
     let mut factory = Factory {
