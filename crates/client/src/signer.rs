@@ -128,11 +128,11 @@ mod tests {
     fn only_the_signing_computer_uses_a_path_outside_the_current_directory() {
         let (own, other) = (Signer([1; 32]), Signer([2; 32]));
         for (path, here, elsewhere) in [
-            ("out/1", "/work/out/1", Some("./out/1")),
-            ("../out", "/work/../out", None),
+            ("out/1", "/data/out/1", Some("./out/1")),
+            ("../out", "/data/../out", None),
             ("/data", "/data", None),
         ] {
-            let dir = own.output_dir(Path::new("/work"), path.to_owned());
+            let dir = own.output_dir(Path::new("/data"), path.to_owned());
             assert_eq!(locate(&dir, Some(&own)), Some(here.into()));
             assert_eq!(locate(&dir, Some(&other)), elsewhere.map(PathBuf::from));
             let path = "/etc".to_owned();
