@@ -93,6 +93,7 @@ fn body() -> Result<TaskBody> {
 
 fn reports() -> Frame {
     let ran = RunResult {
+        interruption: None,
         measured: ResourceUsage {
             wall: Span::secs(5),
             cpu: Span::millis(4_900),

@@ -34,17 +34,21 @@ fn filled(children: u32, workers: u32) -> Scheduler {
     let mut sched = Scheduler::new(1);
     let class = sched.acquire_class(ClassSpec {
         owner: MasterId(1),
-        resources: Resources::cores(1),
+        request: Resources::cores(1).into(),
+        of_project: muster_proto::counted::Counted::NONE,
         policy: Policy::default(),
         category: "bench".to_owned(),
         place: String::new(),
         features: String::new(),
+        server: 0,
         has_speculation: false,
         leased_max: None,
         submitter: String::new(),
         needs_permits: false,
         group: None,
         needs: muster_proto::Capabilities::NONE,
+        start_interval: None,
+        template: None,
     });
     for child in (1..=children).map(ChildId) {
         sched.add_child(child, ChildKind::Foreman, "site", "host");

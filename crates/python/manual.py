@@ -25,7 +25,7 @@ CLASSES = {
 
 #: Functions and exceptions that share a page for each module.
 OTHERS = {
-    muster: ["connect", "map", "to_pandas", "track", "MusterError", "TaskFailed", "WorkerCrashed", "WrongPython", "RemoteError"],
+    muster: ["connect", "map", "to_pandas", "track", "Handle", "MusterError", "TaskFailed", "WorkerCrashed", "WrongPython", "RemoteError"],
     work_queue: [
         "compat", "set_debug_flag", "specify_debug_log", "specify_port_range", "cleanup_staging_directory",
         "Resources", "PythonTaskNoResult", "RemoteTask", "Unsupported",
@@ -46,7 +46,8 @@ def pages() -> dict[str, str]:
         page = f"{module.__name__}.md"
         made[page] = others_page(module)
         index.append(f"- [functions and exceptions]({page})\n")
-    index.append("## More\n\n- [What functions see in an `Executor`, and the differences to `ProcessPoolExecutor`](executor.md)\n")
+    index.append("## More\n\n- [What functions see in an `Executor`, and the differences to `ProcessPoolExecutor`](executor.md)")
+    index.append("- [Large data, SciPy, emcee, scikit-learn and Dask](libraries.md)\n")
     made["README.md"] = "\n".join(index)
     return made
 

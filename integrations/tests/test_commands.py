@@ -69,6 +69,29 @@ def test_steps_run_within_their_job():
     wait_until(lambda: f"{job}.1|FAILED|1:0" in sh(f"sacct -nP -j {job}.1 -o jobid,state,exitcode"))
 
 
+def test_exclusive_steps_wait_for_free_cores():
+    step = "mkdir one || mkdir two || touch third; sleep 0.5; rmdir two || rmdir one; echo >> ended"
+    submit(f"""--wait -n 2 --mem-per-cpu=10 --wrap 'for i in 1 2 3 4; do srun --exclusive -n 1 sh -c "{step}" & done; wait; wc -l ended'""")
+    assert read("ended") == "" and Path("ended").stat().st_size == 4 and not Path("third").exists()
+
+
+def test_each_task_of_a_step_has_the_input_and_finds_programs_here():
+    Path("job").write_text(
+        "#!/bin/sh\n#SBATCH --ntasks-per-node=2 -N 1 --time=5#minutes\n#SBATCH --hint=nomultithread --mincpus=1 -o out\n"
+        "echo line | srun --cpu-bind=quiet wc -l; srun -n 1 solver\n"
+    )
+    sh("printf '#!/bin/sh\\necho $SLURM_NTASKS_PER_NODE' > solver; chmod +x solver")
+    submit("--wait job")
+    assert read("out").split() == ["1", "1", "2"]
+
+
+def test_muster_reads_a_script_as_editors_save_it():
+    for encoding, end in [("utf-8-sig", "\n"), ("utf-16", "\r\n"), ("utf-8", "\r")]:
+        Path("job").write_bytes(end.join(["#!/bin/sh", "#SBATCH -o out", f"echo {encoding}", ""]).encode(encoding))
+        submit("--wait job")
+        assert read("out") == encoding
+
+
 def test_srun_outside_a_job_passes_streams_and_exit_code():
     assert sh("echo in | srun -c 2 sh -c 'cat; echo $SLURM_CPUS_PER_TASK; exit 4'", 4) == "in\n2"
 

@@ -3,24 +3,20 @@
 As root on Debian. It installs and starts the systems, submits the job scripts of the manual, and cancels, preempts or kills jobs while
 they run twelve tasks. In the end all tasks have succeeded, and only those that were interrupted have run twice. Then a pool of each
 system runs 200 tasks of a second: its workers come, leave when they are idle, and no job is left. ``--pools`` does this part alone.
+At last, Slurm runs a job of four nodes.
 ``MUSTER_BIN`` names the program; by default it is the one in ``target/debug``.
 """
 
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
-import subprocess
 import sys
-import tempfile
-import time
-from pathlib import Path
 from typing import Callable
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
+from federation import ROOT, Host, Site, batch_system, until
+
 MANUAL = (ROOT / "docs" / "manual.md").read_text()
 TASKS = 12
 
@@ -30,59 +26,12 @@ def block(start: str, end: str) -> str:
     return MANUAL.partition(start)[2].partition(end)[0]
 
 
-def until(what: str, holds: Callable[[], object], seconds: float = 90) -> None:
-    end = time.monotonic() + seconds
-    while not holds():
-        if time.monotonic() > end:
-            raise SystemExit(f"{what}: not within {seconds:.0f} s")
-        time.sleep(0.2)
-
-
-class Host:
-    """A master on this host, with a home of its own."""
-
-    def __init__(self) -> None:
-        self.place = Path(tempfile.mkdtemp(prefix="muster-batch-check-"))
-        self.place.chmod(0o755)
-        binary = os.environ.get("MUSTER_BIN", str(ROOT / "target" / "debug" / "muster"))
-        # Jobs may belong to another user.
-        self.program = Path(shutil.copy(binary, self.place / "muster"))
-        path = f"{self.place}:{os.environ['PATH']}"
-        self.env = {**os.environ, "HOME": str(self.place), "PATH": path}
-        command = [self.program, "master", "--project", "p", "--listen", "127.0.0.1:0", "--port-file", "port"]
-        self.master = subprocess.Popen(command, cwd=self.place, env=self.env, stderr=open(self.place / "master.log", "w"))
-        until("the master is ready", (self.place / "port").exists)
-        self.address = f"127.0.0.1:{(self.place / 'port').read_text().strip()}"
-
-    def run(self, *words: str, check: bool = True) -> str:
-        """Runs a command and returns what it prints."""
-        done = subprocess.run(words, cwd=self.place, env=self.env, check=False, capture_output=True, text=True)
-        if check and done.returncode != 0:
-            raise SystemExit(f"{words} ended with {done.returncode}: {done.stderr}")
-        return done.stdout
-
-    def muster(self, line: str, *more: str, check: bool = True) -> str:
-        return self.run(str(self.program), *line.split(), *more, check=check)
-
-    def workers(self) -> int:
-        status = json.loads(self.muster("status --project p --json"))
-        return sum(link["below"] for link in status["links"])
-
-    def written(self, text: str, name: str) -> str:
-        """Writes a job script of the manual for this master."""
-        text = re.sub(r"(localhost|head\.example\.org):9124", self.address, text).replace("/opt/muster", str(self.program))
-        (self.place / name).write_text(text)
-        (self.place / name).chmod(0o755)
-        return name
-
-    def starts(self) -> list[str]:
-        file = self.place / "starts"
-        return file.read_text().split() if file.exists() else []
-
-    def close(self) -> None:
-        self.master.terminate()
-        self.master.wait()
-        shutil.rmtree(self.place)
+def written(host: Host, text: str, name: str) -> str:
+    """Writes a job script of the manual for the master of a host."""
+    text = re.sub(r"(localhost|head\.example\.org):9124", host.address, text).replace("/opt/muster", str(host.program))
+    (host.place / name).write_text(text)
+    (host.place / name).chmod(0o755)
+    return name
 
 
 class Slurm:
@@ -96,7 +45,7 @@ class Slurm:
     }
 
     def submit(self, host: Host, fault: str) -> list[str]:
-        name = host.written(block("cat > worker.slurm <<'END'\n", "END\n"), "worker.slurm")
+        name = written(host, block("cat > worker.slurm <<'END'\n", "END\n"), "worker.slurm")
         partition = "spot" if fault == "preempted" else "main"
         return [host.run("sbatch", "--parsable", "-p", partition, name).strip()]
 
@@ -118,7 +67,7 @@ class GridEngine:
     def submit(self, host: Host, fault: str) -> list[str]:
         options = block("announces the end of the job to the worker:\n\n```bash\n", "```")
         script = block("cat > worker.slurm <<'END'\n", "END\n").splitlines()
-        name = host.written("\n".join([script[0], options.strip(), script[-1], ""]), "worker.sh")
+        name = written(host, "\n".join([script[0], options.strip(), script[-1], ""]), "worker.sh")
         # Its jobs have the home directory of the system's list of users.
         keys = f"MUSTER_KEYS={host.place}/.config/muster"
         return [host.run("qsub", "-terse", "-v", keys, name).strip()]
@@ -142,9 +91,11 @@ class HTCondor:
     def submit(self, host: Host, fault: str) -> list[str]:
         parts = MANUAL.partition("HTCondor's jobs have no home directory")[2]
         script, description = (part.partition("```")[0] for part in re.split("```(?:bash|text)\n", parts)[1:3])
-        host.written(script, "worker.sh")
-        name = host.written(description, "worker.condor")
-        shutil.copytree(host.place / ".config" / "muster", host.place / "keys", dirs_exist_ok=True)
+        written(host, script, "worker.sh")
+        name = written(host, description, "worker.condor")
+        shutil.rmtree(host.place / "keys", ignore_errors=True)
+        (host.place / "token").write_text(host.muster("key invite --role worker --site campus"))
+        host.muster("join --keys keys --token-file token")
         host.run("chmod", "-R", "a+rX", "keys")
         host.run("condor_submit", name)
         return []
@@ -174,26 +125,35 @@ POOLS = {
 
 def check_pool(name: str) -> None:
     """Runs 200 tasks in a pool, and waits until its workers have left."""
-    host = Host()
-    jobs = host.place / "jobs"
-    jobs.mkdir(mode=0o755)
-    command = f"foreman --site campus --listen 0.0.0.0:0 --port-file foreman-port --parent {host.address}"
-    log = open(host.place / "foreman.log", "w")
-    foreman = subprocess.Popen([host.program, *command.split()], cwd=host.place, env=host.env, stderr=log)
-    try:
-        until("the foreman is ready", (host.place / "foreman-port").exists)
-        host.muster("pool add " + POOLS[name].format(idle="--idle-timeout 5s", jobs=jobs))
-        host.muster("submit --project p --array 1-200 --", "sh", "-c", "sleep 1 # {}")
-        outcomes = [json.loads(line) for line in host.muster("wait --project p last --json").splitlines()]
-        assert len(outcomes) == 200 and all(outcome["ok"] for outcome in outcomes)
-        workers = {outcome["worker"] for outcome in outcomes}
-        until("no job is left", lambda: not json.loads(host.muster("pool list --json"))["pools"][0]["jobs"])
-        host.muster(f"pool remove {name}")
+    with Site() as site:
+        site.muster("pool add " + POOLS[name].format(idle="--idle-timeout 5s", jobs=site.job_dir))
+        site.submit(200, "sleep 1")
+        workers = {outcome["worker"] for outcome in site.wait(200)}
+        until("no job is left", lambda: not site.pool(name)["jobs"])
+        site.muster(f"pool remove {name}")
         print(f"{name}, pool: 200 tasks succeeded at {len(workers)} workers, which have left")
-    finally:
-        foreman.terminate()
-        foreman.wait()
-        host.close()
+
+
+def check_nodes() -> None:
+    """Runs parallel programs in one job of four nodes, and then 200 tasks while a node fails."""
+    with Site() as site:
+        site.muster("pool add slurm --nodes 4 --idle-timeout 8s -- --partition main")
+        for launcher in ("mpirun --allow-run-as-root -n 2", "srun -n 2"):
+            # Each rank waits for all eight.
+            ranks = site.place / f"ranks-{launcher.split()[0]}"
+            rank = f"echo >> {ranks}; for n in $(seq 600); do [ $(wc -l < {ranks}) -lt 8 ] || exit 0; sleep 0.1; done; exit 1 # {{}}"
+            site.muster(f"submit --project p --array 1-4 --cores 2 -- {launcher} sh -c", rank)
+            site.wait(4)
+            assert ranks.read_text() == "\n" * 8
+        site.submit(200, f"echo $SLURM_JOB_ID-$SLURMD_NODENAME >> {site.place}/starts; sleep 1")
+        until("tasks run on all nodes", lambda: len(set(site.starts())) == 4)
+        site.run("scontrol", "update", "NodeName=n3", "State=DOWN", "Reason=check")
+        site.wait(200)
+        jobs = {start.split("-")[0] for start in site.starts()}
+        assert len(jobs) == 1 and len(site.starts()) > 200, (jobs, len(site.starts()))
+        until("the job has ended", lambda: not site.run("squeue", "--noheader"))
+        site.muster("pool remove slurm")
+        print("slurm, four nodes: 4 mpirun and 4 srun ran at once; 200 tasks succeeded in one job, which lost a node and has ended")
 
 
 SYSTEMS = {"slurm": Slurm, "gridengine": GridEngine, "htcondor": HTCondor, "ssh": Ssh}
@@ -230,18 +190,13 @@ def main() -> None:
     only_pools = "--pools" in sys.argv
     names = [name for name in sys.argv[1:] if name != "--pools"] or list(SYSTEMS)
     for name in names:
-        place = tempfile.mkdtemp(prefix=f"muster-{name}-")
-        subprocess.run([HERE / f"{name}-up", place], check=True, stdout=subprocess.DEVNULL)
-        variables = subprocess.run(["bash", "-c", f". {place}/env; env -0"], check=True, stdout=subprocess.PIPE, text=True).stdout
-        os.environ.update(line.split("=", 1) for line in variables.split("\0") if line)
-        try:
+        with batch_system(name):
             system = SYSTEMS[name]()
             for fault in [] if only_pools else system.faults:
                 check(system, fault)
             check_pool(name)
-        finally:
-            subprocess.run([HERE / f"{name}-down", place], check=False)
-            shutil.rmtree(place, ignore_errors=True)
+            if name == "slurm" and not only_pools:
+                check_nodes()
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 //! Hosts and people that join a federation, and are shut out again.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Command;
 
@@ -310,9 +310,9 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
     assert!(copied.expect("cp runs").success());
     master.start();
     assert_eq!(master.address(), first);
-    let free = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let second = free.local_addr().expect("an address").to_string();
-    drop(free);
+    // It stays bound until the copy starts, so that no other process gets the port.
+    let reserved = UdpSocket::bind("127.0.0.1:0").expect("a port");
+    let second = reserved.local_addr().expect("an address").to_string();
     // Both addresses are those of one master, as far as the foreman knows.
     let _foreman = Daemon::foreman(&fixture, "campus", &[first.clone(), second.clone()]);
     let linked = |address: &str| {
@@ -325,6 +325,7 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
         let line = format!("master --project p --listen {second} --state-dir {state} {option}");
         Daemon::mute_with_state(&fixture, name, line)
     };
+    drop(reserved);
     let other = start("copy-1", "");
     until_true("the copy is ready", SOON, || other.log().contains("ready"));
     master.kill();

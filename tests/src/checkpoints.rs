@@ -1,5 +1,7 @@
 //! Interrupted tasks go on with what they have saved.
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, sh};
 use crate::wait::{SOON, until_true};
@@ -40,4 +42,545 @@ fn a_task_saves_its_state_when_its_worker_leaves_and_goes_on_at_another() {
     assert!(ended.stdout.contains("resumed at 7"), "{ended:?}");
     let story = fixture.run("explain --project p 1", SOON).stdout;
     assert!(story.contains("was interrupted"), "{story}");
+}
+
+/// Begins a script: `n` is the number of this stretch, and is saved in `state`.
+const COUNT: &str = "n=$(($(cat state 2>/dev/null || echo 0) + 1)); echo $n > state";
+
+#[test]
+fn outputs_of_every_kind_and_both_streams_outlast_interruptions() {
+    let fixture = Fixture::new();
+    let script = format!(
+        "{COUNT}; echo $n > part$n; echo $n >> good; mkdir -p many/empty; for i in $(seq 150); do echo $n > many/$n.$i; done; \
+         seq $((n * 1000)) $((n * 1000 + 999)); echo e$n >&2; [ $n = 3 ] || exit 85"
+    );
+    let line = format!(
+        "run --quiet --checkpoint state --output 'part*' --output many/ --output-on-success good -- {}",
+        sh(&script)
+    );
+
+    let ran = fixture.run(line, SOON).ended_with(0);
+
+    assert_eq!(
+        ran.stdout,
+        (1000..4000)
+            .map(|n| n.to_string() + "\n")
+            .collect::<String>()
+    );
+    assert!(ran.stderr.contains("e1\ne2\ne3\n"), "{}", ran.stderr);
+    assert_eq!(
+        ["part1", "part2", "part3", "good"].map(|name| fixture.read(name)),
+        ["1\n", "2\n", "3\n", "1\n2\n3\n"]
+    );
+    assert_eq!(
+        std::fs::read_dir(fixture.work().join("many"))
+            .unwrap()
+            .count(),
+        451
+    );
+    assert_eq!(fixture.read("many/1.150"), "1\n");
+}
+
+#[test]
+fn a_checkpoint_wins_over_inputs_and_keeps_deletions() {
+    let fixture = Fixture::new();
+    std::fs::create_dir_all(fixture.work().join("case/todo")).unwrap();
+    (0..300).for_each(|n| fixture.write(&format!("case/f{n}"), ""));
+    ["case/todo/a", "case/todo/b", "case/todo/c", "case/step"]
+        .iter()
+        .for_each(|name| fixture.write(name, ""));
+    let script = "f=$(ls case/todo | head -n 1); [ -n \"$f\" ] || exec cat case/step; rm case/todo/$f; echo $f >> case/step; exit 85";
+    let line = format!(
+        "run --quiet --input case --checkpoint case/step --checkpoint case/todo -- {}",
+        sh(script)
+    );
+
+    assert_eq!(fixture.run(line, SOON).ended_with(0).stdout, "a\nb\nc\n");
+}
+
+#[test]
+fn a_snapshot_holds_what_was_made_of_a_deleted_input() {
+    let fixture = Fixture::new();
+    fixture.write("packed", "data\n");
+    let script = format!(
+        "set -e; [ -e state ] || mv packed unpacked; {COUNT}; cat *packed; [ $n = 2 ] || exit 85"
+    );
+    let line = format!(
+        "run --quiet --input packed --checkpoint state -- {}",
+        sh(&script)
+    );
+
+    assert_eq!(fixture.run(line, SOON).ended_with(0).stdout, "data\ndata\n");
+}
+
+#[test]
+fn an_old_input_is_no_output_of_a_continued_task() {
+    let fixture = Fixture::new();
+    fixture.write("result", "yesterday\n");
+    let script = format!("{COUNT}; [ $n = 2 ] || exit 85");
+    let line = format!(
+        "run --input result --checkpoint state --output result -- {}",
+        sh(&script)
+    );
+
+    let ran = fixture.run(line, SOON).ended_with(1);
+
+    assert!(
+        ran.stderr.contains("did not write its output result"),
+        "{ran:?}"
+    );
+}
+
+#[test]
+fn code_85_without_a_new_checkpoint_fails_and_names_the_pattern() {
+    let fixture = Fixture::new();
+    let starts = fixture.work().join("starts");
+    let script = format!("echo >> {}; echo same > a.chk; exit 85", starts.display());
+
+    let ran = fixture
+        .run(format!("run --checkpoint '*.chk' -- {}", sh(&script)), SOON)
+        .ended_with(1);
+
+    assert!(ran.stderr.contains("checkpoint *.chk"), "{ran:?}");
+    assert_eq!(
+        fixture.read("starts").len(),
+        7,
+        "one with progress, one without, and five more"
+    );
+}
+
+#[test]
+fn a_save_that_needs_sigkill_leaves_the_previous_snapshot() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    let mark = fixture.work().join("mark");
+    let script = format!(
+        "{COUNT}; echo $n; [ $n = 1 ] && exit 85; [ -e {0} ] && exit; trap '' TERM; echo torn > state; touch {0}; sleep 60",
+        mark.display()
+    );
+    fixture
+        .run(
+            format!("submit --checkpoint state --grace 0.2 -- {}", sh(&script)),
+            SOON,
+        )
+        .ended_with(0);
+    until_true("it has written half of its state", SOON, || mark.exists());
+
+    assert!(first.leave().success());
+    let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
+
+    assert_eq!(
+        fixture.run("wait last", SOON).ended_with(0).stdout,
+        "1\n2\n"
+    );
+}
+
+#[test]
+fn a_leaving_worker_waits_for_a_long_save_below_a_shell() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    let mark = fixture.work().join("mark");
+    let program = format!(
+        "[ -e state ] && exec cat state; trap 'sleep 11; echo saved > state; exit' TERM; touch {}; while :; do sleep 0.05; done",
+        mark.display()
+    );
+    fixture.write("program", program);
+    fixture
+        .run(
+            format!(
+                "submit --checkpoint state --grace 1m -- {}",
+                sh("sh program; true")
+            ),
+            SOON,
+        )
+        .ended_with(0);
+    until_true("it runs", SOON, || mark.exists());
+
+    assert!(first.leave().success());
+    let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
+
+    assert_eq!(
+        fixture.run("wait last", SOON).ended_with(0).stdout,
+        "saved\n"
+    );
+}
+
+#[test]
+fn a_program_that_is_signalled_before_its_worker_and_exits_with_0_is_continued() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut first = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    let script = format!(
+        "[ -e state ] && exec echo second; trap 'echo > state; exit 0' TERM; echo first; sleep 1; echo $$ > {}; while :; do sleep 0.01; done",
+        fixture.work().join("pid").display()
+    );
+    fixture
+        .run(
+            format!("submit --checkpoint state -- {}", sh(&script)),
+            SOON,
+        )
+        .ended_with(0);
+    let read = || {
+        std::fs::read_to_string(fixture.work().join("pid"))
+            .ok()?
+            .trim()
+            .parse()
+            .ok()
+    };
+    let pid = Pid::from_raw(crate::wait::until("it runs", SOON, read)).unwrap();
+
+    kill_process(pid, Signal::TERM).unwrap();
+    until_true("it has exited", SOON, || {
+        rustix::process::test_kill_process(pid).is_err()
+    });
+    assert!(first.leave().success());
+    let _second = Daemon::worker(&fixture, "w2", &master.address(), 1);
+
+    assert_eq!(
+        fixture.run("wait last", SOON).ended_with(0).stdout,
+        "first\nsecond\n"
+    );
+}
+
+/// Prints its stretch, and ends in the third. Before, it saves when it is told to exit.
+const SAVES_WHEN_TOLD: &str = "n=$(($(cat state 2>/dev/null || echo 0) + 1)); echo $n; [ $n = 3 ] && exit; \
+    trap 'echo $n > state; exit 0' TERM; touch $MARKS/$n; while :; do sleep 0.01; done";
+
+#[test]
+fn a_periodic_checkpoint_outlasts_the_death_of_its_worker() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
+    let mut worker = Daemon::worker(&fixture, "w1", &foreman.address(), 1);
+    let work = fixture.work();
+    let line = format!(
+        "submit --checkpoint state --checkpoint-every 2 --env MARKS={} -- {}",
+        work.display(),
+        sh(SAVES_WHEN_TOLD)
+    );
+    fixture.run(line, SOON).ended_with(0);
+    until_true("its second stretch runs", SOON, || work.join("2").exists());
+    std::fs::remove_file(work.join("1")).unwrap();
+
+    master.kill_and_start();
+    worker.kill_and_start();
+
+    assert_eq!(
+        fixture
+            .run("wait last", crate::wait::LONG)
+            .ended_with(0)
+            .stdout,
+        "1\n2\n3\n"
+    );
+    assert!(
+        !work.join("1").exists(),
+        "the first stretch is not repeated"
+    );
+}
+
+#[test]
+fn a_time_limit_keeps_the_checkpoint_while_retries_are_left() {
+    let fixture = Fixture::new();
+    let run = |retries| {
+        let options = format!(
+            "--checkpoint state --time-limit 1 --retries {retries} --env MARKS={}",
+            fixture.work().display()
+        );
+        fixture.run(
+            format!("run --quiet {options} -- {}", sh(SAVES_WHEN_TOLD)),
+            SOON,
+        )
+    };
+
+    assert_eq!(run(2).ended_with(0).stdout, "1\n2\n3\n");
+    assert!(run(1).ended_with(1).stderr.contains("--time-limit"));
+    assert_eq!(
+        fixture.read("state"),
+        "2\n",
+        "the failed task returns its state"
+    );
+}
+
+#[test]
+fn a_program_that_never_saves_ends_despite_periodic_stops() {
+    let fixture = Fixture::new();
+    let line = format!(
+        "run --quiet --checkpoint state --checkpoint-every 0.2 -- {}",
+        sh("echo a; sleep 1; echo b")
+    );
+
+    assert_eq!(fixture.run(line, SOON).ended_with(0).stdout, "a\nb\n");
+}
+
+#[test]
+fn a_stopped_site_keeps_the_checkpoint_and_a_cancel_stays_a_cancel() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut upper = Daemon::foreman(&fixture, "a", &[master.address()]);
+    let mut lower = Daemon::foreman(&fixture, "b", &[upper.address()]);
+    let _below = Daemon::worker(&fixture, "w1", &lower.address(), 1);
+    let work = fixture.work();
+    let line = format!(
+        "submit --checkpoint state --env MARKS={} -- {}",
+        work.display(),
+        sh(SAVES_WHEN_TOLD)
+    );
+    fixture.run(line, SOON).ended_with(0);
+    until_true("it runs", SOON, || work.join("1").exists());
+    let _elsewhere = Daemon::worker(&fixture, "w2", &master.address(), 1);
+
+    fixture
+        .run(
+            format!(
+                "site stop --now --state-dir {}",
+                upper.state_dir().display()
+            ),
+            SOON,
+        )
+        .ended_with(0);
+    until_true("it goes on elsewhere", SOON, || work.join("2").exists());
+    fixture.run("cancel last", SOON).ended_with(0);
+
+    let ended = fixture.run("wait last", SOON).ended_with(5);
+    assert_eq!(ended.stdout, "1\n2\n");
+    assert!(ended.stderr.contains("was cancelled"), "{ended:?}");
+}
+
+#[test]
+fn a_continued_task_finds_its_directory_as_it_left_it() {
+    let describe = "find . -name st -prune -o -type l -printf '%p %l\\n' -o -type f -printf '%p %m %n %s %b\\n' -o -printf '%p %m\\n' | sort";
+    for (options, before, after) in [
+        (
+            "--input todo --output r",
+            "cat todo/a > r; rm todo/a; echo x > log",
+            "cat todo/* log >> r",
+        ),
+        ("--input f --output r", "echo more >> f", "cat f > r"),
+        ("--input f --output r", "gzip f", "gunzip f.gz; cat f > r"),
+        ("--output a --output r", "echo 1 > a; ln a r", "echo 2 >> a"),
+        (
+            "--input f --output f --output r",
+            "ln -s f r",
+            "echo more >> f",
+        ),
+        (
+            "--output later --output r",
+            "ln -s later r",
+            "echo more > later",
+        ),
+        (
+            "--output r --output o",
+            "truncate -s 20M o; echo x >> o",
+            "touch r",
+        ),
+        (
+            "--output r --output d",
+            "mkdir -p d/e; echo > d/e/x; ln -s /none d/l; chmod 750 d",
+            "touch r",
+        ),
+        (
+            "--output r --output 'o/*/s'",
+            "mkdir -p o/1 o/2; touch o/1/s",
+            "touch o/2/s r",
+        ),
+    ] {
+        let seen = ["true 85", "exit 85"].map(|end| {
+            let fixture = Fixture::new();
+            std::fs::create_dir(fixture.work().join("todo")).unwrap();
+            for name in ["f", "todo/a", "todo/b"] {
+                fixture.write(name, format!("{name}\n"));
+            }
+            fixture.write("s", format!("set -e; [ -e st ] || {{ {before}; touch st; {end}; }}; {after}; cat r; {describe}"));
+            let line = format!("run --quiet --checkpoint st {options} -- sh s");
+            fixture.run(line, SOON).ended_with(0).stdout
+        });
+        assert_eq!(seen[0], seen[1], "{before}");
+    }
+}
+
+#[test]
+fn a_leaving_worker_hands_its_snapshot_to_a_parent_that_returns() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    let work = fixture.work();
+    let line = format!(
+        "submit --checkpoint state --grace 1m --env MARKS={} -- {}",
+        work.display(),
+        sh(SAVES_WHEN_TOLD)
+    );
+    fixture.run(line, SOON).ended_with(0);
+    until_true("it runs", SOON, || work.join("1").exists());
+
+    master.kill();
+    worker.signal(Signal::TERM);
+    until_true("it leaves", SOON, || worker.log().contains("shutting down"));
+    master.start();
+
+    assert!(worker.leave().success());
+    // No worker is there, and the user gets the snapshot.
+    fixture.run("cancel last", SOON).ended_with(0);
+    assert_eq!(fixture.run("wait last", SOON).ended_with(5).stdout, "1\n");
+    assert_eq!(fixture.read("state"), "1\n");
+}
+
+#[test]
+fn the_user_gets_the_last_whole_save_and_a_follower_each_line_once() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let up = fixture.work().join("up");
+    let script = format!(
+        "{COUNT}; echo $n; [ $n = 3 ] || {{ sleep 0.5; exit 85; }}; trap '' TERM; touch {}; sleep 60",
+        up.display()
+    );
+    fixture
+        .run(
+            format!("submit --checkpoint state --grace 1s -- {}", sh(&script)),
+            SOON,
+        )
+        .ended_with(0);
+    let follower = crate::fixture::Running::start(fixture.muster("logs --follow 1"));
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    until_true("the third attempt runs", SOON, || up.exists());
+
+    fixture.run("cancel 1", SOON).ended_with(0);
+
+    assert_eq!(follower.finish(SOON).ended_with(0).stdout, "1\n2\n3\n");
+    fixture.run("wait 1", SOON).ended_with(5);
+    assert_eq!(fixture.read("state"), "2\n");
+}
+
+#[test]
+fn a_task_that_outlasts_the_workers_of_a_site_goes_to_another() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
+    let _short = Daemon::mute(
+        &fixture,
+        "worker-short",
+        format!("worker {} --time-limit 10m", foreman.address()),
+    );
+    fixture.run("submit --wait true", SOON).ended_with(0);
+
+    fixture
+        .run("submit --time-limit 1h true", SOON)
+        .ended_with(0);
+
+    until_true("the reason is named", SOON, || {
+        fixture.run("explain 2", SOON).stdout.contains("their time")
+    });
+    let _long = Daemon::worker(&fixture, "w", &master.address(), 1);
+    fixture.run("wait 2", SOON).ended_with(0);
+}
+
+#[test]
+fn the_filters_of_a_pipeline_get_all_that_a_stopped_program_writes() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "program",
+        "n=$(cat state 2>/dev/null || echo 0); trap 'stop=1' TERM; \
+         while [ $n -lt 6 ] && [ -z \"$stop\" ]; do sleep 0.4; n=$((n + 1)); echo $n > state; echo $n; done",
+    );
+    let script = sh("mkfifo p; gzip -c < p >> log.gz & sh program | tee -a log > p; wait");
+
+    fixture.run(format!("run --quiet --input program --checkpoint state --checkpoint-every 1s --output log --output log.gz -- {script}"), SOON).ended_with(0);
+
+    assert_eq!(fixture.read("log"), "1\n2\n3\n4\n5\n6\n");
+    assert_eq!(
+        fixture.run("run --quiet -- zcat log.gz", SOON).stdout,
+        fixture.read("log")
+    );
+}
+
+#[test]
+fn a_signal_to_all_processes_of_a_pipeline_leaves_the_previous_snapshot() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    let mark = fixture.work().join("mark");
+    let program = format!(
+        "[ -e state ] && exit; [ -e {0} ] && exec echo line; touch {0}; trap '' PIPE; trap 'touch state; echo line; exit' TERM; \
+         sleep 2; kill -TERM $1 0; sleep 60",
+        mark.display()
+    );
+    fixture.write("program", program);
+    let script = sh("sh program $PPID | cat >> log");
+
+    fixture
+        .run(
+            format!("submit --wait --input program --checkpoint state --output log -- {script}"),
+            SOON,
+        )
+        .ended_with(0);
+
+    assert_eq!(fixture.read("log"), "line\n");
+}
+
+#[test]
+fn the_targets_of_links_and_read_only_directories_are_in_the_snapshot() {
+    let fixture = Fixture::new();
+    let script = "n=$(($(cat latest 2>/dev/null || echo 0) + 1)); mkdir -p saved; echo $n > saved/$n; \
+                  ln -sfn saved/$n step$n; ln -sfn step$n latest; \
+                  mkdir -p out/$n; echo $n > out/$n/x; chmod 555 out/$n; chmod 755 out/1/x; [ $n = 1 ] && chmod 0 out/1/x; [ $n = 3 ] || exit 85";
+
+    fixture
+        .run(
+            format!(
+                "run --quiet --checkpoint latest --output out -- {}",
+                sh(script)
+            ),
+            SOON,
+        )
+        .ended_with(0);
+
+    assert_eq!(
+        [1, 2, 3]
+            .map(|n| fixture.read(&format!("out/{n}/x")))
+            .concat(),
+        "1\n2\n3\n"
+    );
+}
+
+#[test]
+fn the_run_time_of_a_continued_task_has_all_stretches_and_the_site_counts_one_task() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
+    let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 1);
+    let script = format!("{COUNT}; [ $n = 3 ] && exit; sleep 0.5; exit 85");
+
+    let ran = fixture.run(
+        format!("submit --wait --json --checkpoint state -- {}", sh(&script)),
+        SOON,
+    );
+
+    assert!(ran.ended_with(0).last_json()["seconds"].as_f64() >= Some(1.0));
+    assert!(foreman.leave().success());
+    let usage = fixture
+        .run(
+            format!("usage --by site --csv {}", foreman.state_dir().display()),
+            SOON,
+        )
+        .ended_with(0)
+        .stdout;
+    assert!(usage.contains("\na,1,0,"), "{usage}");
+}
+
+#[test]
+fn a_task_that_changes_an_input_above_its_directory_is_not_continued_without_that() {
+    let fixture = Fixture::new();
+    std::fs::write(fixture.path("above"), "0\n").unwrap();
+    let script = format!("{COUNT}; echo $n >> ../above; [ $n = 3 ] || exit 85");
+
+    let ran = fixture.run(
+        format!(
+            "run --quiet --checkpoint state --input ../above -- {}",
+            sh(&script)
+        ),
+        SOON,
+    );
+
+    assert!(ran.ended_with(1).stderr.contains("state"));
 }

@@ -419,3 +419,31 @@ fn an_invalid_link_rate_is_refused() {
         assert!(ran.ended_with(2).stderr.contains(why), "{rate}");
     }
 }
+
+#[test]
+fn a_pattern_sends_the_parts_of_a_database_and_a_failure_hints_at_them() {
+    let fixture = Fixture::new();
+    for name in ["genome.fa", "genome.fa.fai", "nt.nhr", "nt.nin", "other"] {
+        fixture.write(name, name);
+    }
+    let listed = fixture.run("run --input nt.* -- ls", LONG).ended_with(0);
+    assert_eq!(listed.stdout, "nt.nhr\nnt.nin\n");
+    let refused = fixture.run("run --input nr.* -- ls", LONG).ended_with(2);
+    assert!(
+        refused.stderr.contains("no file matches"),
+        "{}",
+        refused.stderr
+    );
+    fixture.write("read-index", "cat \"$1.fai\"\n");
+    let failed = fixture
+        .run("run -- sh read-index genome.fa", LONG)
+        .ended_with(1);
+    assert!(
+        failed.stderr.contains("not sent: genome.fa.fai"),
+        "{}",
+        failed.stderr
+    );
+    fixture
+        .run("run --input genome.* -- sh read-index genome.fa", LONG)
+        .ended_with(0);
+}

@@ -132,7 +132,9 @@ impl Fixture {
 
     /// Writes a file into the working directory.
     pub fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
-        fs::write(self.work().join(name), contents).expect("the file is written");
+        let path = self.work().join(name);
+        fs::create_dir_all(path.parent().unwrap_or(&path)).expect("its directory is made");
+        fs::write(path, contents).expect("the file is written");
     }
 
     /// Returns what `cksum` prints for a file of the working directory.

@@ -44,6 +44,10 @@ mod formats;
 #[cfg(test)]
 mod hostile;
 #[cfg(test)]
+mod hosts;
+#[cfg(test)]
+mod incremental;
+#[cfg(test)]
 mod ledger;
 /// The linearizability checker of the simulator.
 #[cfg(test)]
@@ -52,7 +56,11 @@ mod linear;
 #[cfg(test)]
 mod logs;
 #[cfg(test)]
+mod made_inputs;
+#[cfg(test)]
 mod manual;
+#[cfg(test)]
+mod members;
 #[cfg(test)]
 mod net;
 #[cfg(test)]
@@ -67,17 +75,25 @@ mod pools;
 #[cfg(test)]
 mod proc;
 #[cfg(test)]
+mod protected_keys;
+#[cfg(test)]
 mod reports;
 #[cfg(test)]
 mod restores;
 #[cfg(test)]
 mod result_files;
 #[cfg(test)]
+mod retries;
+#[cfg(test)]
 mod rng;
 #[cfg(test)]
 mod same_as_here;
 #[cfg(test)]
+mod saved_files;
+#[cfg(test)]
 mod service;
+#[cfg(test)]
+mod shared_resources;
 #[cfg(test)]
 mod sim_vs_real;
 #[cfg(test)]
@@ -102,3 +118,5 @@ mod web;
 mod worker;
 #[cfg(test)]
 mod workflows;
+#[cfg(test)]
+mod year;

@@ -9,7 +9,7 @@ use muster_testkit::{require_program, require_root};
 use serde_json::Value;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Ran, finished};
+use crate::fixture::{Fixture, Ran, Running, finished};
 use crate::wait::{LONG, until_true};
 
 /// A master, a foreman, and the pools of its site.
@@ -133,10 +133,51 @@ fn a_pool_whose_jobs_would_be_refused_is_not_added() {
     let refused = finished(command, LONG).ended_with(1).stderr;
     assert!(refused.contains("invalid partition") && refused.contains("--partition a b"));
     assert_eq!(site.listed(), Value::Null);
-    for wrong in [&["add", "pbs"][..], &["add", "ssh"], &["show", "none"]] {
+    for wrong in [&["add", "lsf"][..], &["add", "ssh"], &["show", "none"]] {
         let refused = site.pool(wrong).ended_with(2).stderr;
         assert!(refused.contains("MU0205"), "{refused}");
     }
+}
+
+#[test]
+fn b1_a_task_that_no_worker_of_a_pool_could_take_gets_a_reason_and_no_job() {
+    let fixture = Fixture::new();
+    let mut site = Site::new(&fixture);
+    site.pool(&["add", "--cores", "1", "--time-limit", "10m", "local"])
+        .ended_with(0);
+    let master = site.master.address();
+    fixture
+        .run(
+            format!("submit --master {master} --time-limit 1h -- true"),
+            LONG,
+        )
+        .ended_with(0);
+    for question in ["status", "explain 1"] {
+        until_true(question, LONG, || {
+            let printed = fixture
+                .run(format!("{question} --master {master}"), LONG)
+                .stdout;
+            printed.contains("tasks have a time limit of 3600 s")
+        });
+    }
+    assert_eq!(site.listed()["jobs"], Value::Array(Vec::new()));
+}
+
+#[test]
+fn a_failed_prolog_is_shown_to_the_person_who_waits() {
+    let fixture = Fixture::new();
+    let mut site = Site::new(&fixture);
+    site.pool(&["add", "--prolog", "absent-module load x", "local"])
+        .ended_with(0);
+    let (master, said) = (site.master.address(), fixture.path("said"));
+    let mut command = fixture.muster(format!("submit --wait --master {master} -- true"));
+    command.stderr(fs::File::create(&said).expect("a file"));
+    let _waiting = Running::with_its_streams(command);
+    until_true("the prolog is named", LONG, || {
+        fs::read_to_string(&said)
+            .expect("a text")
+            .contains("`absent-module load x` ended with code 127")
+    });
 }
 
 #[test]

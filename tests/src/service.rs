@@ -119,7 +119,13 @@ fn systemd_gets_a_unit_and_its_user_a_word_about_logging_out() {
         .join(format!("{name}.service"));
     let text = fs::read_to_string(&unit).expect("a unit");
     assert!(
-        text.contains(&format!("\" service start {name}\nRestart=always\n")),
+        [
+            &format!(r#"" "service" "start" "{name}" "--dir" "#),
+            "\nRestart=always\n",
+            "\nConditionHost="
+        ]
+        .iter()
+        .all(|part| text.contains(part)),
         "{text}"
     );
     host.run(format!("service remove {name}")).ended_with(0);

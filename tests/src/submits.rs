@@ -55,6 +55,39 @@ fn a_resumed_run_takes_up_only_the_tasks_that_it_would_submit() {
 }
 
 #[test]
+fn a_resumed_run_keeps_its_tasks_after_a_new_login_and_waits_for_those_that_it_replaces() {
+    let script = "trap 'sleep 1; echo partial > out; exit 1' TERM; echo start >> ran; \
+                  [ $V = new ] || until [ -e go ]; do sleep 0.05; done; echo complete > out";
+    for (value, starts) in [("old", "start\n"), ("new", "start\nstart\n")] {
+        let fixture = Fixture::new();
+        let mut master = Daemon::master(&fixture, "p");
+        let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+        fixture.write("s", script);
+        let start = |resume: &str, value: &str, login: &str| {
+            let line = format!("run --on p --joblog log {resume} --in-place sh s ::: 1");
+            let mut command = fixture.muster(line);
+            command.env("V", value).env("KRB5CCNAME", login);
+            Running::start(command)
+        };
+        let killed = start("", "old", "FILE:1");
+        until_true("it runs", SOON, || fixture.work().join("ran").exists());
+        drop(killed);
+
+        let resumed = start("--resume", value, "FILE:2");
+        if value == "old" {
+            fixture.write("go", "");
+        }
+
+        resumed.finish(LONG).ended_with(0);
+        until_true("no task runs", SOON, || {
+            fixture.status("--project p")["tasks"]["leased"] == 0
+        });
+        assert_eq!(fixture.read("ran"), starts);
+        assert_eq!(fixture.read("out"), "complete\n");
+    }
+}
+
+#[test]
 fn a_resumed_run_fails_while_its_log_has_a_failure() {
     let fixture = Fixture::new();
     let run = |option: &str| {

@@ -6,6 +6,8 @@ use std::time::{Duration, SystemTime};
 use crate::fixture::Fixture;
 use crate::wait::LONG;
 
+const YEAR_2200_SECONDS: u64 = 7_258_118_400;
+
 #[test]
 fn a_rule_runs_again_after_its_input_is_replaced_by_an_older_file() {
     let fixture = Fixture::new();
@@ -91,6 +93,74 @@ fn a_workflow_stays_complete_when_times_are_cut_to_seconds() {
         SystemTime::UNIX_EPOCH + Duration::from_secs(1),
     );
     assert_is_complete(&fixture);
+}
+
+#[test]
+fn a_rule_runs_again_after_a_file_of_its_directory_is_replaced_by_an_older_one() {
+    let fixture = Fixture::new();
+    fixture.write("Makeflow", "b: d\n\tcat d/a > b; touch d/cache\n");
+    fixture.write("d/a", "one");
+    assert_eq!(make(&fixture), "one");
+    assert_is_complete(&fixture);
+    fixture.write("d/a", "two");
+    set_time(
+        &fixture,
+        "d/a",
+        SystemTime::UNIX_EPOCH + Duration::from_secs(1_000),
+    );
+    assert_eq!(make(&fixture), "two");
+}
+
+#[test]
+fn a_source_directory_may_hold_outputs_and_files_of_the_future() {
+    let fixture = Fixture::new();
+    fixture.write("Makeflow", "b d/out: d\n\tcat d/*.in > b; touch d/out\n");
+    fixture.write("d/1.in", "one");
+    fixture.write("d/2.in", "two");
+    set_time(
+        &fixture,
+        "d/1.in",
+        SystemTime::UNIX_EPOCH + Duration::from_secs(YEAR_2200_SECONDS),
+    );
+    assert_eq!(make(&fixture), "onetwo");
+    assert_is_complete(&fixture);
+    fs::remove_file(fixture.work().join("d/2.in")).expect("it is there");
+    assert_eq!(make(&fixture), "one");
+}
+
+#[test]
+fn an_output_directory_may_be_a_link_be_read_only_or_hold_a_source() {
+    let fixture = Fixture::new();
+    fixture.write("scratch/in", "source\n");
+    std::os::unix::fs::symlink("scratch", fixture.work().join("d")).expect("a new link");
+    for word in ["one", "two"] {
+        let rules = format!(
+            "d: d/in\n\tcat d/in >> d/x; echo {word} >> d/x\n\
+             e:\n\tmkdir e; echo {word} > e/x; chmod a-w e\n\
+             b: d e\n\tcat d/x e/x > b\n"
+        );
+        fixture.write("Makeflow", rules);
+        assert_eq!(make(&fixture), format!("source\n{word}\n{word}\n"));
+    }
+    fixture.run("makeflow --clean", LONG).ended_with(0);
+    assert!(!fixture.work().join("e").exists());
+}
+
+#[test]
+fn files_that_no_rule_has_made_survive_failures_and_collection() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "Makeflow",
+        "a:\n\tfalse\nd:\n\techo 1 > d/x\nb: d\n\tcat d/x > b\n",
+    );
+    fixture.write("a", "mine");
+    fixture.write("d/notes", "mine");
+    for _ in 0..2 {
+        fixture
+            .run("makeflow -r 1 --gc ref_cnt", LONG)
+            .ended_with(1);
+        assert_eq!([fixture.read("a"), fixture.read("d/notes")], ["mine"; 2]);
+    }
 }
 
 /// Runs the workflow, and returns the file `b`.

@@ -180,8 +180,8 @@ fn scripts_find_the_programs_under_their_old_names() {
     run("makeflow", &["-T", "local", "-j1", "Makeflow"]).ended_with(0);
     run("makeflow", &["-c", "Makeflow"]).ended_with(0);
     assert!(!fixture.work().join("a").exists());
-    let refused = run("makeflow", &["--monitor=dir", "Makeflow"]).ended_with(2);
-    assert!(refused.stderr.contains("--monitor"), "{refused:?}");
+    let refused = run("makeflow", &["--mounts=x", "Makeflow"]).ended_with(2);
+    assert!(refused.stderr.contains("--mounts"), "{refused:?}");
 }
 
 #[test]

@@ -216,9 +216,9 @@ int muster_task_add_word(muster_task *task, const char *word);
  * in `name`. A switch takes NULL. Options in the first two rows get one more value with each call.
  *
  *   files         input  unpack  url  piece  output  output-on-success  output-on-failure  output-at-site  checkpoint
- *   lists         feature  prefer  env  after  after-end  after-failure  input-from
+ *   lists         feature  resource  prefer  env  after  after-end  after-failure  input-from
  *   values        software  output-dir  cores  memory  disk  gpus  allocation  time-limit  grace  jobs  delay  keep-failed
- *                 priority  retries  category  fast-abort  speculate  algorithm
+ *                 priority  retries  category  fast-abort  speculate  algorithm  checkpoint-every
  *   switches      allow-unchanged  in-place  env-all  speculate
  *
  * Texts have no placeholders. Tasks are named by the numbers that `muster_submit` has returned: "3", "1-10,12", "3:result.dat". Submit
@@ -269,7 +269,7 @@ int muster_task_set_category(muster_task *task, const char *category);
 int muster_task_set_cores(muster_task *task, double cores);
 
 /**
- * Sets its GPUs.
+ * Sets its whole GPUs. The option "gpus" also takes a share of one, such as "0.25".
  */
 int muster_task_set_gpus(muster_task *task, int gpus);
 

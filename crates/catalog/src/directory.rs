@@ -4,6 +4,7 @@
 //! is applied at its position in the log. Every command has a reply, whatever its bytes, and every collection has a
 //! limit. Each change updates a hash of the state, so that replicas can compare (C7).
 
+mod claims;
 mod keys;
 mod sessions;
 mod snapshot;
@@ -26,7 +27,7 @@ use keys::{hash_and_size, hash_of};
 use sessions::Session;
 
 /// The newest version of the command semantics that this release knows; see [`Command::SetCommandVersion`].
-pub const COMMAND_VERSION: u16 = 1;
+pub const COMMAND_VERSION: u16 = 2;
 
 /// A command as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,7 +126,24 @@ impl Directory {
         if !command.is_within() {
             return CommandReply::Refused(Refusal::Malformed);
         }
+        if command.version() > self.command_version {
+            return CommandReply::Refused(Refusal::NeedsUpgrade);
+        }
+        if let Command::Register { key, .. } | Command::Renew { key, .. } | Command::Remove { key } =
+            command
+            && let Err(refusal) = self.check_unclaimed(by, key)
+        {
+            return CommandReply::Refused(refusal);
+        }
         let done = match command {
+            Command::Claim {
+                key,
+                value,
+                lease,
+                claim,
+                replaces,
+            } => self.claim(by, (key, value, *lease), claim, *replaces),
+            Command::Release { key, master } => self.release(by, key, *master),
             Command::Register { key, value, lease } => self.register(by, key, value, *lease),
             Command::Renew { key, value } => self.renew(by, key, value.as_ref()),
             Command::Remove { key } => self.remove(by, key),
@@ -154,6 +172,7 @@ impl Directory {
             | KeyKind::Revocation
             | KeyKind::Weight
             | KeyKind::Setting
+            | KeyKind::Claim
             | KeyKind::Member => false,
         };
         require_allowed(is_role)?;
@@ -210,7 +229,7 @@ impl Directory {
     }
 
     fn remove(&mut self, by: &Peer, key: &Key) -> CommandResult {
-        require_allowed(key.kind != KeyKind::Member)?;
+        require_allowed(!matches!(key.kind, KeyKind::Member | KeyKind::Claim))?;
         let item = self.items.get(key).ok_or(Refusal::NotFound)?;
         if item.owner != *by && by.role != Role::User {
             return Err(Refusal::OwnedByOther);
@@ -291,7 +310,7 @@ impl Directory {
     }
 
     fn set_command_version(&mut self, by: &Peer, version: u16) -> CommandResult {
-        require_allowed(by.role == Role::User)?;
+        require_allowed(matches!(by.role, Role::User | Role::Catalog))?;
         if version != self.command_version.saturating_add(1) {
             return Err(Refusal::Outdated);
         }
@@ -351,6 +370,7 @@ impl Directory {
     fn remove_item(&mut self, key: &Key) {
         self.replace_raw(key, None);
         self.add_change(key.clone(), None);
+        self.remove_claim(key);
     }
 
     /// Replaces the item of `key` and updates the derived values.

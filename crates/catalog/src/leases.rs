@@ -38,6 +38,8 @@ impl Leases {
             Command::Register { key, .. }
             | Command::Renew { key, .. }
             | Command::Remove { key }
+            | Command::Claim { key, .. }
+            | Command::Release { key, .. }
             | Command::Expire { key, .. } => key.clone(),
             Command::Invite { hash, .. } | Command::Redeem { hash } => token_key(hash),
             Command::OpenSession

@@ -209,6 +209,10 @@ impl CatalogReplica {
         {
             return out.push(refusal(request, Refusal::Outdated));
         }
+        // Replicas of earlier releases could not read the entry.
+        if proposal.command.version() > self.directory.command_version() {
+            return out.push(refusal(request, Refusal::NeedsUpgrade));
+        }
         // Replicas of earlier releases know neither of these roles, and the log is for all.
         if matches!(proposal.requester.role, Role::Submitter | Role::Observer) {
             return out.push(refusal(request, Refusal::NotAllowed));

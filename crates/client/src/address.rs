@@ -4,6 +4,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 use muster_node::daemon::GivenAddress;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
+use muster_transport::endpoint::remember_host_name;
 
 /// Resolves `HOST:PORT` to the host's first address of IPv4, at which processes listen unless they are told otherwise, or else of IPv6.
 ///
@@ -14,16 +15,18 @@ pub fn resolve_address(text: &str) -> Result<SocketAddr, BadAddress> {
         .to_socket_addrs()
         .ok()
         .and_then(|addresses| addresses.min_by_key(SocketAddr::is_ipv6));
-    resolved.ok_or_else(|| match text.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
-            BadAddress::UnknownHost {
-                host: host.to_owned(),
+    resolved
+        .inspect(|address| remember_host_name(text, *address))
+        .ok_or_else(|| match text.rsplit_once(':') {
+            Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
+                BadAddress::UnknownHost {
+                    host: host.to_owned(),
+                }
             }
-        }
-        _ => BadAddress::Form {
-            text: text.to_owned(),
-        },
-    })
+            _ => BadAddress::Form {
+                text: text.to_owned(),
+            },
+        })
 }
 
 /// Resolves `HOST:PORT`, and keeps the text, for processes that look it up again later.

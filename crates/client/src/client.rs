@@ -19,13 +19,16 @@ use muster_proto::task::FileRef;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::wire::{
     CancelTasks, CancelWaiting, Delivered, Demand, DrainChange, DrainWindow, Drains, Explain,
-    ExplainSubject, Frame, FrameKind, Outcomes, OutputChunk, OutputSource, OutputUnavailable,
-    PoolCapacity, Pools, ReadOutput, RetryTasks, Status, StatusReply, StopTasks, allowed,
+    ExplainSubject, Follow, Frame, FrameKind, Outcomes, OutputChunk, OutputSource,
+    OutputUnavailable, PoolCapacity, Pools, ReadOutput, RetryTasks, Status, StatusReply, StopTasks,
+    Watch, allowed,
 };
 use muster_proto::{Digest, MasterId, Peer, Role, SourceUrl, TaskId};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
+use muster_proto::certificates::as_project_owner;
 use muster_transport::identity::Credentials;
+use muster_transport::keys::keep_renewed;
 use muster_transport::tasks::Tasks;
 
 use crate::result_places::ResultPlaces;
@@ -45,6 +48,7 @@ pub(crate) mod write_files;
 
 pub use data_finder::DataFinder;
 pub use error::ClientError;
+pub(crate) use local_store::buffer_name;
 pub use muster_proto::task_set::TaskRange;
 pub use muster_transfer::host_share::ShareDir;
 pub use outcome_watch::{Arrivals, OutcomeWatch};
@@ -76,12 +80,16 @@ pub fn to_ranges(tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskRange> {
 pub struct Client {
     requests: mpsc::Sender<SessionRequest>,
     submits: Mutex<SubmitSequence>,
+    /// Makes the keys of this client's submits differ from those of every other client.
+    session_key: u64,
     files: FileTransfers,
     /// Number of [`Client::read_output`] calls so far; matches replies to them.
     reads: AtomicU64,
     failure: Arc<OnceLock<ClientError>>,
     identity: IdentityCheck,
     tasks: Tasks,
+    /// Renews the certificate of a program that runs for weeks.
+    _renewal: Tasks,
     user: Peer,
     address: SocketAddr,
 }
@@ -124,7 +132,12 @@ impl Client {
         );
         let mut tasks = Tasks::new();
         tasks.spawn("client", session.run(connected));
-        let client = Client {
+        let mut renewal = Tasks::new();
+        options.credentials.add_parent(options.address);
+        renewal.spawn("certificate", keep_renewed((*options.credentials).clone()));
+        let is_at_master = options.role == Role::Master;
+        let mut client = Client {
+            _renewal: renewal,
             user: options.credentials.peer().clone(),
             address: options.address,
             requests,
@@ -132,6 +145,7 @@ impl Client {
                 session: RandomState::new().hash_one(0),
                 sequence: 0,
             }),
+            session_key: RandomState::new().hash_one(1),
             files: FileTransfers::new(options),
             reads: AtomicU64::new(0),
             failure,
@@ -141,6 +155,12 @@ impl Client {
         connected_receiver
             .await
             .map_err(|_| client.session_error())?;
+        if is_at_master && client.user.role == Role::Submitter {
+            let owner = client.queue_info().await?.owner;
+            if let Some(user) = as_project_owner(&client.user, owner.as_deref()) {
+                client.user = user;
+            }
+        }
         Ok(client)
     }
 
@@ -163,8 +183,25 @@ impl Client {
     pub async fn watch(&self, ranges: Vec<TaskRange>) -> Result<OutcomeStream, ClientError> {
         self.check_allowed(FrameKind::Watch)?;
         self.identity.note_named(&ranges);
+        self.subscribe(Watch { ranges }.into()).await
+    }
+
+    /// Subscribes to the outcome of one task of any person, which is not taken by that. A master of
+    /// wire version 8 sends only outcomes that the user may take.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn follow(&self, task: TaskId) -> Result<OutcomeStream, ClientError> {
+        if !self.keeps_submits() {
+            self.check_allowed(FrameKind::Watch)?;
+        }
+        self.identity.note_named(&[(task, task)]);
+        self.subscribe(Follow { task }.into()).await
+    }
+
+    async fn subscribe(&self, frame: Frame) -> Result<OutcomeStream, ClientError> {
         let (sender, receiver) = mpsc::channel(session::OUTCOMES_WAITING_MAX);
-        self.send_request(SessionRequest::Watch(ranges, sender))
+        self.send_request(SessionRequest::Watch(frame, sender))
             .await?;
         Ok(OutcomeStream {
             receiver,

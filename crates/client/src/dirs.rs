@@ -15,8 +15,16 @@ pub use muster_store::create_private;
 pub fn keys() -> Result<PathBuf, NoHome> {
     match directory("MUSTER_KEYS") {
         Some(keys) => Ok(keys),
-        None => Ok(base("XDG_CONFIG_HOME", ".config")?.join("muster")),
+        None => default_keys(),
     }
+}
+
+/// Returns the directory of the keys without `MUSTER_KEYS`.
+///
+/// # Errors
+/// There is no home directory.
+pub fn default_keys() -> Result<PathBuf, NoHome> {
+    Ok(base("XDG_CONFIG_HOME", ".config")?.join("muster"))
 }
 
 /// Returns the directory for state that outlives a command: `MUSTER_STATE`, or `muster` in the state directory.

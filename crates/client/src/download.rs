@@ -73,7 +73,9 @@ pub async fn download(
                 OutputLocation::Site
                 | OutputLocation::Unnamed
                 | OutputLocation::Special
-                | OutputLocation::LowerLimit => {}
+                | OutputLocation::LowerLimit
+                | OutputLocation::Unchanged(_)
+                | OutputLocation::UnchangedPack => {}
             }
         }
         streams.push(TaskStreams {

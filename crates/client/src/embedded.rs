@@ -266,8 +266,7 @@ impl FederationPlan {
     /// sites use the network, as separate campuses would.
     fn share_dir(&self, site: &str) -> String {
         let site = if self.sites == 1 { HOME_SITE } else { site };
-        let dir = self.dir.join(format!("share-{site}"));
-        dir.to_string_lossy().into_owned()
+        share_dir_of(&self.dir, site).to_string_lossy().into_owned()
     }
 
     fn worker(&self, n: u32, parent: SocketAddr, site: &str) -> ProcessSpec {
@@ -296,6 +295,15 @@ impl FederationPlan {
         }
         ProcessSpec::new(&self.dir, &format!("worker-{n}"), args)
     }
+}
+
+/// Returns the directory in which the master of a plan with this `dir` shares files with an only site.
+pub(crate) fn home_share_dir(dir: &Path) -> PathBuf {
+    share_dir_of(dir, HOME_SITE)
+}
+
+fn share_dir_of(dir: &Path, site: &str) -> PathBuf {
+    dir.join(format!("share-{site}"))
 }
 
 /// Returns the name of site `n`: `site-a` to `site-z`, then `site-27` and so on.

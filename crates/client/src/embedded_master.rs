@@ -35,6 +35,8 @@ pub struct EmbeddedMasterOptions {
     pub register: Option<PathBuf>,
     /// Addresses of the catalog's replicas; if empty, it does not register there.
     pub catalog: Vec<String>,
+    /// Where processes of this host find its store.
+    pub share_dir: ShareDir,
 }
 
 impl EmbeddedMaster {
@@ -44,7 +46,10 @@ impl EmbeddedMaster {
     /// The master cannot start.
     pub fn start(options: EmbeddedMasterOptions) -> Result<EmbeddedMaster, DaemonError> {
         let daemon_options = MasterOptions {
+            resources: muster_proto::counted::Counted::NONE,
             takes_over: false,
+            site_grace: muster_node::daemon::SiteGrace::default(),
+            output_cache_bytes: muster_proto::limits::OUTPUT_CACHE_BYTES,
             open_max: QueueSize::DEFAULT_MAX,
             keeps_event_log: options.register.is_some(),
             common: DaemonOptions {
@@ -54,7 +59,7 @@ impl EmbeddedMaster {
                 listen: Some(options.listen),
                 port_file: None,
                 link_rate: None,
-                share_dir: Some(ShareDir::PerUser),
+                share_dir: Some(options.share_dir),
             },
             project: options.project,
             register: options.register,

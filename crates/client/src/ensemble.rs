@@ -12,6 +12,7 @@ mod in_submit;
 mod input;
 mod input_files;
 pub(crate) mod local_entries;
+pub(crate) mod made_inputs;
 mod options;
 mod sandbox_files;
 mod sandbox_name;
@@ -24,14 +25,13 @@ use std::sync::{Mutex, PoisonError};
 
 use muster_executor::glob::declared_need;
 use muster_proto::task::{
-    Argv, Command, Dependency, DependencyKind, FileRef, InPlace, InputFile, OutputFile,
-    OutputLocation, OutputNeed, ReturnWhen, TaskBody, Template,
+    Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
+    TaskBody, Template,
 };
-use muster_proto::{Digest, Resources, SourceUrl, TaskId, os_text};
+use muster_proto::{Digest, Resources, SourceUrl, os_text};
 
 use rustix::fs::Access;
 
-use crate::TaskRange;
 use crate::arguments::{self, ArgumentSources, CommandPattern, PlaceholderText, Row};
 use crate::sandbox_path::{is_pattern, local_path};
 use crate::signer::Signer;
@@ -42,6 +42,7 @@ pub use in_submit::TaskDigests;
 pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
 pub use local_entries::{LocalEntries, LocalEntry};
+pub use made_inputs::TaskDependency;
 pub(crate) use sandbox_name::sandbox_name_of;
 pub use spec::{ArgumentOptions, EnsembleSpec};
 
@@ -74,15 +75,6 @@ pub struct Ensemble {
     dependencies: Vec<TaskDependency>,
     /// The directory of each task, if they differ, with the working directory and its signer.
     own_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
-}
-
-/// What the tasks of an ensemble wait for.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TaskDependency {
-    /// All of them wait for these tasks.
-    Common(Dependency),
-    /// Each waits for the task with the same place in these ranges.
-    Each(Vec<TaskRange>),
 }
 
 /// Tasks whose files could be read, and those whose files could not. Each has its row, counted from 0.
@@ -191,28 +183,6 @@ impl Ensemble {
         })
     }
 
-    /// Makes the tasks wait for others.
-    pub fn wait_for(&mut self, dependencies: Vec<TaskDependency>) {
-        self.dependencies = dependencies;
-    }
-
-    /// What a task waits for.
-    fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
-        let dependency = move |dependency: &TaskDependency| match dependency {
-            TaskDependency::Common(dependency) => Some(dependency.clone()),
-            TaskDependency::Each(ranges) => {
-                let mut all = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
-                let task = TaskId(all.nth(usize::try_from(number.checked_sub(1)?).ok()?)?);
-                Some(Dependency {
-                    first: task,
-                    last: task,
-                    kind: DependencyKind::Succeeded,
-                })
-            }
-        };
-        self.dependencies.iter().filter_map(dependency)
-    }
-
     /// Keeps only the tasks at these places, in this order. They keep their numbers.
     pub fn select(&mut self, rows: Vec<u64>) {
         self.sources.select(rows);
@@ -303,7 +273,9 @@ impl Ensemble {
         }
         let returned = self.outputs.iter();
         let returned = returned.filter(|output| output.location == OutputLocation::Master);
-        for output in returned.filter(|output| output.when != ReturnWhen::Failure) {
+        for output in returned
+            .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success))
+        {
             let name_of = |row: &Row, dir: String| {
                 let name = output.name.fill_with(row, escape_pattern);
                 let is_file = !is_pattern(&name) && !self.is_directory(&name, row, &dir);
@@ -386,7 +358,7 @@ impl Ensemble {
             self.add_word(&mut sandbox_files, input_files, text)?;
         }
         for input in self.inputs.iter().filter(|input| !input.has_placeholders()) {
-            input.add_to(&mut sandbox_files, input_files, &row, &row)?;
+            sandbox_files.add_explicit(|files| input.add_to(files, input_files, &row, &row))?;
         }
         let outputs = self.output_files(&row, Placeholders::Without)?;
         self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
@@ -398,7 +370,7 @@ impl Ensemble {
         let argv = Argv::new(&words);
         let argv = argv.map_err(|source| EnsembleError::Argv { number: 0, source })?;
         let software = sandbox_files.software.take();
-        let inputs = sandbox_files.into_inputs(input_files)?;
+        let inputs = self.local_inputs(sandbox_files, input_files)?;
         let shared = self.shared_inputs.lock();
         shared
             .unwrap_or_else(PoisonError::into_inner)
@@ -461,7 +433,8 @@ impl Ensemble {
             }
         }
         for input in self.inputs.iter().filter(|input| input.has_placeholders()) {
-            input.add_to(&mut sandbox_files, input_files, row, &sandbox_row)?;
+            sandbox_files
+                .add_explicit(|files| input.add_to(files, input_files, row, &sandbox_row))?;
         }
         let outputs = self.output_files(&sandbox_row, Placeholders::With)?;
         for word in &self.command_pattern.fill_placeholder_words(&sandbox_row) {
@@ -491,7 +464,7 @@ impl Ensemble {
             })?
         };
         let software = sandbox_files.software.take();
-        let mut inputs = sandbox_files.into_inputs(input_files)?;
+        let mut inputs = self.local_inputs(sandbox_files, input_files)?;
         // An argument may be a file that all tasks have.
         let shared = self
             .shared_inputs
@@ -506,6 +479,7 @@ impl Ensemble {
             dependencies: self.dependencies_of(row.number).collect(),
             software,
             output_dir: self.output_dir_of(row, &sandbox_row),
+            progress: None,
         })
     }
 
@@ -596,7 +570,7 @@ impl OutputOption {
         // A pattern may match nothing, and a failed task may not have written everything.
         let need = match self.when {
             _ if is_pattern(&text) && !in_place => declared_need(&text),
-            ReturnWhen::Failure => OutputNeed::Optional,
+            ReturnWhen::Failure | ReturnWhen::Checkpoint => OutputNeed::Optional,
             ReturnWhen::Always | ReturnWhen::Success if is_pattern(&text) => OutputNeed::Optional,
             ReturnWhen::Always | ReturnWhen::Success => self.need,
         };

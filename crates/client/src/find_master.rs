@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,10 +14,11 @@ use muster_proto::catalog::{Freshness, Key, KeyKind, Value};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
 use muster_transport::identity::Credentials;
+use muster_transport::keys::{Keys, block_on};
 
 use crate::address::{BadAddress, resolve_address};
 use crate::running_runs::{RunningRun, running_runs};
-use crate::{Client, ClientOptions, FileError, ShareDir, dirs, user_credentials};
+use crate::{Client, ClientOptions, FileError, ShareDir, dirs, joined, user_credentials};
 
 /// The ways in which a user names a master.
 #[derive(Clone, Debug, Default)]
@@ -51,11 +52,15 @@ impl MasterLocation {
         }
     }
 
-    /// Returns the only project of this host's masters. Without any, a running `muster run` may do.
+    /// Returns the only project of this host's masters. Without any, a running `muster run` may do, or
+    /// the only project of the federation that this host has joined.
     fn only_project(&self) -> Result<String, CommandError> {
         let mut known = projects_here()?;
         if self.includes_runs && known.is_empty() {
             known.extend(running_runs().into_iter().map(|run| run.name));
+        }
+        if known.is_empty() {
+            known = joined::projects(self.keys.as_deref());
         }
         match &known[..] {
             [name] => Ok(name.clone()),
@@ -68,8 +73,9 @@ impl MasterLocation {
         if !self.includes_runs || self.address.is_some() {
             return None;
         }
-        let name = self.name().ok()?;
-        running_runs().into_iter().find(|run| run.name == name)
+        let runs = running_runs();
+        let name = self.name().ok().filter(|_| !runs.is_empty())?;
+        runs.into_iter().find(|run| run.name == name)
     }
 
     /// Returns the project, unless the master is given by address.
@@ -103,8 +109,23 @@ impl MasterLocation {
             let found = find_in_catalog(catalog.clone(), &name, credentials).await?;
             return Ok(found.ok_or(NoMaster::NotRegistered { name })?);
         }
-        let found = find_on_this_host(&name)?;
-        Ok(found.ok_or(NoMaster::NotRunning { name })?)
+        if let Some(found) = find_on_this_host(&name)? {
+            return Ok(found);
+        }
+        let Some(host) = joined::host(self.keys.as_deref()) else {
+            return Err(NoMaster::NotRunning { name }.into());
+        };
+        let found = joined::find(&host, &name, credentials).await?;
+        Ok(found.ok_or(NoMaster::NotInFederation { name })?)
+    }
+
+    /// Returns the keys for the master: the user's, unless it is a program's own on a host that has joined.
+    fn keys_of_master(&self) -> Option<PathBuf> {
+        let name = (self.address.is_none() && self.catalog.is_none())
+            .then(|| self.name().ok())
+            .flatten();
+        name.and_then(|name| local_keys_of(&name, self.keys.as_deref()))
+            .or_else(|| self.keys.clone())
     }
 
     /// Connects to the master. The connection survives interruptions of up to `reconnect_timeout`.
@@ -114,7 +135,7 @@ impl MasterLocation {
     pub async fn connect(&self, reconnect_timeout: Duration) -> Result<Client, CommandError> {
         let run = self.find_run();
         let keys = run.as_ref().map(|run| run.keys.clone());
-        let credentials = Arc::new(user_credentials(keys.or_else(|| self.keys.clone()))?);
+        let credentials = Arc::new(user_credentials(keys.or_else(|| self.keys_of_master()))?);
         let address = match &run {
             Some(run) => run.address,
             None => self.find(&credentials).await?,
@@ -144,7 +165,7 @@ impl MasterLocation {
     }
 }
 
-/// Finds a project's master in the catalog, if there is one, and else on this host. Blocks.
+/// Finds a project's master in the catalog, if there is one, else on this host, else by this host's token. Blocks.
 ///
 /// # Errors
 /// The catalog does not answer, or the system refuses.
@@ -153,18 +174,27 @@ pub fn find_project(
     catalog: Vec<String>,
     keys: PathBuf,
 ) -> Result<Option<SocketAddr>, CommandError> {
-    if !catalog.is_empty() {
-        let credentials = Arc::new(user_credentials(Some(keys))?);
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|source| FileError::new("the catalog", source))?;
-        let found = runtime.block_on(find_in_catalog(catalog, project, &credentials))?;
-        if found.is_some() {
-            return Ok(found);
-        }
+    let host = joined::host(Some(&keys));
+    if catalog.is_empty() && host.is_none() {
+        return find_on_this_host(project);
     }
-    find_on_this_host(project)
+    let credentials = || user_credentials(Some(keys.clone())).map(Arc::new);
+    if !catalog.is_empty()
+        && let Some(found) = block_on(find_in_catalog(catalog, project, &credentials()?))??
+    {
+        return Ok(Some(found));
+    }
+    match (find_on_this_host(project)?, host) {
+        (None, Some(host)) => Ok(block_on(joined::find(&host, project, &credentials()?))??),
+        (found, _) => Ok(found),
+    }
+}
+
+/// Returns the local authority of a host that has joined, if the master of `project` on this host has its keys.
+pub(crate) fn local_keys_of(project: &str, keys: Option<&Path>) -> Option<PathBuf> {
+    let local = joined::local_keys(keys)?;
+    let master = Credentials::load(&state_dir_here(project)?).ok()??;
+    (master.federation() == Keys::open(&local).ok()?.federation()).then_some(local)
 }
 
 /// Looks up the address of a project's master in the catalog; `None` if the catalog does not know one.
@@ -265,6 +295,14 @@ pub enum NoMaster {
         /// The projects of this host's masters.
         known: Vec<String>,
     },
+    /// Neither the catalog nor the masters of this host's token have this project.
+    #[error(
+        "no master of project {name} runs on this host, or is known by the token with which it has joined: give --master ADDR:PORT or --catalog ADDR:PORT"
+    )]
+    NotInFederation {
+        /// The project.
+        name: String,
+    },
     /// The catalog does not know this project.
     #[error(
         "no project {name} is registered with the catalog; muster projects lists those that are"
@@ -278,7 +316,9 @@ pub enum NoMaster {
 impl Diagnostic for NoMaster {
     fn code(&self) -> &'static str {
         match self {
-            NoMaster::NotRunning { .. } | NoMaster::OnOtherHost { .. } => "MU0309",
+            NoMaster::NotRunning { .. }
+            | NoMaster::OnOtherHost { .. }
+            | NoMaster::NotInFederation { .. } => "MU0309",
             NoMaster::Ambiguous { .. } => "MU0310",
             NoMaster::NotRegistered { .. } => "MU0710",
         }
@@ -289,6 +329,7 @@ impl Diagnostic for NoMaster {
             NoMaster::Ambiguous { .. } => ExitCode::Usage,
             NoMaster::NotRunning { .. }
             | NoMaster::OnOtherHost { .. }
+            | NoMaster::NotInFederation { .. }
             | NoMaster::NotRegistered { .. } => ExitCode::Unreachable,
         }
     }

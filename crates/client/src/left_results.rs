@@ -139,6 +139,7 @@ fn recovered_outcome(n: u64, ran: &Arc<RunResult>) -> Outcome {
         attempts: 1,
         site: Arc::default(),
         output_dir: None,
+        mixed_input: None,
     }
 }
 

@@ -77,6 +77,9 @@ pub mod ensemble;
 pub mod find_master;
 #[doc(hidden)]
 pub mod in_place;
+mod input_pattern;
+#[doc(hidden)]
+pub mod joined;
 #[doc(hidden)]
 pub mod left_results;
 mod library;

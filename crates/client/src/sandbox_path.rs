@@ -32,3 +32,9 @@ pub fn parse_sandbox_path(text: &str) -> Result<RelPath, InvalidPath> {
 pub fn local_path(text: &str) -> PathBuf {
     OsString::from_vec(os_text::decode(text).into_owned()).into()
 }
+
+/// Splits `OUTPUT[=NAME]` of `--input-from` at its last `=`. Without one, both are the same.
+pub fn split_made_input(text: &str) -> (&str, &str) {
+    let (output, name) = text.rsplit_once('=').unwrap_or((text, text));
+    (output.trim_end_matches('/'), name.trim_end_matches('/'))
+}

@@ -52,6 +52,9 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         "sites": status.sites.iter().map(site_json).collect::<Vec<_>>(),
         "pools": status.pools,
         "notes": status.notes,
+        "owner": status.owner,
+        "certificate_seconds_left": status.certificates_left.map(|left| left.0 / 1_000_000),
+        "protection": status.protection.iter().map(|(protection, workers)| (protection.as_str().to_owned(), json!(workers))).collect::<Map<_, _>>(),
     })
 }
 

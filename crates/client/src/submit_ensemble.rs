@@ -34,6 +34,8 @@ pub struct SubmitOptions {
     pub begins: Option<Vec<u8>>,
     /// Whether each task has its digest.
     pub has_digests: bool,
+    /// The failed task of each row, if the rows only bring new files for these.
+    pub amends: Vec<TaskId>,
 }
 
 /// Submits all of `ensemble` that a master does not have, or stops early once `stop` is true, and sends each submitted part to `submitted`. A
@@ -162,6 +164,10 @@ async fn submit_part(
     });
     let begins = options.begins.take_if(|_| !bodies.is_empty());
     let tasks = NewTasks {
+        amends: rows
+            .iter()
+            .filter_map(|at| options.amends.get(usize::try_from(*at).ok()?).copied())
+            .collect(),
         rows: known.collect(),
         bodies,
         begins,

@@ -9,11 +9,14 @@ mod environment;
 pub mod values;
 
 use muster_proto::allocation::AllocationMode;
+use muster_proto::counted::Counted;
 use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::task::{
     Algorithm, InPlace, OutputLocation, OutputNeed, Policy, ReturnWhen, Template,
 };
 use muster_proto::{Resources, Span, os_text};
+
+use values::{GpuAmount, check_counted};
 
 pub use by_name::OptionValue;
 pub use environment::{PassedVariables, select_variables};
@@ -41,6 +44,8 @@ pub struct TaskOptions {
     pub output_at_site: Vec<String>,
     /// Files that an interrupted task saves for its next attempt.
     pub checkpoint: Vec<String>,
+    /// The run time after which a task with a checkpoint is stopped, saved and continued.
+    pub checkpoint_every: Option<Span>,
     /// Whether an output that existed before and was not written is accepted.
     pub allow_unchanged: bool,
     /// Whether the tasks run in the current directory instead of sandboxes.
@@ -53,8 +58,10 @@ pub struct TaskOptions {
     pub memory_bytes: u64,
     /// The limit of disk space; 0 for none.
     pub disk_bytes: u64,
-    /// The number of GPUs.
-    pub gpus: u32,
+    /// The GPUs.
+    pub gpus: GpuAmount,
+    /// The counted resources, of the worker or of the project.
+    pub resource: Counted,
     /// The way in which the resources of first attempts are chosen.
     pub allocation: AllocationMode,
     /// The limit of the run time.
@@ -116,6 +123,9 @@ pub enum InvalidOption {
     /// Two options exclude each other.
     #[error("{0} cannot be used with {1}")]
     Conflict(&'static str, &'static str),
+    /// An option has no meaning without another.
+    #[error("{0} needs {1}")]
+    Needs(&'static str, &'static str),
 }
 
 /// The owner of the workers that run the tasks.
@@ -145,7 +155,7 @@ const IN_PLACE: GivenOption = ("in_place", |options| options.in_place);
 const SPECULATE: GivenOption = ("speculate", |options| options.speculate_percent.is_some());
 
 /// Pairs of options that exclude each other.
-const CONFLICTS: [(GivenOption, GivenOption); 9] = [
+const CONFLICTS: [(GivenOption, GivenOption); 10] = [
     (IN_PLACE, ("unpack", |it| !it.unpack.is_empty())),
     (IN_PLACE, ("software", |it| it.software.is_some())),
     (IN_PLACE, ("url", |it| !it.url.is_empty())),
@@ -160,6 +170,7 @@ const CONFLICTS: [(GivenOption, GivenOption); 9] = [
     ),
     (IN_PLACE, ("keep_failed", |it| it.keep_failed.is_some())),
     (SPECULATE, IN_PLACE),
+    (SPECULATE, ("resource", |it| !it.resource.is_empty())),
     (
         SPECULATE,
         ("fast_abort", |it| it.fast_abort_percent.is_some()),
@@ -183,16 +194,23 @@ impl TaskOptions {
                 return Err(InvalidOption::Conflict(first, second));
             }
         }
-        Ok(())
+        if self.checkpoint_every.is_some() && self.checkpoint.is_empty() {
+            return Err(InvalidOption::Needs("checkpoint_every", "checkpoint"));
+        }
+        check_counted(&self.resource).map_err(|reason| InvalidOption::Value {
+            name: "resource".to_owned(),
+            value: self.resource.to_string(),
+            reason,
+        })
     }
 
     /// Returns a template with all that the options say, except files. It has no command, and no
     /// category unless one is given. With `in_place`, tasks run in that directory.
     pub fn template(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> Template {
         // A command starts as many workers of its own as may run tasks, and they take every task.
-        let (running_max, features) = match hosts {
-            TaskHosts::Own => (None, Vec::new()),
-            TaskHosts::Others => (self.jobs, self.feature.clone()),
+        let (running_max, features, counted) = match hosts {
+            TaskHosts::Own => (None, Vec::new(), Counted::NONE),
+            TaskHosts::Others => (self.jobs, self.feature.clone(), self.resource.clone()),
         };
         Template {
             environment: select_variables(&self.env, self.passed_variables(hosts)),
@@ -204,7 +222,10 @@ impl TaskOptions {
             running_max,
             start_interval: self.delay,
             checkpoint: !self.checkpoint.is_empty(),
+            checkpoint_interval: self.checkpoint_every,
             features,
+            counted,
+            gpu_share_milli: self.gpus.share_milli,
             allocation: self.allocation,
             speculation: self.speculate_percent.is_some(),
             keep_failed: self.keep_failed,
@@ -216,7 +237,7 @@ impl TaskOptions {
     pub fn resources(&self) -> Resources {
         Resources {
             cores_milli: self.cores_milli.unwrap_or(1_000),
-            gpus: self.gpus,
+            gpus: self.gpus.devices,
             memory_bytes: self.memory_bytes,
             disk_bytes: self.disk_bytes,
         }
@@ -231,12 +252,12 @@ impl TaskOptions {
     /// Returns the outputs of all options that declare some.
     pub fn outputs(&self) -> impl Iterator<Item = DeclaredOutput<'_>> {
         use OutputLocation::{Master, Site};
-        use ReturnWhen::{Always, Failure, Success};
+        use ReturnWhen::{Always, Checkpoint, Failure, Success};
         let options = [
             (&self.output, Always, Master),
             (&self.output_on_success, Success, Master),
             (&self.output_on_failure, Failure, Master),
-            (&self.checkpoint, Failure, Master),
+            (&self.checkpoint, Checkpoint, Master),
             (&self.output_at_site, Success, Site),
         ];
         options.into_iter().flat_map(|(names, when, location)| {
@@ -250,12 +271,16 @@ impl TaskOptions {
 
     /// Returns what a task must do about an output that is no pattern.
     pub fn output_need(&self) -> OutputNeed {
-        // What an earlier attempt has written is there before the last one.
-        if self.allow_unchanged || !self.checkpoint.is_empty() {
+        if self.allow_unchanged {
             OutputNeed::Present
         } else {
             OutputNeed::Required
         }
+    }
+
+    /// Whether the tasks get variables of this process.
+    pub fn reads_environment(&self) -> bool {
+        self.in_place || self.env_all || self.env.iter().any(|text| !text.contains('='))
     }
 
     fn passed_variables(&self, hosts: TaskHosts) -> PassedVariables {

@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
 
 use muster_proto::SourceUrl;
 use muster_proto::task::FileRef;
 use muster_store::DiskHashCache;
-use muster_transfer::curl::Curl;
+use muster_transfer::curl::{Curl, is_transient};
 
 /// Files fetched from URLs. Each URL is fetched once. Dropped, it removes the files.
 #[derive(Debug)]
@@ -54,9 +56,7 @@ impl UrlInputs {
             return Ok(known.clone());
         }
         let path = self.dir.join(fetched.len().to_string());
-        let (curl, mut contents) = Curl::for_user(url)?;
-        io::copy(&mut contents, &mut File::create(&path)?)?;
-        curl.finish()?;
+        download(url, &path)?;
         let (digest, bytes) = DiskHashCache::default().hash(&path)?;
         let file = FileRef { digest, bytes };
         if let Some(source_url) = SourceUrl::new(url) {
@@ -81,6 +81,25 @@ impl Drop for UrlInputs {
         }
     }
 }
+
+/// Writes what a URL names to a file. After an error that may pass, it begins again. The option
+/// `--retry` of `curl` cannot do that, because it writes to a pipe.
+fn download(url: &str, path: &Path) -> io::Result<()> {
+    let mut waits = RETRY_WAITS_S.into_iter();
+    loop {
+        let (curl, mut contents) = Curl::for_user(url)?;
+        io::copy(&mut contents, &mut File::create(path)?)?;
+        match (curl.finish(), waits.next()) {
+            (Err(error), Some(wait)) if is_transient(&error) => {
+                thread::park_timeout(Duration::from_secs(wait))
+            }
+            (ended, _) => return ended,
+        }
+    }
+}
+
+/// The seconds before each further try of a download.
+const RETRY_WAITS_S: [u64; 4] = [1, 2, 4, 8];
 
 /// Returns `text` if it is a URL and not a path.
 pub fn parse_url(text: &str) -> Option<&str> {

@@ -13,6 +13,7 @@ mod limitations;
 mod listener;
 mod logs;
 mod manager;
+mod open_inputs;
 mod password;
 mod result;
 mod settings;

@@ -84,11 +84,10 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
     if width.saturating_mul(height) > PAIRS_MAX {
         return Err(Unsupported(format!("a table of more than {PAIRS_MAX} pairs")).into());
     }
-    let mut pairs = Pairs::new(
-        sets.members[0].len(),
-        sets.members[1].len(),
-        options.symmetric,
-    );
+    let mut pairs = Pairs::new(width, height);
+    if options.symmetric {
+        pairs.take_mirrored(&sets.places_in_other());
+    }
     let all = pairs.open();
     for (column, row, _) in sets.results(&known) {
         pairs.take(column, row);
@@ -148,11 +147,16 @@ fn matrix(sets: &Sets, text: &[u8], is_symmetric: bool) -> Matrix {
     let width = sets.members[1].len();
     let mut cells = vec![None; sets.members[0].len() * width];
     for (first, second, result) in sets.results(text) {
-        let result = String::from_utf8_lossy(result).into_owned();
-        if is_symmetric && let Some(cell) = cells.get_mut(second * width + first) {
-            *cell = Some(result.clone());
-        }
+        let result = String::from_utf8_lossy(result).replace(char::from(LINE_MARK), "\n");
         cells[first * width + second] = Some(result);
+    }
+    let [in_second, in_first] = sets.places_in_other();
+    for at in (0..cells.len()).filter(|_| is_symmetric) {
+        if let (None, Some(first), Some(second)) =
+            (&cells[at], in_first[at % width], in_second[at / width])
+        {
+            cells[at] = cells[first * width + second].clone();
+        }
     }
     Matrix { names, cells }
 }
@@ -303,6 +307,27 @@ impl Run<'_> {
         Job::of_block(command, inputs, "allpairs")
     }
 
+    /// Writes a result so that no later line of it is taken for the result of a pair.
+    fn write_result(&self, result: &[u8], text: &mut Vec<u8>) {
+        let has_table = self
+            .options
+            .output
+            .as_deref()
+            .and_then(MatrixFormat::of)
+            .is_some();
+        let mut lines = result
+            .strip_suffix(b"\n")
+            .unwrap_or(result)
+            .split(|byte| *byte == b'\n');
+        text.extend(lines.next().unwrap_or_default());
+        for line in lines {
+            text.push(if has_table { LINE_MARK } else { b'\n' });
+            text.extend((!has_table && self.sets.results(line).next().is_some()).then_some(b' '));
+            text.extend(line);
+        }
+        text.push(b'\n');
+    }
+
     /// Writes the results of a block. Returns their number.
     fn ended(&mut self, end: &JobEnd) -> Result<usize, CommandError> {
         let block = self.running.remove(&end.number).unwrap_or_default();
@@ -323,10 +348,7 @@ impl Run<'_> {
             };
             done += 1;
             text.extend(format!("{}\t{}\t", first.name, second.name).as_bytes());
-            text.extend(result);
-            if !result.ends_with(b"\n") {
-                text.push(b'\n');
-            }
+            self.write_result(result, &mut text);
         }
         self.results.write(&text)?;
         self.missing += all.saturating_sub(done);
@@ -364,6 +386,8 @@ fn members_of(block: &PairBlock) -> [Vec<usize>; 2] {
     members
 }
 
+/// What stands for a line end within a result, until the table is written.
+const LINE_MARK: u8 = 0x1e;
 /// Pairs of one command; each takes a byte.
 const PAIRS_MAX: usize = 1_000_000_000;
 /// Pairs in a block before anything is measured.

@@ -2,6 +2,7 @@
 //!
 //! Whoever starts jobs receives their ends, and signals, as [`JobEvent`]s of one channel.
 
+mod batch_workers;
 mod blocks;
 mod calls;
 mod local;
@@ -12,11 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_client::queue::QueueFailed;
+use muster_proto::task::InPlace;
 use muster_proto::{Resources, Span, TaskId};
 
+pub use batch_workers::OPTIONS_RESOURCE;
 pub use blocks::{BlockEvent, Blocks, Compute};
 pub use calls::Calls;
-pub use local::LocalJobs;
+pub use local::{LocalJobs, move_path};
 pub use manager::{JobManager, ManagerPlace, write_port};
 pub use signals::send_interrupts;
 
@@ -35,6 +38,10 @@ pub struct Job {
     pub outputs: Vec<JobFile>,
     /// Whether it runs in a directory of its own even on this host.
     pub is_apart: bool,
+    /// The user's directory, if it runs there at a worker.
+    pub in_place: Option<InPlace>,
+    /// Options for the batch system, if it needs a batch job of its own with these.
+    pub batch_options: Option<String>,
     /// What it occupies.
     pub resources: Resources,
     /// The time after which it is ended.
@@ -131,6 +138,8 @@ pub struct JobEnd {
     pub failure: Option<String>,
     /// Whether it has not run.
     pub skipped: Option<Skipped>,
+    /// Whether it was cancelled.
+    pub is_cancelled: bool,
     /// What it wrote to standard output.
     pub stdout: Vec<u8>,
     /// What it wrote to standard error.

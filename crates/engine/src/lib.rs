@@ -24,5 +24,6 @@ pub mod wavefront;
 
 pub use error::Unsupported;
 pub use find_program::find_program;
+pub use jobs::OPTIONS_RESOURCE;
 pub use place::{ListenOptions, Place, Workers};
 pub use reporter::Reporter;

@@ -5,34 +5,50 @@
 
 mod adoption;
 mod clean;
+mod ends;
 mod engine;
 mod file_log;
+mod host_files;
 mod job;
+mod local_load;
 mod nesting;
 mod nesting_check;
+mod outputs;
 mod project;
+mod resume;
+mod shared_directory;
 mod source;
-mod up_to_date;
+mod starts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
 use muster_client::sandbox_path::local_path;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_workflow::makeflow::{Collection, Graph, GraphError, Makeflow, Schedule, StorageError};
+use muster_proto::escape::escape_control;
+use muster_workflow::makeflow::up_to_date::RuleStatus;
+use muster_workflow::makeflow::{
+    BATCH_OPTIONS, Collection, Graph, GraphError, Makeflow, Schedule, StorageError,
+};
 
 use crate::jobs::{LocalJobs, send_interrupts};
 use crate::{Place, Reporter};
 
 pub use clean::{CleanWhat, clean};
 use engine::Engine;
-use file_log::FileLog;
+use host_files::HostFiles;
+use local_load::LocalLoad;
 use nesting::Nesting;
+use shared_directory::SharedDirectory;
 pub use source::{Language, read_workflow};
 
 /// The options of a run.
 #[derive(Debug)]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "each is an option of the command"
+)]
 pub struct MakeflowOptions {
     /// The workflow's file.
     pub file: PathBuf,
@@ -52,6 +68,20 @@ pub struct MakeflowOptions {
     pub sandbox: bool,
     /// Commands around each rule's own, the innermost first.
     pub wrappers: Vec<String>,
+    /// Files that the wrappers need at workers; `%%` is the rule's number.
+    pub wrapper_inputs: Vec<String>,
+    /// Files that they make.
+    pub wrapper_outputs: Vec<String>,
+    /// Whether rules at workers run in this directory.
+    pub in_place: bool,
+    /// Whether the program has the name of the original, and so its defaults.
+    pub has_original_name: bool,
+    /// Whether a rule fails that leaves an output empty.
+    pub refuses_empty_outputs: bool,
+    /// The cores that rules on this host may occupy together.
+    pub local_cores: u64,
+    /// The same for memory, in megabytes.
+    pub local_memory: u64,
 }
 
 /// A workflow that cannot run.
@@ -68,6 +98,9 @@ pub enum MakeflowError {
     /// Files are missing.
     #[error("{}", missing_text(.0))]
     Missing(Vec<(String, String)>),
+    /// Another run has the log.
+    #[error("the workflow runs already: another process has its log {0}")]
+    Running(String),
     /// The storage does not suffice.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -100,14 +133,18 @@ fn missing_text(files: &[(String, String)]) -> String {
 /// # Errors
 /// The workflow is invalid, a source file is missing, or the master cannot be reached.
 pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
-    let (makeflow, graph) = read_workflow(&options.file, &options.language)?;
+    let (makeflow, graph) = read_workflow(&options.file, &options.language, &options.log)?;
+    for warning in &makeflow.warnings {
+        reporter.message(&format!("warning: {}", escape_control(warning)));
+    }
     check_inputs(&makeflow, &graph)?;
     let nesting = Nesting::of_this_process(&options.file, &options.log, &makeflow);
     if nesting_check::is_too_deep(&makeflow, nesting.depth()) {
         return Err(nesting.refusal().into());
     }
-    let log = FileLog::open(&options.log, &makeflow, &graph, &nesting)?;
-    let mut schedule = Schedule::new(&makeflow, &graph, log.complete(), options.collection);
+    let (log, outputs, statuses) = resume::open_log(&options.log, (&makeflow, &graph), &nesting)?;
+    let complete = Vec::from_iter(statuses.iter().map(|it| *it == RuleStatus::UpToDate));
+    let mut schedule = Schedule::new(&makeflow, &graph, &complete, options.collection);
     if let Some(limit) = options.storage_limit {
         let limited = schedule.limit_storage(&makeflow, &graph, limit);
         limited.map_err(MakeflowError::Storage)?;
@@ -132,6 +169,16 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
         nesting,
         schedule,
         log,
+        outputs,
+        statuses,
+        files: HostFiles::new(&makeflow, &options.log),
+        load: LocalLoad::new(options.local_cores, options.local_memory),
+        shared: SharedDirectory::open(options, manager.is_some(), reporter),
+        has_batch_options: makeflow
+            .rules
+            .iter()
+            .any(|rule| rule.variable(BATCH_OPTIONS).is_some()),
+        nested_uses: job::count_nested(&makeflow),
         local,
         manager,
         received,
@@ -139,7 +186,8 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
         failures: Vec::new(),
         at_workers: 0,
         is_at_project: vec![false; makeflow.rules.len()],
-        source_stamps: BTreeMap::new(),
+        running: BTreeMap::new(),
+        other_way: BTreeSet::new(),
         task_keys: BTreeMap::new(),
         reporter,
     };

@@ -5,8 +5,9 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::mpsc::Sender;
 
-use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
-use muster_client::{FileError, dirs};
+use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
+use muster_client::queue::catalog_addresses;
+use muster_client::{FileError, dirs, joined};
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::Policy;
@@ -23,7 +24,7 @@ pub struct Place {
     pub max_local: usize,
     /// The number of jobs that workers have at a time. Each engine has a default.
     pub max_remote: Option<usize>,
-    /// The address of the catalog.
+    /// The addresses of the catalog's replicas, with commas.
     pub catalog: Option<String>,
     /// How the workflow's own master listens, if it has one.
     pub listen: ListenOptions,
@@ -81,10 +82,22 @@ impl Place {
 
     /// Returns the running master that gets the jobs, if one does.
     pub(crate) fn master(&self) -> Option<MasterLocation> {
+        let name = self.project()?.to_owned();
+        let (address, project) = if name.contains(':') {
+            (Some(name), None)
+        } else {
+            (None, Some(name))
+        };
+        // Without -C, a master of this host counts even if it is not in the catalog of the environment.
+        let is_here = self.catalog.is_none()
+            && project
+                .as_ref()
+                .is_some_and(|name| projects_here().is_ok_and(|here| here.contains(name)));
         Some(MasterLocation {
-            project: Some(self.project()?.to_owned()),
-            address: None,
-            catalog: self.catalog.clone().map(|address| vec![address]),
+            project,
+            address,
+            catalog: Some(catalog_addresses(self.catalog.clone()))
+                .filter(|replicas| !replicas.is_empty() && !is_here),
             keys: None,
             includes_runs: false,
         })
@@ -118,7 +131,7 @@ impl Place {
             }
             Workers::Batch { system, options } => {
                 let workers = self.max_remote.unwrap_or(BATCH_WORKERS);
-                manager.add_batch_workers(system, workers, options.as_deref())?;
+                manager.add_batch_workers(system, workers, options.as_deref());
             }
             Workers::None | Workers::Project(_) | Workers::External => {}
         }
@@ -136,7 +149,7 @@ impl Place {
             None => self.listen.port,
         };
         let keys = match &self.listen.password {
-            None => dirs::keys()?,
+            None => joined::keys_for_own_master(dirs::keys()?),
             Some(file) => {
                 let password = fs::read(file).map_err(|source| FileError::new(file, source))?;
                 muster_client::work_queue::keys_of_password(&password)?
@@ -149,7 +162,11 @@ impl Place {
                 .name
                 .clone()
                 .unwrap_or_else(|| "workflow".to_owned()),
-            catalog: self.catalog.clone().into_iter().collect(),
+            catalog: self
+                .catalog
+                .clone()
+                .map(|list| catalog_addresses(Some(list)))
+                .unwrap_or_default(),
         };
         let manager = JobManager::open(&place, keys, self.policy.clone(), events.clone())?;
         let port = manager.address().port();

@@ -4,9 +4,11 @@
 //! Their results are written in order.
 
 pub mod align;
+mod fasta_text;
 pub mod filter;
 mod ordered;
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write as _};
 use std::path::Path;
@@ -14,7 +16,8 @@ use std::path::Path;
 use muster_client::FileError;
 use muster_sand::reads::{ReadsError, read_fasta, write_packed};
 
-/// Packs reads in FASTA and returns their number. The defaults are standard input and output.
+/// Packs reads in FASTA. Returns their number, and that of the reads that got a number behind their
+/// name because it was taken. The defaults are standard input and output.
 /// With `name_part`, only that part of a name with commas is kept, counted from 0.
 ///
 /// # Errors
@@ -23,9 +26,11 @@ pub fn compress(
     input: Option<&Path>,
     output: Option<&Path>,
     name_part: Option<usize>,
-) -> Result<u64, FileError> {
-    let (name, mut input) = open_or_stdin(input)?;
-    let mut count = 0;
+) -> Result<(usize, usize), FileError> {
+    let (name, input) = open_or_stdin(input)?;
+    let mut input =
+        fasta_text::plain_fasta(input).map_err(|source| FileError::new(name, source))?;
+    let (mut uses, mut renamed) = (HashMap::new(), 0);
     let written = |source| FileError::new(output.unwrap_or(Path::new("standard output")), source);
     let file: Box<dyn io::Write> = match output {
         Some(path) => Box::new(File::create(path).map_err(written)?),
@@ -37,11 +42,30 @@ pub fn compress(
             let part = read.name.split(|byte| *byte == b',').nth(part);
             read.name = part.unwrap_or(&read.name).to_vec();
         }
+        renamed += usize::from(make_unique(&mut read.name, &mut uses));
         write_packed(&mut file, &read, None).map_err(written)?;
-        count += 1;
+    }
+    if input.fill_buf().is_ok_and(|rest| !rest.is_empty()) {
+        return Err(FileError::new(
+            name,
+            io::Error::other("a line begins with `>>`, which would end the list of reads"),
+        ));
     }
     file.flush().map_err(written)?;
-    Ok(count)
+    Ok((uses.len(), renamed))
+}
+
+/// Adds `/2`, `/3` and so on to a name that is taken or empty. Returns whether it did.
+fn make_unique(name: &mut Vec<u8>, uses: &mut HashMap<Vec<u8>, u64>) -> bool {
+    let given = name.clone();
+    let mut number = uses.get(&given).copied().unwrap_or(0);
+    while name.is_empty() || uses.contains_key(name) {
+        number += 1;
+        *name = [&given[..], format!("/{number}").as_bytes()].concat();
+    }
+    uses.entry(given.clone()).and_modify(|last| *last = number);
+    uses.insert(name.clone(), 1);
+    *name != given
 }
 
 /// Opens a file or standard input. Returns its name for errors, too.
@@ -60,7 +84,9 @@ fn open(path: &Path) -> Result<BufReader<File>, FileError> {
 fn reads_error(path: &Path, error: ReadsError) -> FileError {
     let source = match error {
         ReadsError::Io(source) => source,
-        ReadsError::Start(_) | ReadsError::Damaged(_) => io::Error::other(error.to_string()),
+        ReadsError::Start(_) | ReadsError::Damaged(_) | ReadsError::Letter(..) => {
+            io::Error::other(error.to_string())
+        }
     };
     FileError::new(path, source)
 }

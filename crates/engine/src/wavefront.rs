@@ -179,11 +179,11 @@ impl Run<'_> {
                 .matrix()
                 .write(output, format.ok_or_else(unknown)?)?;
         }
-        match known == all {
-            true => self.reporter.message(&format!("all {all} cells are known")),
-            false => self.reporter.message(&format!("{known} of {all} cells are known. The others need borders that the input does not have"
-            )),
+        if known < all {
+            self.reporter.message(&format!("{known} of {all} cells are known. The others need borders that the input does not have"));
+            return Ok(ExitCode::Failed);
         }
+        self.reporter.message(&format!("all {all} cells are known"));
         Ok(ExitCode::Success)
     }
 

@@ -3,6 +3,7 @@
 //! All processes of the task are dead by then, so nothing changes while files are read. The files themselves are
 //! untrusted: no link is followed out of the sandbox. Inputs that the task has left alone are no outputs.
 
+mod for_later_runs;
 mod linked_directory;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -15,7 +16,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-use muster_proto::limits::FILES_PER_TASK_MAX;
+use muster_proto::limits::{FILES_PER_TASK_MAX, SEPARATE_FILES_MAX};
 use muster_proto::outcome::ReturnedFile;
 use muster_proto::task::{
     FileAttributes, FileRef, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
@@ -25,6 +26,7 @@ use muster_store::content::ContentStore;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
+use super::checkpoint::SavedFiles;
 use super::glob::{self, PathPattern, SEARCH_STEPS_MAX, SearchError};
 use super::message::{ExitReason, MissingOutput, MissingReason, RunSpec};
 use super::open_within::open_within;
@@ -51,11 +53,13 @@ pub(super) struct OutputSources<'a> {
 /// Collects the outputs that `run` declares. `reason` says how the run ended.
 ///
 /// Returns the outputs in declared order, those of one declaration by name, and the outputs that are missing. Behind them
-/// come an archive of what needs one, and the names of files that no declaration names.
+/// come an archive of what needs one, and the names of files that no declaration names. With `saved`, it
+/// also collects the rest of a snapshot.
 pub(super) fn collect(
     sources: OutputSources<'_>,
     run: &RunSpec,
     reason: &ExitReason,
+    saved: Option<&mut SavedFiles>,
 ) -> Result<(Vec<ReturnedFile>, Vec<MissingOutput>), ExitReason> {
     let mut collector = Collector {
         sources,
@@ -66,13 +70,14 @@ pub(super) fn collect(
         taken: HashSet::new(),
         links: Vec::new(),
         unsearched_links: Vec::new(),
+        unchanged: Vec::new(),
         pack: OutputPack::new(sources.slot),
     };
     let has_succeeded = *reason == ExitReason::Exited(0);
     let applies = |output: &&OutputFile| match output.when {
         ReturnWhen::Always => true,
         ReturnWhen::Success => has_succeeded,
-        ReturnWhen::Failure => !has_succeeded,
+        ReturnWhen::Failure | ReturnWhen::Checkpoint => !has_succeeded,
     };
     for output in run.outputs.iter().filter(applies) {
         let need = glob::effective_need(output);
@@ -84,6 +89,11 @@ pub(super) fn collect(
     collector.collect_links()?;
     collector.finish_pack()?;
     collector.name_unsearched_links();
+    if let Some(saved) = saved {
+        saved.outputs = collector.collect_rest(run, &saved.undeclared)?;
+    } else if has_succeeded {
+        collector.collect_unchanged(run)?;
+    }
     if has_succeeded && run.call.is_none() && !sources.is_empty {
         // Undeclared files must not fill the report, nor make it fail.
         let unnamed = collector.find_unnamed(run).unwrap_or_default();
@@ -145,6 +155,8 @@ struct Collector<'a> {
     links: Vec<FoundLink>,
     /// Links behind which a pattern may have matches.
     unsearched_links: Vec<RelPath>,
+    /// Inputs below output directories that the task has left alone, and whether they stay at the site.
+    unchanged: Vec<(RelPath, OutputLocation)>,
     pack: OutputPack<'a>,
 }
 
@@ -315,8 +327,12 @@ impl Collector<'_> {
             .taken
             .iter()
             .any(|taken| taken.as_str().starts_with(&below));
-        let is_site = output.location == OutputLocation::Site;
-        if is_site || had_outputs || self.sources.staged.contains(&bytes) {
+        if had_outputs {
+            return Ok(());
+        }
+        if output.location == OutputLocation::Site || self.sources.staged.contains(&bytes) {
+            // Only the tasks that read this output need it.
+            self.unchanged.push((name.clone(), output.location));
             return Ok(());
         }
         let added = rustix::fs::fstat(dir)
@@ -346,7 +362,8 @@ impl Collector<'_> {
                 continue;
             };
             match self.collect_entry(dir, &name, output)? {
-                Ok(EntryKind::File | EntryKind::Unchanged) => {}
+                Ok(EntryKind::File) => {}
+                Ok(EntryKind::Unchanged) => self.note_unchanged(name, parent, output),
                 Ok(EntryKind::Directory) => pending.push(name),
                 Ok(EntryKind::Link) => self.links.push(FoundLink {
                     name,
@@ -439,6 +456,7 @@ impl Collector<'_> {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.bytes_left -= bytes;
+        make_writable(dir)?;
         if is_separate {
             let digest = adopt(self.sources.store, dir, last, found)?;
             self.outputs
@@ -681,6 +699,15 @@ impl Collector<'_> {
     }
 }
 
+/// Lets files be taken from a directory that the task has made read-only.
+fn make_writable(dir: BorrowedFd<'_>) -> io::Result<()> {
+    let mode = Mode::from_raw_mode(rustix::fs::fstat(dir)?.st_mode);
+    if !mode.contains(Mode::WUSR) {
+        rustix::fs::fchmod(dir, mode | Mode::WUSR)?;
+    }
+    Ok(())
+}
+
 /// Splits a name into its directory and its last component.
 fn split_name(name: &str) -> (&str, &str) {
     name.rsplit_once('/').unwrap_or(("", name))
@@ -692,7 +719,7 @@ fn names(output: &OutputFile, name: &RelPath) -> bool {
 }
 
 /// Returns the name that the target of the link `name` has, if it stays in the sandbox by its text.
-fn resolve_name(name: &[u8], target: &[u8]) -> Option<RelPath> {
+pub(super) fn resolve_name(name: &[u8], target: &[u8]) -> Option<RelPath> {
     if target.starts_with(b"/") {
         return None;
     }
@@ -723,8 +750,6 @@ fn is_same_file(a: &Stat, b: &Stat) -> bool {
     (a.st_dev, a.st_ino, a.st_mode) == (b.st_dev, b.st_ino, b.st_mode)
 }
 
-/// Outputs that are returned by themselves. Where there are more, small ones are packed.
-const SEPARATE_FILES_MAX: usize = 256;
 /// Length up to which files are packed.
 const PACKED_BYTES_MAX: u64 = 1 << 20;
 /// Entries of one directory, or matches of one pattern, that are collected.

@@ -52,6 +52,10 @@ impl ControlGroup {
         let name = format!("{PREFIX}{}", &hash[..12]);
         let unified = unified_parent();
         let joined = enter_own(&name, "cpu", unified.as_deref());
+        if let Some((group, Version::Second)) = &joined {
+            // The supervisor before this one may have left the limit of its last task.
+            let _ = fs::write(group.join("memory.max"), Version::Second.unlimited());
+        }
         Self {
             name,
             unified,
@@ -189,21 +193,50 @@ pub(super) fn tidy() {
     }
 }
 
-/// Moves this process into a group below its own. In version 2 a group that limits others has no processes itself.
+/// Moves the processes of this one's group into a group below it. In version 2 a group that limits
+/// others has no processes itself.
 ///
-/// Only if this process is alone in a group that was given to it, as by `systemd-run --scope -p Delegate=yes`.
+/// Only in a group that was given to Muster, as by `systemd-run --scope -p Delegate=yes`: systemd has
+/// marked it, or all its processes run this program.
 fn make_room() {
-    let Some(own) = own_directory("").filter(|own| !own.ends_with(WORKER_GROUP)) else {
+    let Some(own) = unified_parent().or_else(|| own_directory("")) else {
         return;
     };
-    let controllers = fs::read_to_string(own.join("cgroup.controllers")).unwrap_or_default();
-    let processes = fs::read_to_string(own.join("cgroup.procs")).unwrap_or_default();
-    let is_alone = processes.trim() == std::process::id().to_string();
-    if has_word(&controllers, ' ', "memory") && is_alone && enter(&own.join(WORKER_GROUP)).is_ok() {
-        for controller in ["+memory", "+cpu"] {
-            let _ = fs::write(own.join("cgroup.subtree_control"), controller);
+    let read = |name: &str| fs::read_to_string(own.join(name)).unwrap_or_default();
+    let program = |process: &str| fs::read_link(format!("/proc/{process}/exe")).ok();
+    let is_marked = ["user.delegate", "trusted.delegate"]
+        .iter()
+        .any(|name| rustix::fs::getxattr(&own, *name, &mut [0_u8; 8][..]).is_ok());
+    let is_ours = |process: &str| {
+        process == std::process::id().to_string() || program(process) == program("self")
+    };
+    if !has_word(&read("cgroup.controllers"), ' ', "memory")
+        || !(is_marked || read("cgroup.procs").lines().all(is_ours))
+    {
+        return;
+    }
+    // The others may start processes meanwhile.
+    for _ in 0..TRIES {
+        if enter(&own.join(WORKER_GROUP)).is_err() {
+            return;
+        }
+        for process in read("cgroup.procs").lines() {
+            let _ = fs::write(own.join(WORKER_GROUP).join("cgroup.procs"), process);
+        }
+        let enable = |controller| fs::write(own.join("cgroup.subtree_control"), controller);
+        if enable("+memory").is_ok() {
+            let _ = enable("+cpu");
+            return;
         }
     }
+}
+
+/// Whether slots can have groups that limit their memory. Otherwise it is measured.
+pub fn limits_memory() -> bool {
+    let parent = find_parent("memory", unified_parent().as_deref());
+    parent.is_some_and(|(parent, _)| {
+        rustix::fs::access(&parent, rustix::fs::Access::WRITE_OK).is_ok()
+    })
 }
 
 /// Finds the directory for the groups of slots in the tree of a controller. `unified` is that of version 2.

@@ -51,6 +51,8 @@ pub(super) enum CallState {
         /// Processor time of the call, without that of processes which the server has started.
         cpu_time: Span,
     },
+    /// The server cannot run any call on this host.
+    Refused,
     /// The answer is malformed, or the server has closed the socket.
     Failed,
 }
@@ -150,6 +152,9 @@ impl FunctionServer {
     }
 
     fn read_answer(&self) -> CallState {
+        if self.answer == REFUSAL {
+            return CallState::Refused;
+        }
         let [a, b, c, d, code @ .., stays] = self.answer;
         if u32::from_le_bytes([a, b, c, d]) != self.call || !self.unsent.is_empty() {
             return CallState::Failed;
@@ -164,6 +169,8 @@ impl FunctionServer {
 
 /// Bytes of an answer: the number of the call, an exit code, and 1 if the server stays.
 const ANSWER_BYTES: usize = 9;
+/// The answer of a server that cannot run any call on its host. It need not read a call first.
+const REFUSAL: [u8; ANSWER_BYTES] = [0, 0, 0, 0, 0, 0, 0, 0, 2];
 
 /// The exit code of a call whose server exited, or closed its socket, without an answer and without an exit code of
 /// its own: `EX_SOFTWARE` of `sysexits.h`.

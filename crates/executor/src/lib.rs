@@ -18,10 +18,12 @@
 //! Start reading at [`ForkServer`], then at `slot_supervisor`, the main loop of a supervisor.
 //! `docs/decisions/0002-slot-supervisor.md` records the reasons, and what tasks notice of it.
 
+mod checkpoint;
 mod clean_mark;
 mod collect_outputs;
 mod control_group;
 mod disk_quota;
+pub mod file_access;
 mod fork_server;
 mod fork_server_main;
 mod function_server;
@@ -35,6 +37,7 @@ mod message;
 mod open_within;
 mod orphan_guard;
 mod pack;
+mod pipelines;
 mod place_inputs;
 mod private_copies;
 mod process_starter;
@@ -56,12 +59,14 @@ mod usage_watch;
 #[cfg(test)]
 mod tests;
 
+pub use control_group::limits_memory;
 pub use fork_server::{ForkServer, ForkServerConfig, SupervisorLink};
 pub use fork_server_main::run_fork_server;
 pub use kept_sandboxes::{find_kept_sandbox, remove_expired};
 pub use message::{
-    Confinement, Decoder, ExitReason, FRAME_BYTES_MAX, FinishedRun, FromSupervisor, MalformedFrame,
-    MissingOutput, MissingReason, RUNS_QUEUED_MAX, RunInPlace, RunSpec, SharedSpec, ToSupervisor,
-    encode,
+    CheckpointSpec, Confinement, Decoder, ExitReason, FRAME_BYTES_MAX, FinishedRun, FromSupervisor,
+    MalformedFrame, MissingOutput, MissingReason, RUNS_QUEUED_MAX, RunInPlace, RunSpec, SharedSpec,
+    ToSupervisor, encode,
 };
 pub use result_log::read_results;
+pub use sys::save_address_space;

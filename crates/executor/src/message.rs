@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use muster_proto::limits::{OUTPUT_BYTES_MAX, SANDBOX_FILES_MAX, STREAM_BYTES_MAX, TAIL_BYTES_MAX};
-use muster_proto::outcome::{ArchiveFault, CapturedStream, Resource, ReturnedFile};
-use muster_proto::task::{Argv, InPlace, InputFile, OutputFile};
+use muster_proto::outcome::{ArchiveFault, CapturedStream, Interruption, Resource, ReturnedFile};
+use muster_proto::task::{Argv, Checkpoint, InPlace, InputFile, MadeInput, OutputFile};
 use muster_proto::{Digest, RelPath, Span};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -94,6 +94,10 @@ pub struct RunSpec {
     pub software: Option<InputFile>,
     /// Files placed from the content store before the program starts.
     pub inputs: Vec<InputFile>,
+    /// Outputs of other tasks. Nothing of `inputs` is unpacked at their names.
+    pub made_inputs: Vec<MadeInput>,
+    /// How it continues and is stopped, if its task has checkpoints.
+    pub checkpoint: Option<Box<CheckpointSpec>>,
     /// Files collected into the content store after the program has exited.
     pub outputs: Vec<OutputFile>,
     /// Limit of disk space in bytes, without that of its inputs.
@@ -119,6 +123,17 @@ pub struct RunSpec {
     pub output_bytes_max: u64,
 }
 
+/// The part of a run that concerns checkpoints.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckpointSpec {
+    /// The snapshot from which it continues; empty for the first attempt.
+    pub previous: Checkpoint,
+    /// The run time after which it is ended with [`ExitReason::Stopped`].
+    pub stop_after: Option<Span>,
+    /// Whether a batch system may signal its processes before their worker.
+    pub shares_signals: bool,
+}
+
 /// What many runs have in common: text that is long beside the rest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedSpec {
@@ -134,6 +149,8 @@ pub struct SharedSpec {
     pub cores_milli: u32,
     /// The numbers of the processors that they may use; all if there are none.
     pub processors: Vec<u32>,
+    /// The files that they may reach, if not all.
+    pub file_access: Option<Arc<crate::file_access::FileAccess>>,
 }
 
 /// A run in the user's directory.
@@ -158,6 +175,8 @@ impl RunSpec {
             user_environment: Vec::new(),
             software: None,
             inputs: Vec::new(),
+            made_inputs: Vec::new(),
+            checkpoint: None,
             outputs: Vec::new(),
             disk_bytes_max: None,
             memory_bytes_max: None,
@@ -227,6 +246,18 @@ pub struct FinishedRun {
     /// Inputs whose contents the program has overwritten in place, despite their permissions. The store no longer has
     /// them.
     pub corrupted_inputs: Vec<Digest>,
+    /// What it leaves for the next attempt, if it has checkpoints and was interrupted.
+    #[serde(deserialize_with = "default_at_end")]
+    pub interruption: Option<Box<Interruption>>,
+}
+
+/// Reads a last field that the result logs of an earlier release lack. If it is malformed, bytes
+/// are left over, and the frame is refused for that.
+#[allow(clippy::unnecessary_wraps, reason = "serde calls it")]
+fn default_at_end<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 impl FinishedRun {
@@ -236,7 +267,10 @@ impl FinishedRun {
             self.reason,
             ExitReason::Cancelled | ExitReason::Recalled | ExitReason::Stopped
         );
-        !is_unwanted && (self.reason != ExitReason::Exited(0) || !self.missing.is_empty())
+        let goes_on = self.interruption.is_some() && self.reason != ExitReason::TimedOut;
+        !is_unwanted
+            && !goes_on
+            && (self.reason != ExitReason::Exited(0) || !self.missing.is_empty())
     }
 
     /// Returns the result of a run whose program did not start.
@@ -256,6 +290,7 @@ impl FinishedRun {
             outputs: Vec::new(),
             missing: Vec::new(),
             corrupted_inputs: Vec::new(),
+            interruption: None,
         }
     }
 }
@@ -321,6 +356,10 @@ pub enum ExitReason {
         /// The fault of the archive.
         fault: ArchiveFault,
     },
+    /// The task that was to make this input has not returned it.
+    InputMissing(RelPath),
+    /// Its function server cannot run on this host.
+    ServerRefused,
 }
 
 /// An output that was not collected.

@@ -5,9 +5,10 @@ use std::ffi::{OsStr, OsString};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use muster_proto::task::{FileAttributes, FileRef, InputFile, InputKind};
+use muster_proto::task::{FileAttributes, FileRef, InputFile, InputKind, MadeInput};
 use muster_proto::{Digest, RelPath};
 use muster_store::content::{
     COPIED_BYTES_MAX, CheckoutMode, ContentError, ContentStore, ExclusiveLink, FileUse, Stamp,
@@ -21,7 +22,10 @@ use super::message::{ExitReason, RunSpec};
 use super::private_copies::PrivateCopies;
 use super::remove_tree;
 use super::sandbox::Sandbox;
-use super::unpack::{DirectoryAttributes, UnpackError, Unpacked, Unpacker};
+use super::unpack::{DirectoryAttributes, Selection, UnpackError, Unpacked, Unpacker};
+
+/// Begins the names of the inputs of a call that only its server reads, and that it never writes to.
+const SERVER_PREFIX: &str = ".muster-";
 
 /// The key of a file in the store: its digest and its use.
 type ObjectKey = (Digest, FileUse);
@@ -93,13 +97,28 @@ impl Sandbox {
         for input in run.inputs.iter().filter(|input| !is_archive(input)) {
             let placed = self.create_parents(&input.name);
             placed
-                .and_then(|()| self.place_input(store, input))
+                .and_then(|()| self.place_input(store, run, input))
                 .map_err(|error| staging_failure(&input.name, &error))?;
         }
         // Archives come last: they may contain links, through which no other input may be placed.
         let mut unpacked = Vec::new();
+        let is_made = |name: &RelPath| {
+            run.made_inputs
+                .iter()
+                .any(|made| name.below(&made.name).is_some())
+        };
         for input in run.inputs.iter().filter(is_archive) {
-            unpacked.push(self.unpack_archive(store, run, input)?);
+            unpacked.push(
+                self.unpack_archive(store, run, input, &|name| (!is_made(&name)).then_some(name))?,
+            );
+        }
+        for made in &run.made_inputs {
+            unpacked.extend(self.unpack_made(store, run, made)?);
+        }
+        for made in &run.made_inputs {
+            // A link may lead to an output that this run does not get.
+            rustix::fs::statat(&self.work, &*made.name.as_bytes(), AtFlags::empty())
+                .map_err(|_| ExitReason::InputMissing(made.name.clone()))?;
         }
         let outputs = run.outputs.iter();
         for output in outputs.filter(|output| output.name.levels_up() == 0) {
@@ -117,14 +136,35 @@ impl Sandbox {
                 .apply(self.work.as_fd())
                 .map_err(|error| staging_failure(&directory.name, &error))?;
         }
-        Ok(())
+        match &run.checkpoint {
+            Some(spec) => self.restore(store, run, &spec.previous),
+            None => Ok(()),
+        }
     }
 
-    fn unpack_archive(
+    /// Unpacks the part of another task's archive of outputs that is an input of this run.
+    fn unpack_made(
+        &self,
+        store: &ContentStore,
+        run: &RunSpec,
+        made: &MadeInput,
+    ) -> Result<Option<Unpacked>, ExitReason> {
+        let Some(pack) = &made.pack else {
+            return Ok(None);
+        };
+        let select = |name: RelPath| {
+            name.moved(&made.output, &made.name)
+                .filter(|it| it.levels_up() == 0)
+        };
+        self.unpack_archive(store, run, pack, &select).map(Some)
+    }
+
+    pub(super) fn unpack_archive(
         &self,
         store: &ContentStore,
         run: &RunSpec,
         input: &InputFile,
+        select: Selection<'_>,
     ) -> Result<Unpacked, ExitReason> {
         let digest = input.file.digest;
         let contents = store.open_object(digest);
@@ -132,7 +172,7 @@ impl Sandbox {
             name: input.name.clone(),
             reason: error.to_string(),
         })?;
-        let unpacker = Unpacker::new(self.work.as_fd(), &input.name, run);
+        let unpacker = Unpacker::new(self.work.as_fd(), &input.name, run).selecting(select);
         let unpacked = unpacker.unpack(contents, digest);
         unpacked.map_err(|error| unpacking_failure(store, input, error))
     }
@@ -183,7 +223,12 @@ impl Sandbox {
 
     /// Places one input so that changes by the task stay in the sandbox. Small inputs are copied, and verified on the
     /// way. Large ones with attributes of their own are private copies, which later runs of the slot use again.
-    fn place_input(&mut self, store: &ContentStore, input: &InputFile) -> io::Result<()> {
+    fn place_input(
+        &mut self,
+        store: &ContentStore,
+        run: &RunSpec,
+        input: &InputFile,
+    ) -> io::Result<()> {
         let FileRef { digest, bytes } = input.file;
         let usage = usage_of(input.kind);
         let name = path_of(&input.name);
@@ -197,6 +242,14 @@ impl Sandbox {
                 return Ok(());
             }
             InputKind::File(_) => self.place_private_copy(store, input),
+            InputKind::Data
+                if run.call.is_some() && input.name.as_str().starts_with(SERVER_PREFIX) =>
+            {
+                self.place_link(store, input)
+            }
+            InputKind::Data | InputKind::Program | InputKind::Archive if self.is_root => {
+                self.place_exclusively(store, input)
+            }
             // A task with a dependency is never sent.
             InputKind::Data | InputKind::Program | InputKind::Archive => {
                 self.place_link(store, input)
@@ -213,12 +266,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Places a large file that is the same for all: as a link to the store's own. Root could write through such a link,
-    /// so a task of root gets an exclusive link, or a copy if another task of the host has that.
+    /// Places a large file that is the same for all: as a link to the store's own.
     fn place_link(&mut self, store: &ContentStore, input: &InputFile) -> Result<(), ContentError> {
-        if self.is_root {
-            return self.place_exclusively(store, input);
-        }
         let digest = input.file.digest;
         let usage = usage_of(input.kind);
         store.checkout(digest, &path_of(&input.name), CheckoutMode::HardLink, usage)?;
@@ -227,8 +276,8 @@ impl Sandbox {
         Ok(())
     }
 
-    /// Gives a task of root an exclusive link to the store's own file, or a private copy if that file is in use or
-    /// tasks write to it.
+    /// Gives a task of root, which could write through any link, an exclusive link to the store's own file. It gets a
+    /// private copy if that file is in use, if tasks write to it, or if other stores have it as data.
     fn place_exclusively(
         &mut self,
         store: &ContentStore,
@@ -236,7 +285,9 @@ impl Sandbox {
     ) -> Result<(), ContentError> {
         let digest = input.file.digest;
         let usage = usage_of(input.kind);
-        if !self.store_links.overwritten.contains(&digest) {
+        let is_shared = usage == FileUse::Data
+            && std::fs::metadata(store.path(digest)).is_ok_and(|found| found.nlink() > 1);
+        if !is_shared && !self.store_links.overwritten.contains(&digest) {
             match store.checkout_exclusive(digest, &path_of(&input.name), usage) {
                 Ok(Some(link)) => {
                     self.store_links.exclusive.insert((digest, usage), link);
@@ -266,7 +317,7 @@ impl Sandbox {
 
     /// Creates the directories that a name needs. Stops at a symbolic link, which an archive may
     /// have brought, and which may lead out of the sandbox.
-    fn create_parents(&self, name: &RelPath) -> io::Result<()> {
+    pub(super) fn create_parents(&self, name: &RelPath) -> io::Result<()> {
         let name = name.as_bytes();
         for (slash, _) in name.iter().enumerate().filter(|(_, byte)| **byte == b'/') {
             let directory = &name[..slash];
@@ -308,7 +359,7 @@ pub(super) fn path_of(name: &RelPath) -> PathBuf {
 }
 
 /// Gives a file, relative to this process's working directory, its permissions and time.
-fn set_attributes(name: &std::path::Path, attributes: FileAttributes) -> io::Result<()> {
+pub(super) fn set_attributes(name: &std::path::Path, attributes: FileAttributes) -> io::Result<()> {
     let mode = Mode::from_raw_mode(u32::from(attributes.mode) & 0o777);
     rustix::fs::chmodat(CWD, name, mode, AtFlags::empty())?;
     let times = times_of(attributes.modified_ns);

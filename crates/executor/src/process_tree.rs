@@ -43,14 +43,19 @@ pub(super) fn kill_trees(roots: Vec<Pid>) -> io::Result<()> {
 /// Sends SIGTERM once to each descendant of this process, and continues those that are stopped.
 ///
 /// All are listed before the first signal, so a program that a signal handler starts gets none.
-pub(super) fn terminate_descendants() -> io::Result<()> {
+/// The `spared` get none either; the others are then signalled one by one.
+pub(super) fn terminate_descendants(spared: &[Pid]) -> io::Result<()> {
     let mut known = BTreeSet::new();
     let mut targets = Vec::new();
     // The second listing finds the processes whose parents have exited during the first.
     for _ in 0..2 {
         ProcessTable::open()?.visit_descendants(getpid(), |process| {
-            let target = SignalTarget::of(process);
-            if known.insert(target.key()) {
+            let target = if spared.is_empty() {
+                SignalTarget::of(process)
+            } else {
+                SignalTarget::Process(process)
+            };
+            if !spared.contains(&process) && known.insert(target.key()) {
                 targets.push(target);
             }
         })?;

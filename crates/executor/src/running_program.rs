@@ -25,6 +25,12 @@ pub(super) struct RunningProgram {
     pub grace: Span,
     /// The reason why and when it is ended, if it does not end by itself.
     pub stop: Option<Stop>,
+    /// Whether a SIGTERM from outside has reached its supervisor too.
+    pub has_outside_signal: bool,
+    /// Whether it has had a pipeline, whose filters such a signal ends too early.
+    pub has_filters: bool,
+    /// Whether one of its processes was killed or has crashed.
+    has_crashed: bool,
     pub user_us: u64,
     pub system_us: u64,
     pub rss_bytes_max: u64,
@@ -76,6 +82,9 @@ impl RunningProgram {
             exit: None,
             grace,
             stop: None,
+            has_outside_signal: false,
+            has_filters: false,
+            has_crashed: false,
             user_us: 0,
             system_us: 0,
             rss_bytes_max: 0,
@@ -103,12 +112,13 @@ impl RunningProgram {
 
     /// Starts the grace time of the remaining processes if a SIGTERM from outside has ended the
     /// program. A batch system signals all processes of a job, so a task's shell may be dead before
-    /// the worker's request arrives.
-    pub fn stop_if_terminated(&mut self) {
+    /// the worker's request arrives. They also get it if the run `goes_on` from what they leave.
+    pub fn stop_if_terminated(&mut self, goes_on: bool) {
         // A signal that has reached the supervisor and the program has reached the others too.
         let is_told = sys::take_pending_sigterm();
         let is_terminated = is_told || matches!(self.exit, Some((Err(libc::SIGTERM), _)));
-        if is_terminated && self.stop.is_none() {
+        self.has_outside_signal |= is_told;
+        if (is_terminated || goes_on) && self.stop.is_none() {
             self.stop = Some(Stop {
                 reason: None,
                 kill_at: self.clock.now() + self.grace,
@@ -147,6 +157,9 @@ impl RunningProgram {
 
     /// Records a process of the task that has exited.
     pub fn record_exit(&mut self, dead: &ExitedProcess) {
+        self.has_crashed |= dead
+            .code
+            .is_err_and(|signal| CRASH_SIGNALS.contains(&signal));
         self.user_us += dead.user_us;
         self.system_us += dead.system_us;
         self.rss_bytes_max = self.rss_bytes_max.max(dead.rss_bytes_max);
@@ -154,6 +167,29 @@ impl RunningProgram {
         if dead.pid == self.pid && self.exit.is_none() {
             self.exit = Some((dead.code, self.clock.now()));
         }
+    }
+
+    /// Returns the reason why it was ended, if this supervisor has ended it.
+    pub fn stop_reason(&self) -> Option<&ExitReason> {
+        self.stop.as_ref()?.reason.as_ref()
+    }
+
+    /// Returns its exit code, if it has exited by itself.
+    pub fn exit_code(&self) -> Option<i32> {
+        self.exit?.0.ok()
+    }
+
+    /// Whether it has exited with the code that asks for another attempt.
+    pub fn asks_to_continue(&self) -> bool {
+        self.exit_code() == Some(muster_proto::task::GO_ON)
+    }
+
+    /// Whether one of its processes could not finish writing. A shell says so by its exit code.
+    pub fn was_cut_short(&self) -> bool {
+        self.has_crashed
+            || self
+                .exit_code()
+                .is_some_and(|code| CRASH_SIGNALS.contains(&(code - 128)))
     }
 
     /// Turns exit code 0 of a function server that did not answer into a failure.
@@ -168,11 +204,23 @@ impl RunningProgram {
         run.wall_max.map(|max| self.clock.until(self.started + max))
     }
 
+    /// Returns the time until it is stopped for a checkpoint, if it is.
+    pub fn time_to_stop(&self, run: &RunSpec) -> Option<Duration> {
+        Some(
+            self.clock
+                .until(self.started + run.checkpoint.as_ref()?.stop_after?),
+        )
+    }
+
     /// Returns the time to wait until the limits must be checked.
     pub fn poll_timeout(&self, run: &RunSpec) -> Duration {
         let left = match &self.stop {
             Some(stop) => Some(self.clock.until(stop.kill_at)),
-            None => self.time_left(run),
+            None => self
+                .time_left(run)
+                .into_iter()
+                .chain(self.time_to_stop(run))
+                .min(),
         };
         let next = self.clock.until(self.watch.next_check);
         let next = left.map_or(next, |left| left.min(next));
@@ -183,3 +231,14 @@ impl RunningProgram {
 /// Interval between checks of the streams' lengths. A task that writes 2 GB a second, as fast as memory takes it,
 /// exceeds its limit by 1 GB.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Signals that end a process at any point of its work, although it handles SIGTERM.
+const CRASH_SIGNALS: [i32; 8] = [
+    libc::SIGKILL,
+    libc::SIGSEGV,
+    libc::SIGBUS,
+    libc::SIGABRT,
+    libc::SIGILL,
+    libc::SIGFPE,
+    libc::SIGPIPE,
+    libc::SIGXFSZ,
+];

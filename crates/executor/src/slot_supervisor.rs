@@ -2,6 +2,7 @@
 //! are dead.
 
 mod end_task;
+mod interruption;
 mod prepare_software;
 
 use std::collections::VecDeque;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::limits::LINGER;
-use muster_proto::outcome::Resource;
+use muster_proto::outcome::{Interruption, Resource};
 use muster_proto::{Span, Time};
 use muster_store::content::ContentStore;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -23,6 +24,8 @@ use rustix::process::{Pid, Signal};
 
 use muster_transport::clock::{Clock, wall_ms};
 
+use self::interruption::Saving;
+use super::checkpoint::{self, SavedFiles};
 use super::collect_outputs::{self, OutputSources};
 use super::control_group::ControlGroup;
 use super::disk_quota::DiskQuota;
@@ -34,8 +37,8 @@ use super::in_place::{
 use super::io_counter::IoCounter;
 use super::kept_sandboxes::keep_sandbox;
 use super::message::{
-    Confinement, Decoder, ExitReason, FinishedRun, FromSupervisor, RUNS_QUEUED_MAX, RunInPlace,
-    RunSpec, SharedSpec, ToSupervisor, encode,
+    Confinement, Decoder, ExitReason, FinishedRun, FromSupervisor, MissingReason, RUNS_QUEUED_MAX,
+    RunInPlace, RunSpec, SharedSpec, ToSupervisor, encode,
 };
 use super::orphan_guard::OrphanGuard;
 use super::place_inputs::FILE_TIME_SLACK_MS;
@@ -151,7 +154,7 @@ impl<'a> SlotSupervisor<'a> {
             io: IoCounter::new(),
             clock: Clock::start(),
             signals: sys::child_signals()?,
-            starter: ProgramStarter::new(request.slot, confinement),
+            starter: ProgramStarter::new(request.slot, &request.slot_dir, confinement),
             server: None,
             sandbox,
             beat: None,
@@ -236,9 +239,12 @@ impl<'a> SlotSupervisor<'a> {
             Err(reason) => Err(reason),
         };
         self.guard.arm()?;
-        let started = software.and_then(|software| self.start_program(run, software.as_ref()));
+        let started = software.and_then(|software| {
+            let before = self.begin_stretch(run, self.sandbox.dir())?;
+            Ok((self.start_program(run, software.as_ref())?, before))
+        });
         let mut finished = match started {
-            Ok(pid) => {
+            Ok((pid, before)) => {
                 let mut program = self.running(run, pid, is_enforced);
                 match self.wait_for_end(run, &mut program, &mut upkeep)? {
                     LinkState::Open => {
@@ -250,7 +256,9 @@ impl<'a> SlotSupervisor<'a> {
                         }
                         let corrupted_inputs =
                             self.sandbox.find_corrupted_inputs(&self.store, staged_ms);
-                        let mut finished = self.build_result(run, program)?;
+                        let saving =
+                            self.saving(run, &program, before.as_ref(), self.sandbox.dir())?;
+                        let mut finished = self.build_result(run, program, saving)?;
                         if let Upkeep::Quota(quota) = &upkeep {
                             finished.disk_bytes = quota.peak;
                         }
@@ -265,8 +273,17 @@ impl<'a> SlotSupervisor<'a> {
                     LinkState::Closed => return Ok(None),
                 }
             }
-            Err(reason) => FinishedRun::not_started(run.run_id, reason),
+            Err(reason) => {
+                self.streams.clear()?;
+                FinishedRun::not_started(run.run_id, reason)
+            }
         };
+        self.clean_up(&mut finished)?;
+        Ok(Some(finished))
+    }
+
+    /// Makes the sandbox ready for the next run.
+    fn clean_up(&mut self, finished: &mut FinishedRun) -> io::Result<()> {
         if self.server.is_some() && self.streams.is_replaced() {
             // It would write to a file that is no longer read.
             self.kill_survivors(None)?;
@@ -280,7 +297,7 @@ impl<'a> SlotSupervisor<'a> {
             self.kill_survivors(None)?;
             self.recreate_slot()?;
         }
-        Ok(Some(finished))
+        Ok(())
     }
 
     /// Executes `run` in the user's directory; `None` if the worker has closed the link meanwhile.
@@ -329,9 +346,10 @@ impl<'a> SlotSupervisor<'a> {
             software: None,
         };
         self.guard.arm()?;
-        let pid = match self.starter.start(run, &place) {
-            Ok(pid) => pid,
-            Err(reason) => return not_started(reason),
+        let named = self.begin_stretch(run, place.dir);
+        let (pid, named) = match named.and_then(|it| Ok((self.starter.start(run, &place)?, it))) {
+            Ok(started) => started,
+            Err(reason) => return self.streams.clear().and(not_started(reason)),
         };
         let mut program = self.running(run, pid, is_enforced);
         let mut upkeep = Upkeep::Claim(claim);
@@ -341,9 +359,20 @@ impl<'a> SlotSupervisor<'a> {
         if let Upkeep::Claim(claim) = upkeep {
             self.beat = claim.end();
         }
-        let mut finished = self.build_result(run, program)?;
+        let saving = self.saving(run, &program, named.as_ref(), directory.dir.as_fd())?;
+        let mut finished = self.build_result(run, program, saving)?;
         finished.outputs = user_directory::lower_limits(&in_place.place);
         finished.missing = before.find_missing(directory.dir.as_fd(), run, &finished.reason);
+        if run
+            .checkpoint
+            .as_ref()
+            .is_some_and(|it| it.previous.run_time > Span::ZERO)
+        {
+            // An earlier attempt may have written them.
+            finished
+                .missing
+                .retain(|it| it.reason != MissingReason::Unchanged);
+        }
         Ok(Some(finished))
     }
 
@@ -446,7 +475,12 @@ impl<'a> SlotSupervisor<'a> {
     }
 
     /// Collects streams and outputs into the result. All processes of the task are dead.
-    fn build_result(&mut self, run: &RunSpec, program: RunningProgram) -> io::Result<FinishedRun> {
+    fn build_result(
+        &mut self,
+        run: &RunSpec,
+        program: RunningProgram,
+        saving: Saving,
+    ) -> io::Result<FinishedRun> {
         let (code, at) = program
             .exit
             .unwrap_or((Err(Signal::KILL.as_raw()), self.clock.now()));
@@ -500,13 +534,50 @@ impl<'a> SlotSupervisor<'a> {
                 | ExitReason::Stopped
                 | ExitReason::Exhausted { .. }
         );
+        let mut saved = (saving == Saving::Snapshot).then(|| self.prepare_snapshot(run));
+        if saving == Saving::CutShort {
+            self.sandbox.restore_named(&self.store, run);
+        }
         if may_have_outputs && run.in_place.is_none() {
-            self.collect_outputs(run, &mut finished)?;
+            self.collect_outputs(run, &mut finished, saved.as_mut())?;
+        }
+        if saving != Saving::NotDue {
+            self.add_interruption(run, &mut finished, saved.as_ref());
         }
         Ok(finished)
     }
 
-    fn collect_outputs(&self, run: &RunSpec, finished: &mut FinishedRun) -> io::Result<()> {
+    /// Adds the snapshot to the result of an interrupted run, unless its collection has failed.
+    fn add_interruption(
+        &self,
+        run: &RunSpec,
+        finished: &mut FinishedRun,
+        saved: Option<&SavedFiles>,
+    ) {
+        if matches!(
+            finished.reason,
+            ExitReason::Exited(_) | ExitReason::Stopped | ExitReason::TimedOut
+        ) {
+            match saved
+                .map(|saved| checkpoint::snapshot(&self.store, run, finished, saved))
+                .transpose()
+            {
+                Ok(checkpoint) => {
+                    finished.interruption = Some(Box::new(Interruption { checkpoint }))
+                }
+                Err(error) => {
+                    finished.reason = collect_outputs::store_failure("checkpoint", &error)
+                }
+            }
+        }
+    }
+
+    fn collect_outputs(
+        &self,
+        run: &RunSpec,
+        finished: &mut FinishedRun,
+        saved: Option<&mut SavedFiles>,
+    ) -> io::Result<()> {
         let slot = self.sandbox.slot()?;
         let sources = OutputSources {
             store: &self.store,
@@ -516,7 +587,7 @@ impl<'a> SlotSupervisor<'a> {
             staged: &self.sandbox.staged,
             umask: self.umask,
         };
-        match collect_outputs::collect(sources, run, &finished.reason) {
+        match collect_outputs::collect(sources, run, &finished.reason, saved) {
             Ok(collected) => (finished.outputs, finished.missing) = collected,
             Err(reason) => finished.reason = reason,
         }

@@ -32,6 +32,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
+use super::file_access::{Access, FileAccess, Restriction};
 use super::message::{ExitReason, RunSpec};
 use super::place_inputs::{staging_failure, unpacking_failure};
 use super::remove_tree::remove_tree;
@@ -170,21 +171,46 @@ impl SoftwareDir {
 }
 
 impl UnpackedEnvironment {
-    /// Starts `conda-unpack`, which adapts the paths in an environment of conda-pack. Returns `None`
-    /// for other environments. The process leads a group, and the caller reaps it.
-    pub fn start_relocation(&self) -> io::Result<Option<Pid>> {
-        let program = self.place.join("bin/conda-unpack");
-        if !program.exists() {
-            return Ok(None);
+    /// Whether it is an environment of conda-pack, whose `conda-unpack` has to adapt its paths.
+    pub fn needs_relocation(&self) -> bool {
+        self.place.join(CONDA_UNPACK).exists()
+    }
+
+    /// Returns the Python for `conda-unpack`: that of the environment, or else one in the search path.
+    pub fn find_python(&self, search_path: &str) -> Option<PathBuf> {
+        let dirs = [self.place.join("bin")]
+            .into_iter()
+            .chain(std::env::split_paths(search_path).filter(|dir| dir.is_absolute()));
+        dirs.flat_map(|dir| ["python", "python3"].map(|name| dir.join(name)))
+            .find(|path| path.is_file())
+    }
+
+    /// Starts `conda-unpack`. The process leads a group, and the caller reaps it.
+    pub fn start_relocation(
+        &self,
+        python: &Path,
+        search_path: &str,
+        rules: Option<&FileAccess>,
+        slot_dir: &Path,
+    ) -> io::Result<Pid> {
+        let mut command = Command::new(python);
+        // It may be a script that starts the real one.
+        command.env("PATH", search_path);
+        if let Some(rules) = rules {
+            // The program is the submitter's.
+            let own = [&self.place, slot_dir].map(|path| (path.to_owned(), Access::Write));
+            let restriction = Restriction::new(rules, own.into(), self.place.clone());
+            // SAFETY: a supervisor has no other thread, so its copy may allocate.
+            unsafe { command.pre_exec(move || restriction.apply()) };
         }
-        let child = Command::new(self.place.join("bin/python"))
-            .arg(program)
+        let child = command
+            .arg(self.place.join(CONDA_UNPACK))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(File::create(self.place.with_extension(LOG))?)
             .process_group(0)
             .spawn()?;
-        Ok(Some(Pid::from_child(&child)))
+        Ok(Pid::from_child(&child))
     }
 
     /// Returns the last message of a `conda-unpack` that has failed.
@@ -274,6 +300,7 @@ fn is_image(file: File) -> io::Result<bool> {
     Ok(has_magic || start.starts_with(SQUASHFS_MAGIC))
 }
 
+const CONDA_UNPACK: &str = "bin/conda-unpack";
 const SHELL: &str = "/bin/sh";
 const BASH: &str = "/bin/bash";
 /// Activates the environment `$0` and becomes the program. The script of a virtual environment
@@ -281,9 +308,19 @@ const BASH: &str = "/bin/bash";
 const ACTIVATE: &str = r#"if [ -f "$0/bin/activate" ]; then . "$0/bin/activate"; else PATH=$0/bin:$PATH; fi
 if [ -f "$0/pyvenv.cfg" ] && [ "$VIRTUAL_ENV" != "$0" ]; then PATH=$0/bin:${PATH#"$VIRTUAL_ENV/bin:"}; export VIRTUAL_ENV="$0"; fi
 export PATH; exec "$@""#;
-/// Runs the program in the image `$0`, which sees the task's directory.
-const EXECUTE: &str = r#"run=$(command -v apptainer || command -v singularity) || { echo "this worker has neither apptainer nor singularity, which the image of --software needs" >&2; exit 127; }
-exec "$run" exec --bind "$PWD" --pwd "$PWD" "$0" "$@""#;
+/// Runs the program in the image `$0`, which sees the task's directory, and the driver of its GPUs.
+const EXECUTE: &str = r#"hint=
+if [ "$(head -c 4 "$0" | tr -d '\0')" = hsqs ]; then
+  hint="; a squashfs of conda-pack is no image: pack the environment as tar.gz"
+  if unsquashfs -l "$0" conda-meta 2> /dev/null | grep -q /conda-meta; then echo "--software cannot be used$hint" >&2; exit 126; fi
+fi
+run=$(command -v apptainer || command -v singularity) || { echo "this worker has neither apptainer nor singularity, which the image of --software needs$hint" >&2; exit 127; }
+driver=
+if [ "${GPUS:-0}" != 0 ]; then
+  driver=--nv
+  if [ -n "${ROCR_VISIBLE_DEVICES-}" ] && { [ -z "${CUDA_VISIBLE_DEVICES-}" ] || [ -e /dev/kfd ]; }; then driver=--rocm; fi
+fi
+exec "$run" exec $driver --bind "$PWD" --pwd "$PWD" "$0" "$@""#;
 const SIF_MAGIC: &[u8] = b"SIF_MAGIC";
 const SQUASHFS_MAGIC: &[u8] = b"hsqs";
 /// Environments that are kept although no slot uses them.

@@ -1,13 +1,19 @@
 //! Remembers the files of a sandbox as they were when its program started, to tell later which ones it has written.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::os::fd::BorrowedFd;
 
-use rustix::fs::{AtFlags, Stat};
+use muster_proto::RelPath;
+use rustix::fs::{AtFlags, FileType, Stat};
+use rustix::io::Errno;
 
 /// The staged files of a run, by their names relative to its working directory.
 #[derive(Debug, Default)]
-pub(super) struct StagedFiles(HashMap<Vec<u8>, FileStamp>);
+pub(super) struct StagedFiles {
+    inputs: HashMap<Vec<u8>, FileStamp>,
+    /// The names that a checkpoint has written or deleted afterwards.
+    restored: HashSet<Vec<u8>>,
+}
 
 /// Attributes that change when a file is written, replaced or made executable.
 #[derive(Debug)]
@@ -45,25 +51,68 @@ impl PartialEq for FileStamp {
 impl StagedFiles {
     /// Forgets all files.
     pub fn clear(&mut self) {
-        self.0.clear();
+        self.inputs.clear();
+        self.restored.clear();
     }
 
     /// Records the entry `name` below `dir`. One that cannot be read counts as written later.
     pub fn record(&mut self, dir: BorrowedFd<'_>, name: &[u8]) {
         if let Ok(found) = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW) {
-            self.0.insert(name.to_vec(), FileStamp::of(&found));
+            self.inputs.insert(name.to_vec(), FileStamp::of(&found));
         }
+    }
+
+    /// Notes that an earlier attempt has written or deleted the entry `name`.
+    pub fn mark_restored(&mut self, name: &[u8]) {
+        self.restored.insert(name.to_vec());
+    }
+
+    /// Returns whether an earlier attempt has written or deleted the entry `name`.
+    pub fn is_restored(&self, name: &[u8]) -> bool {
+        self.restored.contains(name)
+    }
+
+    /// Returns the inputs below `dir` that are gone, or that were a directory and are none or the
+    /// reverse, in order.
+    pub fn deleted(&self, dir: BorrowedFd<'_>) -> Vec<RelPath> {
+        let is_directory = |mode| FileType::from_raw_mode(mode) == FileType::Directory;
+        let deleted = self.inputs.iter().filter(|(name, staged)| {
+            match rustix::fs::statat(dir, &name[..], AtFlags::SYMLINK_NOFOLLOW) {
+                Ok(found) => is_directory(found.st_mode) != is_directory(staged.mode),
+                Err(errno) => matches!(errno, Errno::NOENT | Errno::NOTDIR),
+            }
+        });
+        let names = deleted.filter_map(|(name, _)| RelPath::of_bytes(name).ok());
+        let mut names: Vec<RelPath> = names.filter(|name| name.levels_up() == 0).collect();
+        names.sort();
+        names
+    }
+
+    /// Returns whether a file above the working directory `dir` is written or deleted.
+    pub fn has_changed_above(&self, dir: BorrowedFd<'_>) -> bool {
+        let is_file =
+            |stamp: &FileStamp| FileType::from_raw_mode(stamp.mode) != FileType::Directory;
+        let mut above = self
+            .inputs
+            .iter()
+            .filter(|(name, stamp)| name.starts_with(b"../") && is_file(stamp));
+        above.any(|(name, stamp)| {
+            let found = rustix::fs::statat(dir, &name[..], AtFlags::SYMLINK_NOFOLLOW);
+            !found.is_ok_and(|found| FileStamp::of(&found) == *stamp)
+        })
     }
 
     /// Returns whether an entry of this name was staged.
     pub fn contains(&self, name: &[u8]) -> bool {
-        self.0.contains_key(name)
+        self.inputs.contains_key(name)
     }
 
     /// Returns whether the entry `name`, which has these attributes now, is as it was staged.
     pub fn is_unchanged(&self, name: &[u8], found: &Stat) -> bool {
-        self.0
-            .get(name)
-            .is_some_and(|staged| *staged == FileStamp::of(found))
+        !self.is_restored(name)
+            && self
+                .inputs
+                .get(name)
+                .is_some_and(|staged| *staged == FileStamp::of(found))
     }
 }

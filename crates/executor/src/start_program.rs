@@ -4,13 +4,16 @@ use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::PathBuf;
 
 use muster_proto::os_text;
+use muster_proto::protection::Protection;
 use muster_proto::task::SLOT_MARK;
 use rustix::fs::{Access, AtFlags, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
+use super::file_access::{self, Restriction, path_of};
 use super::message::{Confinement, ExitReason, RunSpec};
 use super::software::Software;
 use super::sys::{self, ProcessSettings};
@@ -19,6 +22,8 @@ use super::sys::{self, ProcessSettings};
 pub(super) struct ProgramStarter {
     /// The number of the slot, counted from 1.
     slot: String,
+    /// The directory of the slot.
+    slot_dir: PathBuf,
     /// The stack of a new process until it executes its program.
     stack: Vec<u128>,
     /// The Landlock ruleset that keeps the signals of a task among its own processes.
@@ -39,7 +44,7 @@ pub(super) struct WorkPlace<'a> {
 
 impl ProgramStarter {
     /// Makes one for the slot with this number, counted from 0.
-    pub fn new(slot: u32, confinement: Confinement) -> Self {
+    pub fn new(slot: u32, slot_dir: &str, confinement: Confinement) -> Self {
         let signal_scope = match confinement {
             Confinement::MountNamespace | Confinement::UserNamespace => sys::create_signal_scope(),
             // Without privileges Landlock needs `no_new_privs`, which disables setuid programs.
@@ -47,6 +52,7 @@ impl ProgramStarter {
         };
         Self {
             slot: (slot + 1).to_string(),
+            slot_dir: slot_dir.into(),
             stack: vec![0; STACK_BYTES / size_of::<u128>()],
             signal_scope,
         }
@@ -56,19 +62,15 @@ impl ProgramStarter {
     /// group.
     pub fn start(&mut self, run: &RunSpec, place: &WorkPlace<'_>) -> Result<Pid, ExitReason> {
         let name = run.program().iter().next().ok_or(ExitReason::NotFound)?;
-        let environment = merge_environment(run, place.sandbox);
-        let words = run
-            .program()
-            .iter()
-            .map(|word| match word.contains(SLOT_MARK) {
-                true => {
-                    Cow::Owned(os_text::decode(&word.replace(SLOT_MARK, &self.slot)).into_owned())
-                }
-                false => os_text::decode(word),
-            });
-        let mut words: Vec<Cow<'_, [u8]>> = words.collect();
+        let own_dirs = self.own_directories(run);
+        let environment = merge_environment(run, place.sandbox, &own_dirs);
+        let mut words = self.words_of(run);
         let program = match place.software {
-            None => find_program(&os_text::decode(name), &environment, place.dir)?,
+            None => match find_program(&os_text::decode(name), &environment, place.dir) {
+                // Without Slurm, this program runs the step on the cores of the task.
+                Err(ExitReason::NotFound) if name == "srun" => b"/proc/self/exe".to_vec(),
+                found => found?,
+            },
             Some(software) => {
                 words = software.command(words);
                 words[0].to_vec()
@@ -78,16 +80,37 @@ impl ProgramStarter {
         for (name, value) in &environment {
             variables.push(&[&os_text::decode(name), b"=", &os_text::decode(value)])?;
         }
+        let restriction = self.restriction(run, place)?;
         let streams = open_streams(place.dir, &run.streams)?;
+        for (stream, access) in streams.iter().zip([
+            file_access::Access::Read,
+            file_access::Access::Write,
+            file_access::Access::Write,
+        ]) {
+            if let Some((stream, restriction)) = stream.as_ref().zip(restriction.as_ref())
+                && !restriction.allows_file(stream.as_fd(), access)
+            {
+                return Err(ExitReason::CannotStart(libc::EACCES));
+            }
+        }
+        // A second ruleset of Landlock would forbid to move files between directories.
+        let has_scope = restriction
+            .as_ref()
+            .is_some_and(Restriction::scopes_signals);
         let limits = run.in_place.as_ref().map(|run| run.place.limits.as_slice());
         let settings = ProcessSettings {
-            dir: place.sandbox.is_none().then_some(place.dir),
+            dir: (place.sandbox.is_none() && restriction.is_none()).then_some(place.dir),
+            restriction: restriction.as_ref(),
             umask: place.umask,
             streams: streams
                 .each_ref()
                 .map(|stream| stream.as_ref().map(AsFd::as_fd)),
             limits: limits.unwrap_or_default(),
-            signal_scope: self.signal_scope.as_ref().map(AsFd::as_fd),
+            signal_scope: self
+                .signal_scope
+                .as_ref()
+                .filter(|_| !has_scope)
+                .map(AsFd::as_fd),
         };
         let started = Self::execute(&mut self.stack, &program, &words, &variables, &settings);
         match started.as_ref().map_err(io::Error::raw_os_error) {
@@ -103,6 +126,69 @@ impl ProgramStarter {
                 Err(line.map_or(ExitReason::NotFound, ExitReason::NoInterpreter))
             }
             _ => started.map_err(|error| cannot_start(&error)),
+        }
+    }
+
+    /// Returns the command line of a run, with the number of this slot in it.
+    fn words_of<'a>(&self, run: &'a RunSpec) -> Vec<Cow<'a, [u8]>> {
+        let words = run.program().iter().map(|word| {
+            if word.contains(SLOT_MARK) {
+                Cow::Owned(os_text::decode(&word.replace(SLOT_MARK, &self.slot)).into_owned())
+            } else {
+                os_text::decode(word)
+            }
+        });
+        words.collect()
+    }
+
+    /// Returns the variables that give a task keys and state of its own, if the account's are hidden.
+    /// It may run Muster itself.
+    fn own_directories(&self, run: &RunSpec) -> Vec<(&'static str, String)> {
+        let names = [
+            ("MUSTER_KEYS", "muster-keys"),
+            ("MUSTER_STATE", "muster-state"),
+        ];
+        let is_given = |name: &str| {
+            run.in_place.is_none() && run.user_variables().any(|(given, _)| given == name)
+        };
+        let needed = names
+            .into_iter()
+            .filter(|(name, _)| run.shared.file_access.is_some() && !is_given(name));
+        let dir = |last| self.slot_dir.join("tmp").join(last).display().to_string();
+        needed.map(|(name, last)| (name, dir(last))).collect()
+    }
+
+    /// Returns the limits of the program's access to files, if it has any.
+    fn restriction(
+        &self,
+        run: &RunSpec,
+        place: &WorkPlace<'_>,
+    ) -> Result<Option<Restriction>, ExitReason> {
+        let Some(rules) = &run.shared.file_access else {
+            return Ok(None);
+        };
+        let software = match place.software {
+            // Landlock forbids the mounts that an image needs.
+            Some(Software::Image(_)) if rules.protection == Protection::Landlock => {
+                return Ok(None);
+            }
+            Some(Software::Image(path) | Software::Environment(path)) => {
+                Some((path.clone(), file_access::Access::Read))
+            }
+            None => None,
+        };
+        let directory = match place.sandbox {
+            Some((sandbox, _)) => sandbox.into(),
+            None => path_of(place.dir).map_err(|error| cannot_start(&error))?,
+        };
+        let own = software
+            .into_iter()
+            .chain([(self.slot_dir.clone(), file_access::Access::Write)]);
+        let restriction = Restriction::new(rules, own.collect(), directory);
+        if restriction.allows_directory() {
+            Ok(Some(restriction))
+        } else {
+            Err(ExitReason::NoDirectory)
         }
     }
 
@@ -169,6 +255,7 @@ fn position_of(path: &str) -> Option<u64> {
 fn merge_environment<'a>(
     run: &'a RunSpec,
     sandbox: Option<(&'a str, &'a str)>,
+    own_dirs: &'a [(&'static str, String)],
 ) -> Vec<(&'a str, &'a str)> {
     let own = sandbox.map(|(sandbox, temp)| {
         [
@@ -180,7 +267,8 @@ fn merge_environment<'a>(
     let own = own.iter().flatten().copied();
     let pair = |(name, value): &'a (String, String)| (name.as_str(), value.as_str());
     let mut all: Vec<(&str, &str)> = run.variables().map(pair).collect();
-    for (name, value) in own.chain(run.user_variables().map(pair)) {
+    let own_dirs = own_dirs.iter().map(|(name, dir)| (*name, dir.as_str()));
+    for (name, value) in own.chain(run.user_variables().map(pair)).chain(own_dirs) {
         match all.iter_mut().find(|(known, _)| *known == name) {
             Some(known) => known.1 = value,
             None => all.push((name, value)),
@@ -192,8 +280,8 @@ fn merge_environment<'a>(
 /// The program that runs scripts without `#!`.
 const SHELL: &[u8] = b"/bin/sh";
 
-/// Bytes of stack that the system calls before the program need, with a large margin.
-const STACK_BYTES: usize = 32 << 10;
+/// Bytes of stack that the steps before the program need, with a large margin.
+const STACK_BYTES: usize = 512 << 10;
 
 /// NUL-terminated strings for the kernel, in one allocation.
 #[derive(Default)]
@@ -288,9 +376,12 @@ fn read_start(dir: BorrowedFd<'_>, file: &[u8]) -> io::Result<Vec<u8>> {
 /// Describes what stands behind `#!`, without control characters.
 fn describe_interpreter(line: &[u8]) -> String {
     let text = String::from_utf8_lossy(line);
-    let escape = |character: char| match character.is_control() {
-        true => character.escape_default().to_string(),
-        false => character.to_string(),
+    let escape = |character: char| {
+        if character.is_control() {
+            character.escape_default().to_string()
+        } else {
+            character.to_string()
+        }
     };
     text.trim_start().chars().map(escape).collect()
 }

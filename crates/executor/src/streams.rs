@@ -6,8 +6,9 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 
-use muster_proto::Digest;
 use muster_proto::outcome::CapturedStream;
+use muster_proto::task::{Checkpoint, InputFile};
+use muster_proto::{Digest, RelPath};
 use muster_store::content::ContentStore;
 use rustix::fs::{AtFlags, Mode, OFlags, Stat};
 
@@ -39,6 +40,36 @@ impl Streams {
             err,
             replaced: false,
         })
+    }
+
+    /// Writes what earlier attempts have written. Returns the name of a part that cannot be read.
+    pub fn restore<'a>(
+        &self,
+        store: &ContentStore,
+        checkpoint: &'a Checkpoint,
+    ) -> Result<(), (&'a RelPath, io::Error)> {
+        for (stream, saved) in [
+            (&self.out, &checkpoint.stdout),
+            (&self.err, &checkpoint.stderr),
+        ] {
+            let Some(InputFile { name, file, .. }) = saved else {
+                continue;
+            };
+            let copy = || {
+                if !store.verify(file.digest)? {
+                    return Err(io::Error::other("its contents are corrupt"));
+                }
+                io::copy(&mut store.open_object(file.digest)?, &mut &stream.file)
+            };
+            copy().map_err(|error| (name, error))?;
+        }
+        Ok(())
+    }
+
+    /// Empties both files after a run that did not start.
+    pub fn clear(&self) -> io::Result<()> {
+        self.out.file.set_len(0)?;
+        self.err.file.set_len(0)
     }
 
     /// Returns whether one of them exceeds the limit of `run`.

@@ -10,6 +10,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags};
 use rustix::process::Pid;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
+use super::file_access::Restriction;
 use super::layer::Mounts;
 use super::message::Confinement;
 
@@ -112,6 +113,8 @@ pub(super) struct ProcessSettings<'a> {
     pub limits: &'a [(u8, u64, u64)],
     /// The ruleset of [`create_signal_scope`], if the process is to be restricted by it.
     pub signal_scope: Option<BorrowedFd<'a>>,
+    /// The limits of its access to files.
+    pub restriction: Option<&'a Restriction>,
 }
 
 /// Starts a program as a child that leads a process group. It inherits this process's standard streams and all
@@ -142,6 +145,9 @@ pub(super) unsafe fn spawn_program(
         limits: settings.limits.as_ptr(),
         limits_count: settings.limits.len(),
         signal_scope: settings.signal_scope.map_or(-1, |fd| fd.as_raw_fd()),
+        restriction: settings
+            .restriction
+            .map_or(std::ptr::null(), std::ptr::from_ref),
         error: 0,
     };
     let top = stack.as_mut_ptr_range().end;
@@ -170,6 +176,7 @@ struct ExecArgs {
     limits: *const (u8, u64, u64),
     limits_count: usize,
     signal_scope: RawFd,
+    restriction: *const Restriction,
     program: *const libc::c_char,
     argv: *const *const libc::c_char,
     environment: *const *const libc::c_char,
@@ -187,6 +194,11 @@ extern "C" fn exec_child(args: *mut libc::c_void) -> i32 {
         libc::setpgid(0, 0);
         libc::sigprocmask(libc::SIG_SETMASK, none.as_ptr(), std::ptr::null_mut());
         libc::umask((*args).umask);
+        // It may allocate: the parent has no other thread, and waits.
+        if let Some(Err(error)) = (*args).restriction.as_ref().map(Restriction::apply) {
+            (&raw mut (*args).error).write_volatile(error.raw_os_error().unwrap_or(libc::EPERM));
+            libc::_exit(127);
+        }
         if (*args).signal_scope != -1 {
             // This fails beyond 16 nested rulesets. The outer ones still hold then.
             libc::syscall(
@@ -487,4 +499,17 @@ pub(super) fn map_user((uid, gid): (u32, u32)) -> io::Result<()> {
     }
     std::fs::write("/proc/self/uid_map", format!("{uid} {uid} 1"))?;
     std::fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))
+}
+
+/// Makes all threads share one arena of `malloc` if the address space is limited, as by Grid
+/// Engine's `h_vmem`. Each further arena maps 64 MiB. Call it before threads start.
+pub fn save_address_space() {
+    #[cfg(target_env = "gnu")]
+    if rustix::process::getrlimit(rustix::process::Resource::As)
+        .current
+        .is_some()
+    {
+        // SAFETY: the call takes two numbers, and changes only how later allocations are made.
+        unsafe { libc::mallopt(libc::M_ARENA_MAX, 1) };
+    }
 }

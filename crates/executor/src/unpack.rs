@@ -66,10 +66,14 @@ pub(super) struct DirectoryAttributes {
     pub attributes: FileAttributes,
 }
 
+/// Returns the name under which an entry is unpacked; none if it is left out.
+pub(super) type Selection<'a> = &'a dyn Fn(RelPath) -> Option<RelPath>;
+
 /// Unpacks an archive into the directory `name` of `sandbox`, or into the sandbox itself if the name is empty.
 pub(super) struct Unpacker<'a> {
     sandbox: BorrowedFd<'a>,
     name: &'a RelPath,
+    select: Selection<'a>,
     bytes: u64,
     bytes_max: u64,
     files: u64,
@@ -84,6 +88,7 @@ impl<'a> Unpacker<'a> {
         Self {
             sandbox,
             name,
+            select: &Some,
             bytes: 0,
             bytes_max: run.disk_bytes_max.unwrap_or(u64::MAX),
             files: 0,
@@ -91,6 +96,11 @@ impl<'a> Unpacker<'a> {
             last: None,
             unpacked: Unpacked::default(),
         }
+    }
+
+    /// Unpacks only the selected entries.
+    pub fn selecting(self, select: Selection<'a>) -> Self {
+        Self { select, ..self }
     }
 
     /// Unpacks the archive in `contents`, which must have this digest.
@@ -164,6 +174,9 @@ impl<'a> Unpacker<'a> {
             self.unpacked.directories.push(directory);
             return Ok(());
         };
+        let Some(name) = (self.select)(name) else {
+            return Ok(());
+        };
         self.count_file()?;
         let kind = entry.header().entry_type();
         if kind.is_dir() {
@@ -177,6 +190,7 @@ impl<'a> Unpacker<'a> {
             self.create_symlink(&name, link, attributes)?;
         } else if kind.is_hard_link() {
             let target = self.sandbox_path(link)?.ok_or(ArchiveFault::LeadsOut)?;
+            let target = (self.select)(target).ok_or(ArchiveFault::Irregular)?;
             self.create_hard_link(&name, &target)?;
         } else {
             return Err(ArchiveFault::Irregular.into());

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use muster_proto::machine::{Deadline, FetchResult, Urgency};
 use muster_proto::task::FileRef;
-use muster_proto::{AttemptId, Digest, LinkId, Time};
-use muster_sched::{ArrivingResult, Linger, ResultFetchEnd, ResultFetches};
+use muster_proto::{AttemptId, AttemptNo, Digest, Epoch, LinkId, TaskKey, Time};
+use muster_sched::{ArrivingResult, ChildId, Linger, ResultFetchEnd, ResultFetches};
 
 use crate::Effect;
 
@@ -43,6 +43,11 @@ impl Arrivals {
                 .start(result.link, file, urgency, Some(attempt), out);
         }
         self.results.insert(attempt, result)
+    }
+
+    /// Fetches a file that belongs to no result.
+    pub fn fetch(&mut self, link: LinkId, file: FileRef, out: &mut Vec<Effect>) {
+        self.fetches.start(link, file, Urgency::of(0), None, out);
     }
 
     /// Handles the end of a fetch.
@@ -109,6 +114,18 @@ impl Arrivals {
 
     pub fn get(&self, attempt: AttemptId) -> Option<&ArrivingResult> {
         self.results.get(&attempt)
+    }
+
+    /// Returns whether a result of any attempt at a task arrives from `child`.
+    pub fn has_task_from(&self, key: TaskKey, child: ChildId) -> bool {
+        let attempt_no = AttemptNo {
+            epoch: Epoch(0),
+            n: 0,
+        };
+        let results = self.results.range(AttemptId { key, attempt_no }..);
+        results
+            .take_while(|(attempt, _)| attempt.key == key)
+            .any(|(_, result)| result.child == child)
     }
 
     pub fn contains(&self, attempt: AttemptId) -> bool {

@@ -2,16 +2,17 @@
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Inventory;
-use muster_proto::{AttemptId, LinkId, TaskKey, Time};
-use muster_sched::ChildId;
+use muster_proto::{AttemptId, LinkId, Span, TaskKey, Time};
+use muster_sched::{ChildId, RunClock};
 
 use crate::leases::LeaseStage;
-use crate::{Effect, Foreman, SpoolEvent};
+use crate::{Effect, Foreman, SiteState, SpoolEvent};
 
 impl Foreman {
     /// Reconciles the attempts that a child lists with those that it should hold.
     pub(crate) fn reconcile_inventory(
         &mut self,
+        now: Time,
         link: LinkId,
         inventory: &Inventory,
         out: &mut Vec<Effect>,
@@ -23,13 +24,27 @@ impl Foreman {
             let attempt = held.attempt;
             if self.is_leased(attempt, child) {
                 self.children.mark_held(child, attempt.key);
+                if held.run_time > Span::ZERO {
+                    self.note_start(now, attempt);
+                }
             } else if self.may_adopt(attempt) {
                 // The child may have been away for so long that it is no recorded lessee any more.
                 self.record_lessee(child, out);
                 self.children.mark_held(child, attempt.key);
-                self.adopt(child, attempt, held.resources);
+                self.adopt(
+                    child,
+                    attempt,
+                    held.resources,
+                    RunClock::start(now, held.run_time),
+                );
+            } else if self.is_ahead(now, held) {
+                self.take_back_run(now, child, held, out);
             } else {
                 self.outbox.cancel(link, attempt);
+            }
+            if self.rules.state == SiteState::Stopped && self.is_leased(attempt, child) {
+                // The child may have missed the request.
+                self.vacate(attempt.key, Loss::Evicted);
             }
         }
         if !inventory.last {
@@ -93,11 +108,17 @@ impl Foreman {
     /// Gives up the leases of children whose grace is over.
     pub(crate) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
         for expired in self.children.expire(now, &mut self.sched) {
-            self.forget_offer(expired.child);
+            if expired.is_removed {
+                self.forget_offer(expired.child);
+            }
             for key in expired.held {
                 self.give_up_held(key, expired.child, Loss::LinkLost);
             }
-            if self.spool.lessees.contains(&expired.peer) {
+            let is_awaited = self
+                .awaited
+                .as_ref()
+                .is_some_and(|it| it.contains(&expired.peer));
+            if expired.is_removed && !is_awaited && self.spool.lessees.contains(&expired.peer) {
                 self.record(SpoolEvent::Cleared(expired.peer), out);
             }
         }
@@ -113,7 +134,7 @@ impl Foreman {
             self.record(SpoolEvent::Cleared(peer), out);
         }
         for (peer, link) in self.parents.connected() {
-            self.send_inventory(link, peer, out);
+            self.send_inventory(now, link, peer, out);
         }
     }
 }

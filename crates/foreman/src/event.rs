@@ -8,6 +8,7 @@ use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::outcome::RunResult;
 use muster_proto::record::{PLAIN, TAGGED, read, write};
 use muster_proto::task::FileRef;
+use muster_proto::wire::ProjectInfo;
 use muster_proto::{AttemptId, Digest, Epoch, MasterId, Peer};
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +31,8 @@ pub enum SpoolEvent {
     Freed(MasterId, Vec<Digest>),
     /// This process of a master has been linked, in this epoch.
     Process(MasterId, Epoch, u64),
+    /// The project of a master.
+    Project(ProjectInfo),
 }
 
 /// A result in the spool.
@@ -58,6 +61,7 @@ impl Record for SpoolEvent {
             SpoolEvent::Cleared(peer) => write(buffer, (5, PLAIN), peer),
             SpoolEvent::Kept(master, files) => write(buffer, (6, PLAIN), &(master, files)),
             SpoolEvent::Freed(master, files) => write(buffer, (7, PLAIN), &(master, files)),
+            SpoolEvent::Project(project) => write(buffer, (9, PLAIN), project),
             SpoolEvent::Process(master, epoch, process) => {
                 write(buffer, (8, PLAIN), &(master, epoch, process));
             }
@@ -78,6 +82,7 @@ impl Record for SpoolEvent {
             (7, 1) => read(payload).map(|(master, files)| SpoolEvent::Freed(master, files)),
             (8, 1) => read(payload)
                 .map(|(master, epoch, process)| SpoolEvent::Process(master, epoch, process)),
+            (9, 1) => read(payload).map(SpoolEvent::Project),
             (kind, schema) => crate::legacy::decode(kind, schema, payload),
         }
     }

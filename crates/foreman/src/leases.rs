@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_proto::counted::Counted;
 use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::task::{FileRef, Policy, TaskBody, Template};
-use muster_proto::wire::Assigned;
+use muster_proto::wire::{Assigned, HeldAttempt};
 use muster_proto::{
-    AttemptId, AttemptNo, Digest, MasterId, RelPath, Resources, TaskKey, TemplateId,
+    AttemptId, AttemptNo, Capabilities, Digest, MasterId, RelPath, Resources, Span, TaskKey,
+    TemplateId, Time,
 };
 use muster_sched::cache::inputs;
-use muster_sched::{Assignment, ChildId, ClassSpec, PlacementProgress, QueueEnd, TaskInputs};
+use muster_sched::{
+    Assignment, ChildId, ClassSpec, PlacementProgress, QueueEnd, RunClock, TaskInputs,
+};
 use rustc_hash::FxHashMap;
 
 use crate::{Effect, Foreman, SpoolEvent};
@@ -26,6 +30,10 @@ pub(crate) struct Lease {
     pub attempt_no: AttemptNo,
     pub task: LeasedTask,
     pub stage: LeaseStage,
+    /// Its run time, while a child has it.
+    pub clock: RunClock,
+    /// Whether its child was told to give it back. No other child gets it then.
+    pub is_revoked: bool,
 }
 
 /// The state of a leased task.
@@ -70,6 +78,39 @@ impl Lease {
         }
     }
 
+    /// Returns the run time with that of its checkpoint; zero unless a child has it.
+    pub fn run_time(&self, now: Time) -> Span {
+        if matches!(self.stage, LeaseStage::Leased { .. }) {
+            self.clock.read(now)
+        } else {
+            Span::ZERO
+        }
+    }
+
+    /// Returns its entry in an inventory.
+    pub fn to_held(&self, now: Time, key: TaskKey) -> HeldAttempt {
+        HeldAttempt {
+            attempt: AttemptId {
+                key,
+                attempt_no: self.attempt_no,
+            },
+            resources: self.resources(),
+            run_time: self.run_time(now),
+        }
+    }
+
+    /// Returns the run time that no checkpoint holds.
+    pub fn unsaved_time(&self, now: Time) -> Span {
+        let saved = self.assigned().map_or(0, |task| task.body.saved_time().0);
+        Span(self.run_time(now).0.saturating_sub(saved))
+    }
+
+    /// Whether its master may wait for its start, to space the starts of its submit.
+    pub fn is_paced(&self) -> bool {
+        self.assigned()
+            .is_none_or(|task| task.template.start_interval.is_some())
+    }
+
     /// The resources of the task.
     pub fn resources(&self) -> Resources {
         match &self.task {
@@ -88,8 +129,14 @@ impl AssignedTask {
 }
 
 impl Foreman {
-    /// Takes a lease. It replaces one of an earlier attempt at the same task.
-    pub(crate) fn take_lease(&mut self, master: MasterId, task: Assigned, out: &mut Vec<Effect>) {
+    /// Takes a lease. It replaces one of an earlier attempt at the same task, unless that is far ahead.
+    pub(crate) fn take_lease(
+        &mut self,
+        now: Time,
+        master: MasterId,
+        task: Assigned,
+        out: &mut Vec<Effect>,
+    ) {
         let Assigned {
             task,
             attempt_no,
@@ -97,19 +144,19 @@ impl Foreman {
             body,
         } = task;
         let key = TaskKey { master, task };
-        if let Some(lease) = self.leases.get(&key) {
-            if lease.attempt_no >= attempt_no {
-                return;
-            }
-            self.cancel_lease(key);
+        if !self.make_way(now, AttemptId { key, attempt_no }, body.saved_time(), out) {
+            return;
         }
         let known = self.masters.get(&master);
         let template = known.and_then(|known| known.templates.get(&template_id).cloned());
         let Some(template) = template else {
             return self.report(key, attempt_no, AttemptEnd::Lost(Loss::Forgotten));
         };
-        if !self.rules.people.allow(&template) {
+        if !self.serves(master, &template) {
             return self.report(key, attempt_no, AttemptEnd::Lost(Loss::NotServed));
+        }
+        if !self.is_open() {
+            return self.report(key, attempt_no, AttemptEnd::Lost(Loss::Evicted));
         }
         let task = AssignedTask {
             template_id,
@@ -122,6 +169,8 @@ impl Foreman {
                 attempt_no,
                 task: LeasedTask::Assigned(task),
                 stage: LeaseStage::Parked,
+                clock: RunClock::default(),
+                is_revoked: false,
             },
         );
         self.stage_or_park(key, out);
@@ -140,12 +189,12 @@ impl Foreman {
             .entry(task.template_id)
             .or_insert_with(|| sched.acquire_class(ClassSpec::of(key.master, &task.template)));
         lease.stage = LeaseStage::Ready;
-        self.has_new_leases = true;
+        self.may_have_stranded = true;
         self.sched.enqueue(key, class, end, avoid);
     }
 
     /// Leases ready tasks to children with free slots.
-    pub(crate) fn place_tasks(&mut self, out: &mut Vec<Effect>) {
+    pub(crate) fn place_tasks(&mut self, now: Time, out: &mut Vec<Effect>) {
         let mut placements = Vec::new();
         let inputs = LeasedInputs(&self.leases);
         let progress = self
@@ -159,6 +208,14 @@ impl Foreman {
             let (key, child) = (placement.key, placement.child);
             if let Some(lease) = self.leases.get_mut(&key) {
                 lease.stage = LeaseStage::Leased { child };
+                let saved = lease
+                    .assigned()
+                    .map_or(Span::ZERO, |task| task.body.saved_time());
+                lease.clock = RunClock::start(now, saved);
+                if lease.is_paced() && !self.sched.is_capable(child, Capabilities::START_REPORTS) {
+                    let attempt_no = lease.attempt_no;
+                    self.report_started(AttemptId { key, attempt_no });
+                }
                 self.attempts.add_lease();
                 batches.entry((child, key.master)).or_default().push(key);
             }
@@ -215,22 +272,32 @@ impl Foreman {
         }
     }
 
-    /// Leases an attempt of before the restart to the child that runs it.
-    pub(crate) fn adopt(&mut self, child: ChildId, attempt: AttemptId, resources: Resources) {
+    /// Leases an attempt to the child that runs it already.
+    pub(crate) fn adopt(
+        &mut self,
+        child: ChildId,
+        attempt: AttemptId,
+        resources: Resources,
+        clock: RunClock,
+    ) {
         let AttemptId { key, attempt_no } = attempt;
         let class = self.sched.acquire_class(ClassSpec {
             owner: key.master,
-            resources,
+            request: resources.into(),
+            of_project: Counted::default(),
             policy: Policy::default(),
             category: String::new(),
             place: String::new(),
             features: String::new(),
+            server: 0,
             has_speculation: false,
             leased_max: None,
             submitter: String::new(),
             needs_permits: false,
+            start_interval: None,
+            template: None,
             group: None,
-            needs: muster_proto::Capabilities::NONE,
+            needs: Capabilities::NONE,
         });
         self.sched.adopt(key, class, child);
         self.sched.release_class(class);
@@ -240,6 +307,8 @@ impl Foreman {
                 attempt_no,
                 task: LeasedTask::Adopted(resources),
                 stage: LeaseStage::Leased { child },
+                clock,
+                is_revoked: false,
             },
         );
     }
@@ -275,7 +344,12 @@ impl Foreman {
                 Some(&LeaseStage::Leased { child }) => {
                     if let Some(lease) = self.end_lease(key) {
                         let attempt_no = lease.attempt_no;
-                        self.adopt(child, AttemptId { key, attempt_no }, lease.resources());
+                        self.adopt(
+                            child,
+                            AttemptId { key, attempt_no },
+                            lease.resources(),
+                            lease.clock,
+                        );
                     }
                 }
                 Some(LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Ready) => {
@@ -306,6 +380,16 @@ impl Foreman {
             self.attempts.add_loss(loss);
             self.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
         }
+    }
+
+    /// Whether a lease that one child has given back may go to another. One that was adopted after a
+    /// restart cannot.
+    pub(crate) fn may_place_again(&self, key: TaskKey) -> bool {
+        self.is_open()
+            && self
+                .leases
+                .get(&key)
+                .is_some_and(|it| it.assigned().is_some() && !it.is_revoked)
     }
 
     /// Whether `child` holds the lease of this attempt.

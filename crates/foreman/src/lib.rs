@@ -25,10 +25,12 @@ mod event;
 mod inputs;
 mod leases;
 mod legacy;
+mod long_runs;
 mod master_copies;
 mod offers;
 mod parent_links;
 mod parents;
+mod projects;
 mod recall;
 mod results;
 mod site_data;
@@ -41,7 +43,7 @@ mod task_log;
 
 pub use event::{SpoolEvent, SpooledResult};
 pub use site_data::{DataRequest, ForemanInput};
-pub use site_rules::{SiteRules, SiteState};
+pub use site_rules::{ServedProjects, SiteRules, SiteState};
 pub use spool::Spool;
 pub use status::SiteCapacity;
 pub use task_log::LocalRequest;
@@ -52,7 +54,7 @@ use muster_proto::limits::SETTLE;
 use muster_proto::machine::{Deadline, Gate, Input, Machine, Output, Relation};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{CloseCode, ExplainSubject, Frame};
-use muster_proto::{LinkId, Lsn, MasterId, Role, TaskKey, Time, WallStart};
+use muster_proto::{AttemptId, LinkId, Lsn, MasterId, Role, Span, TaskKey, Time, WallStart};
 use muster_sched::{
     Admission, AttemptCounts, AwaitedInventories, Cache, ChildRegistry, JournalPosition, Outbox,
     PoolTracker, RecallTimer, Scheduler, UserQueries, send_now,
@@ -103,15 +105,24 @@ pub struct Foreman {
 
     children: ChildRegistry,
     offers: ChildOffers,
+    /// Whether it has reported a task as not served since it last withdrew its refusals.
+    has_refused: bool,
     /// After a restart, the inventories of workers that may still run tasks.
     awaited: Option<AwaitedInventories>,
     pools: PoolTracker,
 
     leases: LeaseMap,
-    /// Whether leases have become ready since the last turn.
-    has_new_leases: bool,
+    /// Whether a lease may have lost its last child that could run it, or has become ready.
+    may_have_stranded: bool,
+    /// Whether a lease may be of a project that was replaced.
+    may_have_replaced: bool,
+    data_requests: site_data::ForwardedData,
+    /// The name of its site.
+    site: Option<String>,
     sched: Scheduler,
     recall_timer: RecallTimer,
+    /// The attempts that parents have recalled in this turn.
+    recalled: Vec<AttemptId>,
     attempts: AttemptCounts,
     arrivals: Arrivals,
 
@@ -162,9 +173,14 @@ impl Foreman {
             awaited: (awaited.count() > 0).then_some(awaited),
             pools: PoolTracker::default(),
             leases: LeaseMap::default(),
-            has_new_leases: false,
+            may_have_stranded: false,
+            has_refused: false,
+            may_have_replaced: true,
+            data_requests: site_data::ForwardedData::default(),
+            site: None,
             sched: Scheduler::new(config.seed),
             recall_timer: RecallTimer::default(),
+            recalled: Vec::new(),
             attempts: AttemptCounts::default(),
             arrivals: Arrivals::default(),
             cache,
@@ -178,6 +194,13 @@ impl Foreman {
         }
     }
 
+    /// Sets how long the tasks of a disconnected site below this one stay there.
+    #[must_use]
+    pub fn with_site_grace(mut self, grace: muster_sched::SiteGrace) -> Self {
+        self.children.set_site_grace(grace);
+        self
+    }
+
     /// The fold of the journal.
     pub fn spool(&self) -> &Spool {
         &self.spool
@@ -189,6 +212,19 @@ impl Foreman {
             && self.arrivals.is_empty()
             && self.spool.results.is_empty()
             && self.cache.pinned_count() == 0
+    }
+
+    /// Returns the tasks of which it holds a lease or a result.
+    pub fn held_tasks(&self) -> Vec<TaskKey> {
+        let leased = self.leases.keys().copied();
+        let arriving = self.arrivals.iter().map(|(attempt, _)| attempt);
+        leased
+            .chain(
+                arriving
+                    .chain(self.spool.results.keys())
+                    .map(|attempt| attempt.key),
+            )
+            .collect()
     }
 
     /// Whether a draining foreman has handed out all effects.
@@ -207,20 +243,25 @@ impl Foreman {
     fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
         self.expire_children(now, out);
-        self.has_new_leases |= self.sched.advance_drains(now);
+        if self.sched.advance_drains(now) {
+            self.note_changed_drains();
+        }
         self.end_quarantines(now);
         self.return_stranded();
         self.admit_parked(out);
         if self.is_open() {
-            self.place_tasks(out);
+            self.yield_replaced(now, out);
+            self.place_tasks(now, out);
             // Slots that are free now are free for long runs, too.
             self.handle_stragglers(now, out);
             self.recall_tasks(now, out);
         }
+        self.return_recalled();
         self.spool_complete(now, out);
         self.send_pools(out);
-        self.send_offers(out);
         self.outbox.flush(self.journal.gates(), out);
+        self.parents.end_turn(self.journal.gates().recorded);
+        self.send_offers(out);
         // After the reports, so that an inventory that follows them need not list their attempts.
         self.finish_restart(now, out);
         let evicted = if self.is_disk_full {
@@ -242,17 +283,21 @@ impl Foreman {
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
         match frame {
             Frame::MasterProcess(process) => self.note_process(now, link, process, out),
+            Frame::ProjectInfo(project) => self.note_project(link, project, out),
+            Frame::FoundData(found) => self.fetch_found_data(link, found, out),
             Frame::CopyStarted(copy) => self.note_copy(now, link, copy, out),
-            Frame::Assign(assign) => self.accept_assignment(link, assign, out),
+            Frame::Assign(assign) => self.accept_assignment(now, link, assign, out),
             Frame::Ack(ack) => self.release_acknowledged(link, &ack, out),
             Frame::Cancel(cancel) => self.cancel_attempts(link, &cancel, out),
             Frame::Stop(stop) => self.stop_attempts(link, &stop),
-            Frame::Recall(recall) => self.return_waiting(link, &recall),
+            Frame::Vacate(vacate) => self.vacate_attempts(link, &vacate),
+            Frame::Speculate(frame) => self.pass_speculation(link, &frame, out),
+            Frame::Recall(recall) => self.note_recall(link, &recall),
             Frame::RetainFiles(retain) => self.set_retention(link, &retain, out),
             Frame::Drains(drains) => self.set_drains(link, drains, out),
             Frame::RetireTemplates(retire) => self.retire_templates(link, &retire),
             Frame::Offer(offer) => self.accept_offer(link, offer),
-            Frame::Inventory(inventory) => self.reconcile_inventory(link, &inventory, out),
+            Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
             Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
             Frame::Started(started) => self.mark_started(now, link, &started),
             Frame::TimeLeft(left) => {
@@ -260,21 +305,11 @@ impl Foreman {
                     .set_time_left(now, link, left.span, &mut self.sched);
             }
             Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
-            Frame::Demand(demand) => self.parents.set_demand(link, demand.tasks),
+            Frame::Demand(demand) => self.set_demand(link, demand.tasks),
             Frame::Pools(frame) => self.pools.set_reported(link, frame, &self.children),
             Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &self.children),
-            Frame::Explain(explain) => match explain.subject {
-                ExplainSubject::File(digest) => {
-                    let own = self.cache.explain(digest);
-                    self.queries
-                        .ask_about_file(now, link, (digest, own), &self.children, out);
-                }
-                ExplainSubject::Task(_) | ExplainSubject::Tasks(..) => out.push(Output::Close {
-                    link,
-                    code: CloseCode::Protocol,
-                }),
-            },
+            Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
             Frame::ExplainReply(reply) => self.queries.add_file(link, reply, &self.children),
             Frame::FindData(find) => self.find_data(link, find, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
@@ -300,7 +335,7 @@ impl Foreman {
             | Frame::CatalogRequest(_)
             | Frame::CatalogCancel(_)
             | Frame::Trust(_)
-            | Frame::FoundData(_)
+            | Frame::Follow(_)
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)
@@ -311,10 +346,25 @@ impl Foreman {
         }
     }
 
+    fn explain(&mut self, now: Time, link: LinkId, subject: ExplainSubject, out: &mut Vec<Effect>) {
+        match subject {
+            ExplainSubject::File(digest) => {
+                let own = self.cache.explain(digest);
+                self.queries
+                    .ask_about_file(now, link, (digest, own), &self.children, out);
+            }
+            ExplainSubject::Task(_) | ExplainSubject::Tasks(..) => out.push(Output::Close {
+                link,
+                code: CloseCode::Protocol,
+            }),
+        }
+    }
+
     /// Handles a lost link, of a parent, a child or a user.
     fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
         self.outbox.disconnect(link);
         self.copies.disconnect(link);
+        self.end_data_requests(link, out);
         self.queries.disconnect(link);
         if self.pools.disconnect(link) {
             self.send_room(out);
@@ -322,7 +372,15 @@ impl Foreman {
         if self.parents.contains(link) {
             self.disconnect_parent(link, out);
         } else {
-            if let Some(child) = self.children.disconnect(now, link, &mut self.sched) {
+            let at_stake = |key| {
+                self.leases
+                    .get(&key)
+                    .map_or(Span::ZERO, |lease| lease.unsaved_time(now))
+            };
+            if let Some(child) = self
+                .children
+                .disconnect(now, link, &mut self.sched, at_stake)
+            {
                 self.offers.set_connected(child, false);
             }
             self.arrivals.disconnect(link);
@@ -342,7 +400,7 @@ impl Machine for Foreman {
                 peer,
                 relation,
             } => match relation {
-                Relation::Parent => self.connect_parent(link, peer, out),
+                Relation::Parent => self.connect_parent(now, link, peer, out),
                 Relation::Child if !self.has_room_for_child() => out.push(Output::Close {
                     link,
                     code: CloseCode::Full,
@@ -352,6 +410,7 @@ impl Machine for Foreman {
                     let child = self.children.connect(link, peer, &mut self.sched);
                     self.offers.set_connected(child, true);
                     if is_foreman {
+                        self.tell_projects(link, out);
                         self.tell_drains(link, out);
                     }
                 }
@@ -377,6 +436,13 @@ impl Machine for Foreman {
             at: Time(0),
             why: "a turn has something to hand out",
         });
+        // A site that is not open places and recalls nothing, so these would stay due.
+        let placement = [self.recall_timer.deadline(), self.sched.deadline()];
+        let placement = placement
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|_| self.is_open());
         let awaited = self.awaited.as_ref();
         let restart =
             awaited.map(|awaited| awaited.deadline("the inventory after a restart is complete"));
@@ -384,10 +450,9 @@ impl Machine for Foreman {
             tick,
             self.arrivals.deadline(),
             restart,
-            self.recall_timer.deadline(),
+            placement,
             self.queries.deadline(),
             self.children.deadline(),
-            self.sched.deadline(),
         ]
         .into_iter()
         .flatten()

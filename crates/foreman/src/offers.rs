@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::limits::{SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
-use muster_proto::outcome::Loss;
+use muster_proto::counted::CountedWorker;
+use muster_proto::features::{FeaturedWorker, within_offer};
+use muster_proto::limits::{COUNTED_WORKERS_MAX, SHAPES_MAX, WORKERS_PER_SHAPE_MAX};
 use muster_proto::wire::{Offer, Pools};
 use muster_proto::{Capabilities, LinkId, Resources, Time};
 use muster_sched::{ChildId, send_now};
@@ -27,6 +28,8 @@ struct ChildOffer {
     shapes: Vec<(Resources, u32)>,
     processor_level: u8,
     capabilities: Capabilities,
+    featured: Vec<FeaturedWorker>,
+    counted: Vec<(CountedWorker, u32)>,
     is_connected: bool,
     is_quarantined: bool,
 }
@@ -36,7 +39,8 @@ impl ChildOffers {
     pub fn set_offer(&mut self, child: ChildId, offered: Offer) {
         self.change(child, |offer| {
             (offer.shapes, offer.processor_level) = (offered.shapes, offered.processor_level);
-            offer.capabilities = offered.capabilities;
+            (offer.capabilities, offer.featured) = (offered.capabilities, offered.featured);
+            offer.counted = offered.counted;
         });
     }
 
@@ -58,6 +62,42 @@ impl ChildOffers {
         let connected = self.children.values().filter(|child| child.is_connected);
         let levels = connected.map(|child| child.processor_level);
         levels.max().unwrap_or(0)
+    }
+
+    /// The different workers with features that connected children have.
+    fn featured(&self) -> Vec<FeaturedWorker> {
+        let connected = self.children.values().filter(|child| child.is_connected);
+        let workers: std::collections::BTreeSet<&FeaturedWorker> =
+            connected.flat_map(|child| &child.featured).collect();
+        within_offer(workers).cloned().collect()
+    }
+
+    /// The workers with counted resources among those of the sum, within the limits of an offer.
+    fn counted(&self) -> Vec<(CountedWorker, u32)> {
+        let mut sum: BTreeMap<&CountedWorker, u32> = BTreeMap::new();
+        let offering = self
+            .children
+            .values()
+            .filter(|child| child.is_connected && !child.is_quarantined);
+        for (worker, more) in offering.flat_map(|child| &child.counted) {
+            let count = sum.entry(worker).or_default();
+            *count = count.saturating_add(*more).min(WORKERS_PER_SHAPE_MAX);
+        }
+        // The largest are last.
+        sum.into_iter()
+            .rev()
+            .take(COUNTED_WORKERS_MAX)
+            .map(|(worker, count)| (worker.clone(), count))
+            .collect()
+    }
+
+    /// Returns the cores of the sum, in thousandths.
+    pub fn cores_milli(&self) -> u64 {
+        let each = self
+            .sum
+            .iter()
+            .map(|(shape, count)| u64::from(shape.cores_milli).saturating_mul(*count));
+        each.fold(0, u64::saturating_add)
     }
 
     /// What this release and at least one connected child can do with tasks.
@@ -150,13 +190,27 @@ impl Foreman {
 
     /// Returns leases that no child could run to their parents: other sites may.
     pub(crate) fn return_stranded(&mut self) {
-        let has_new_leases = std::mem::take(&mut self.has_new_leases);
-        if !self.offers.has_changed && !has_new_leases {
+        let may_have_stranded = std::mem::take(&mut self.may_have_stranded);
+        if !self.offers.has_changed && !may_have_stranded {
             return;
         }
-        for key in self.sched.take_stranded() {
-            self.lose_lease(key, Loss::Evicted);
+        for (key, loss) in self.sched.take_stranded() {
+            self.lose_lease(key, loss);
         }
+    }
+
+    /// Makes parents try tasks again that this site has refused. They do so after the next offer.
+    pub(crate) fn withdraw_refusals(&mut self) {
+        if std::mem::take(&mut self.has_refused) {
+            self.parents.forget_offers();
+            self.parents.request_update();
+        }
+    }
+
+    /// Looks for stranded leases after a drain has begun or ended.
+    pub(crate) fn note_changed_drains(&mut self) {
+        self.may_have_stranded = true;
+        self.withdraw_refusals();
     }
 
     /// Tells parents the pools of the site, if they do not know them.
@@ -164,6 +218,7 @@ impl Foreman {
         if self.pools.take_changed() || self.pools.has_table() && self.parents.needs_update() {
             let frame = Pools {
                 pools: self.pools.summaries(),
+                notes: self.pool_notes(),
             };
             out.extend(
                 self.parents
@@ -188,6 +243,10 @@ impl Foreman {
             },
             processor_level: self.offers.processor_level(),
             capabilities: self.offers.capabilities(),
+            featured: self.offers.featured(),
+            counted: self.offers.counted(),
+            sites: self.sites_below(),
+            protection: self.children.protection(),
         };
         self.parents.send_offer(&offer, out);
     }

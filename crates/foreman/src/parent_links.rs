@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_proto::wire::{Offer, WaitingTasks};
-use muster_proto::{LinkId, MasterId, Peer};
-use muster_sched::send_now;
+use muster_proto::{LinkId, Lsn, MasterId, Peer};
+use muster_sched::send_after;
 
 use crate::Effect;
 
@@ -19,6 +19,11 @@ pub(crate) struct ParentLinks {
     link_by_master: BTreeMap<MasterId, LinkId>,
     /// Whether a parent may lack the site's present offer and pools.
     needs_update: bool,
+    /// The record for which the last report of a refused task waits. Offers wait for it too: a
+    /// parent gives the site no such task until the offer after that report.
+    refusal_gate: Lsn,
+    /// Whether such a report leaves at the end of this turn.
+    has_refusal: bool,
 }
 
 #[derive(Debug)]
@@ -136,13 +141,25 @@ impl ParentLinks {
         }
     }
 
+    /// Notes that a task is reported as refused in this turn.
+    pub fn note_refusal(&mut self) {
+        self.has_refusal = true;
+    }
+
+    /// Notes the record for which the reports of this turn wait.
+    pub fn end_turn(&mut self, reports_gate: Lsn) {
+        if std::mem::take(&mut self.has_refusal) {
+            self.refusal_gate = reports_gate;
+        }
+    }
+
     /// Sends the site's offer to the parents that do not have it.
     pub fn send_offer(&mut self, offer: &Offer, out: &mut Vec<Effect>) {
         self.needs_update = false;
         for parent in self.connected.values_mut() {
             if parent.offered.as_ref() != Some(offer) {
                 parent.offered = Some(offer.clone());
-                out.push(send_now(parent.link, offer.clone()));
+                out.push(send_after(self.refusal_gate, parent.link, offer.clone()));
             }
         }
     }

@@ -8,11 +8,11 @@ use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss};
 use muster_proto::task::{FileRef, Template};
 use muster_proto::wire::{
-    Ack, Assign, Cancel, CloseCode, Drains, HeldAttempt, Recall, RetainFiles, Retention,
-    RetireTemplates, Stop,
+    Ack, Assign, Cancel, CloseCode, Drains, HeldAttempt, RetainFiles, Retention, RetireTemplates,
+    Stop,
 };
 use muster_proto::{
-    AttemptId, AttemptNo, Digest, Epoch, LinkId, MasterId, Peer, TaskKey, TemplateId,
+    AttemptId, AttemptNo, Digest, Epoch, LinkId, MasterId, Peer, TaskKey, TemplateId, Time,
 };
 use muster_sched::{ClassId, send_inventory, send_now, send_results};
 
@@ -34,12 +34,21 @@ pub(crate) struct KnownMaster {
 
 impl Foreman {
     /// Adds a parent's link, and sends it all results and attempts that are held for it.
-    pub(crate) fn connect_parent(&mut self, link: LinkId, peer: Peer, out: &mut Vec<Effect>) {
+    pub(crate) fn connect_parent(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        peer: Peer,
+        out: &mut Vec<Effect>,
+    ) {
         let brought = self.spool.masters.iter().filter(|(_, by)| **by == peer);
         self.parents
             .connect(link, &peer, brought.map(|(master, _)| *master));
+        // The parent needs the offer to choose the second tries of these results.
+        self.return_stranded();
+        self.send_offers(out);
         self.send_results(link, &peer, out);
-        self.send_inventory(link, &peer, out);
+        self.send_inventory(now, link, &peer, out);
         let is_own = |task: TaskKey| self.parents.brings(link, task.master);
         self.cache.resume_fetches(link, is_own, out);
     }
@@ -65,16 +74,16 @@ impl Foreman {
 
     /// Sends the inventory: every lease of the masters whose tasks `peer` brings. It follows the results, behind the same
     /// gate.
-    pub(crate) fn send_inventory(&self, link: LinkId, peer: &Peer, out: &mut Vec<Effect>) {
+    pub(crate) fn send_inventory(
+        &self,
+        now: Time,
+        link: LinkId,
+        peer: &Peer,
+        out: &mut Vec<Effect>,
+    ) {
         let leases = self.leases.iter();
         let leases = leases.filter(|(key, _)| self.is_brought_by(key.master, peer));
-        let held = leases.map(|(key, lease)| HeldAttempt {
-            attempt: AttemptId {
-                key: *key,
-                attempt_no: lease.attempt_no,
-            },
-            resources: lease.resources(),
-        });
+        let held = leases.map(|(key, lease)| lease.to_held(now, *key));
         let mut held: Vec<HeldAttempt> = held.collect();
         held.sort_unstable_by_key(|held| held.attempt);
         let settled = self.awaited.is_none();
@@ -88,6 +97,7 @@ impl Foreman {
     /// Takes the leases that a parent assigns.
     pub(crate) fn accept_assignment(
         &mut self,
+        now: Time,
         link: LinkId,
         assign: Assign,
         out: &mut Vec<Effect>,
@@ -122,12 +132,13 @@ impl Foreman {
             self.parents.set_route(master, &peer);
             self.record(SpoolEvent::Met(master, peer.clone()), out);
             self.set_weight(master);
+            self.pass_on_project(master, out);
             self.journal.hold_assignments();
             // Another parent may have brought attempts at these tasks earlier: their results go to this one now.
             self.send_results(link, &peer, out);
         }
         for task in tasks {
-            self.take_lease(master, task, out);
+            self.take_lease(now, master, task, out);
         }
     }
 
@@ -167,7 +178,9 @@ impl Foreman {
         out: &mut Vec<Effect>,
     ) {
         let master = retain.master;
-        if !self.parents.brings(link, master) {
+        // Data may be found, and freed, before the first task of its master comes.
+        let is_first = self.parents.contains(link) && !self.spool.masters.contains_key(&master);
+        if !is_first && !self.parents.brings(link, master) {
             return;
         }
         let last: BTreeMap<Digest, Retention> = retain.files.iter().copied().collect();
@@ -207,7 +220,7 @@ impl Foreman {
         }
         self.sched
             .set_drains(master, &drains.windows, self.config.wall);
-        self.has_new_leases = true;
+        self.note_changed_drains();
         for link in self.children.foreman_links() {
             out.push(send_now(link, drains.clone()));
         }
@@ -268,7 +281,7 @@ impl Foreman {
         }
         for (task, attempt_no) in &stop.attempts {
             let attempt = AttemptId::new(stop.master, *task, *attempt_no);
-            let Some(lease) = self.leases.get(&attempt.key) else {
+            let Some(lease) = self.leases.get_mut(&attempt.key) else {
                 continue;
             };
             if lease.attempt_no != *attempt_no || lease.stage == LeaseStage::Arriving {
@@ -277,32 +290,13 @@ impl Foreman {
             if let LeaseStage::Leased { child } = lease.stage
                 && let Some(link) = self.children.link_of(child)
             {
+                lease.is_revoked = true;
                 self.end_speculative_run(attempt.key);
                 self.outbox.stop(link, attempt);
             } else {
                 self.cancel_lease(attempt.key);
                 let end = AttemptEnd::Lost(Loss::Evicted);
                 self.report(attempt.key, attempt.attempt_no, end);
-            }
-        }
-    }
-
-    /// Returns tasks that wait for a slot.
-    pub(crate) fn return_waiting(&mut self, link: LinkId, recall: &Recall) {
-        if !self.parents.brings(link, recall.master) {
-            return;
-        }
-        for (task, attempt_no) in &recall.attempts {
-            let key = TaskKey {
-                master: recall.master,
-                task: *task,
-            };
-            let lease = self.leases.get(&key);
-            let is_waiting = lease.is_some_and(|lease| {
-                lease.attempt_no == *attempt_no && lease.stage == LeaseStage::Ready
-            });
-            if is_waiting {
-                self.lose_lease(key, Loss::Evicted);
             }
         }
     }
@@ -325,10 +319,23 @@ impl Foreman {
         }
     }
 
+    /// Tells the parent that an attempt has started.
+    pub(crate) fn report_started(&mut self, attempt: AttemptId) {
+        if let Some(link) = self.parents.link_to(attempt.key.master) {
+            self.outbox.report_started(link, attempt);
+        }
+    }
+
     /// Reports the end of an attempt to its parent. A disconnected parent learns it after the reconnect: a result from the
     /// spool, a loss from the inventory.
     pub(crate) fn report(&mut self, key: TaskKey, attempt_no: AttemptNo, end: AttemptEnd) {
+        if matches!(end, AttemptEnd::Lost(Loss::NotServed)) {
+            self.has_refused = true;
+        }
         if let Some(link) = self.parents.link_to(key.master) {
+            if matches!(end, AttemptEnd::Lost(Loss::NotServed)) {
+                self.parents.note_refusal();
+            }
             let report = AttemptReport {
                 task: key.task,
                 attempt_no,

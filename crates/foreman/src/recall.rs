@@ -1,12 +1,14 @@
 //! Asks workers to return tasks that they have not begun, when others have room for them, and takes them back.
+//! Returns such tasks to parents that ask for them.
 
 use std::collections::BTreeMap;
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Recall;
-use muster_proto::{TaskKey, Time};
+use muster_proto::{AttemptId, LinkId, TaskKey, Time};
 use muster_sched::{ChildId, QueueEnd, send_now};
 
+use crate::leases::LeaseStage;
 use crate::{Effect, Foreman};
 
 impl Foreman {
@@ -30,13 +32,33 @@ impl Foreman {
         }
     }
 
+    /// Notes the attempts that a parent wants back if they wait for a slot.
+    pub(crate) fn note_recall(&mut self, link: LinkId, recall: &Recall) {
+        if self.parents.brings(link, recall.master) {
+            let attempts = recall
+                .attempts
+                .iter()
+                .map(|(task, no)| AttemptId::new(recall.master, *task, *no));
+            self.recalled.extend(attempts);
+        }
+    }
+
+    /// Returns the recalled attempts that still wait. Tasks are placed first: a recall may come with
+    /// its assignment, and two idle sites would otherwise return a task in turns for ever.
+    pub(crate) fn return_recalled(&mut self) {
+        for attempt in std::mem::take(&mut self.recalled) {
+            if self.has_lease(attempt) && self.leases[&attempt.key].stage == LeaseStage::Ready {
+                self.lose_lease(attempt.key, Loss::Evicted);
+            }
+        }
+    }
+
     /// Puts a task back into the queue if a child has returned it because it was asked to. Returns whether it has.
     pub(crate) fn take_back(&mut self, child: ChildId, key: TaskKey, loss: Loss) -> bool {
-        let lease = self.leases.get(&key);
-        // One that was adopted after a restart can be given to no other child.
-        let is_assigned = lease.is_some_and(|lease| lease.assigned().is_some());
+        // Only the master spaces the starts of a paced task, so such a task returns to it.
+        let may_place = self.may_place_again(key) && !self.leases[&key].is_paced();
         let timer = &mut self.recall_timer;
-        let is_returned = is_assigned && timer.is_returned((child, key), loss, &self.sched);
+        let is_returned = may_place && timer.is_returned((child, key), loss, &self.sched);
         if is_returned {
             self.attempts.undo_lease();
             self.sched.remove(key);

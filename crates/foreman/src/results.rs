@@ -8,8 +8,8 @@ use muster_proto::limits::RESULTS_HELD_MAX;
 use muster_proto::machine::{FetchResult, Urgency};
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss, RunResult};
 use muster_proto::task::FileRef;
-use muster_proto::wire::{Reports, Started};
-use muster_proto::{AttemptId, Digest, LinkId, TaskKey, Time};
+use muster_proto::wire::{DataUnavailable, Reports, Started};
+use muster_proto::{AttemptId, Digest, LinkId, Role, Span, TaskKey, Time};
 use muster_sched::{ArrivingResult, ChildId, QueueEnd, ResultFetchEnd};
 
 use crate::arrivals::SPOOL_BATCH;
@@ -33,7 +33,19 @@ impl Foreman {
         }
         let is_batch = frame.reports.len() >= SPOOL_BATCH;
         let mut results = Vec::new();
-        for report in frame.reports {
+        let lower_site = self
+            .children
+            .peer_of(child)
+            .filter(|peer| peer.role == Role::Foreman);
+        let lower_site = lower_site
+            .map(|peer| peer.site.clone())
+            .filter(|_| self.site.is_some());
+        for mut report in frame.reports {
+            if let (AttemptEnd::Ran(ran), Some(site)) = (&mut report.end, &lower_site) {
+                Arc::make_mut(ran)
+                    .site
+                    .get_or_insert_with(|| site.as_str().into());
+            }
             let attempt = AttemptId::new(frame.master, report.task, report.attempt_no);
             if let AttemptEnd::Ran(_) = report.end {
                 self.end_other_run(attempt, child);
@@ -44,11 +56,12 @@ impl Foreman {
                         self.handle_loss(now, child, attempt.key, loss);
                     } else if self.sched.second_child_of(attempt.key) == Some(child) {
                         self.end_speculative_run(attempt.key);
+                        self.report_paced_start(attempt.key);
                     }
                 }
                 AttemptEnd::Ran(ran) if is_batch && self.is_complete(attempt, child, &ran) => {
                     self.note_run(now, child, attempt.key, &ran);
-                    self.sched.complete(attempt.key, ran.measured.wall);
+                    self.free_slot(attempt.key, &ran);
                     self.children.mark_held(child, attempt.key);
                     self.outbox.acknowledge(link, attempt);
                     results.push(SpooledResult { attempt, ran });
@@ -62,6 +75,8 @@ impl Foreman {
     /// Handles the loss of a leased attempt. Another child of the site tries it if that is the host's fault and not the task's;
     /// otherwise the parent decides.
     fn handle_loss(&mut self, now: Time, child: ChildId, key: TaskKey, loss: Loss) {
+        let is_aborted = loss == Loss::Evicted && self.sched.is_aborted(key);
+        let loss = if is_aborted { Loss::FastAbort } else { loss };
         if self.sched.note_loss(now, key, loss) {
             self.update_quarantine(child);
         }
@@ -69,9 +84,16 @@ impl Foreman {
             self.attempts.add_loss(loss);
             return;
         }
+        // With `--delay`, only the master can permit another start after one that was reported.
+        let is_paced = self.leases.get(&key).is_some_and(Lease::is_paced);
         let is_tried_here = match loss {
-            Loss::NotServed => self.sched.exclude(child, key),
-            Loss::HostFault | Loss::DiskFull => self.sched.can_run_elsewhere(key),
+            // It is stranded if no other child takes it.
+            Loss::NotServed => {
+                self.sched.exclude(child, key);
+                self.may_have_stranded = true;
+                !(is_paced && self.sched.is_running(key))
+            }
+            Loss::HostFault | Loss::DiskFull => self.sched.can_run_elsewhere(key) && !is_paced,
             Loss::Evicted
             | Loss::LinkLost
             | Loss::Forgotten
@@ -80,11 +102,13 @@ impl Foreman {
             | Loss::NoSpace
             | Loss::NotStaged => false,
         };
-        let lease = self.leases.get(&key);
-        if is_tried_here && lease.is_some_and(|lease| lease.assigned().is_some()) {
+        if is_tried_here && self.may_place_again(key) {
             self.attempts.add_loss(loss);
             self.sched.remove(key);
             self.enqueue(key, QueueEnd::Front, Some(child));
+        } else if loss == Loss::NotServed {
+            // The parent must not conclude that the whole site refuses it.
+            self.lose_lease(key, Loss::Evicted);
         } else {
             self.lose_lease(key, loss);
         }
@@ -94,6 +118,17 @@ impl Foreman {
     fn note_run(&mut self, now: Time, child: ChildId, key: TaskKey, ran: &RunResult) {
         if self.sched.note_run(now, key, ran) {
             self.update_quarantine(child);
+        }
+    }
+
+    /// Ends the lease of an attempt in the scheduler. An interrupted task may come back.
+    fn free_slot(&mut self, key: TaskKey, ran: &RunResult) {
+        if ran.interruption.is_some() {
+            self.sched.interrupt(key, ran.measured.wall);
+        } else {
+            let task = self.leases.get(&key).and_then(Lease::assigned);
+            let saved = task.map_or(Span::ZERO, |task| task.body.saved_time());
+            self.sched.complete(key, saved + ran.measured.wall);
         }
     }
 
@@ -127,8 +162,23 @@ impl Foreman {
         for (task, attempt_no) in &frame.attempts {
             let attempt = AttemptId::new(frame.master, *task, *attempt_no);
             if self.is_leased(attempt, child) {
-                self.sched.mark_started(now, attempt.key);
+                self.note_start(now, attempt);
+            } else if self.sched.second_child_of(attempt.key) == Some(child) {
+                self.report_paced_start(attempt.key);
             }
+        }
+    }
+
+    /// Notes that a leased attempt runs, and tells a parent that waits for that.
+    pub(crate) fn note_start(&mut self, now: Time, attempt: AttemptId) {
+        self.sched.mark_started(now, attempt.key);
+        self.report_paced_start(attempt.key);
+    }
+
+    /// Tells a master that spaces the starts of a task's submit that it need not wait any longer.
+    pub(crate) fn report_paced_start(&mut self, key: TaskKey) {
+        if let Some(&Lease { attempt_no, .. }) = self.leases.get(&key).filter(|it| it.is_paced()) {
+            self.report_started(AttemptId { key, attempt_no });
         }
     }
 
@@ -158,7 +208,7 @@ impl Foreman {
         }
         if self.is_leased(attempt, child) {
             self.note_run(now, child, attempt.key, &ran);
-            self.sched.complete(attempt.key, ran.measured.wall);
+            self.free_slot(attempt.key, &ran);
             if let Some(lease) = self.leases.get_mut(&attempt.key) {
                 lease.stage = LeaseStage::Arriving;
             }
@@ -199,7 +249,7 @@ impl Foreman {
             let Some(result) = self.arrivals.remove_complete(attempt) else {
                 continue;
             };
-            self.children.remove_arriving(result.child, attempt.key);
+            self.end_arrival(result.child, attempt.key);
             // A worker that was away may bring what runs elsewhere, too.
             let lease = self.leases.get(&attempt.key);
             if let Some(LeaseStage::Leased { child }) = lease.map(|lease| &lease.stage)
@@ -250,15 +300,25 @@ impl Foreman {
                 }
                 // If no result needs the file any more, the cache may evict it.
                 self.cache.insert_pinned(file);
+                self.finish_data_fetch(link, digest, Ok(file), out);
                 self.cache.unpin(digest);
             }
             ResultFetchEnd::Retried => self.is_disk_full = result == FetchResult::DiskFull,
             ResultFetchEnd::Failed(waiting) => {
+                // The site below has found the file, so another request may succeed.
+                self.finish_data_fetch(link, digest, Err(DataUnavailable::NoSite), out);
                 for attempt in waiting {
                     self.give_up_result(link, attempt);
                 }
             }
             ResultFetchEnd::Ignored => {}
+        }
+    }
+
+    /// Notes that no result of a task arrives from a child any more, unless one of another attempt does.
+    fn end_arrival(&mut self, child: ChildId, key: TaskKey) {
+        if !self.arrivals.has_task_from(key, child) {
+            self.children.remove_arriving(child, key);
         }
     }
 
@@ -289,7 +349,7 @@ impl Foreman {
     pub(crate) fn cancel_arriving(&mut self, attempt: AttemptId) {
         if let Some(result) = self.arrivals.remove(attempt) {
             self.unpin_arrived(&result);
-            self.children.remove_arriving(result.child, attempt.key);
+            self.end_arrival(result.child, attempt.key);
             if self.children.link_of(result.child) == Some(result.link) {
                 self.outbox.cancel(result.link, attempt);
             }

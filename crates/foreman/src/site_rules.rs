@@ -1,11 +1,14 @@
 //! What the site allows, whatever masters want.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 
 use muster_proto::outcome::Loss;
 use muster_proto::served_people::ServedPeople;
+use muster_proto::task::Template;
 use muster_proto::wire::Offer;
-use muster_proto::{AttemptId, LinkId, MasterId, Resources, Role, TaskKey};
+use muster_proto::{LinkId, MasterId, Resources, TaskKey};
 use muster_sched::ChildId;
 
 use crate::Foreman;
@@ -22,10 +25,35 @@ pub struct SiteRules {
     pub links_max: Option<u32>,
     /// The people whose tasks may run.
     pub people: ServedPeople,
+    /// The projects whose tasks may run, if not all may.
+    pub projects: Option<ServedProjects>,
     /// The weights of projects, by which masters share the site, in thousandths; 1000 for each that is not named.
     pub weights: BTreeMap<String, u32>,
     /// What users are told about a site that is not open, and whom to ask.
     pub note: Option<String>,
+}
+
+/// A rule about the names of projects.
+#[derive(Clone)]
+pub struct ServedProjects {
+    /// The rule as text. Rules with the same text are the same.
+    pub text: String,
+    /// Whether it allows a name.
+    pub allows: Arc<dyn Fn(&str) -> bool + Send + Sync>,
+}
+
+impl PartialEq for ServedProjects {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for ServedProjects {}
+
+impl fmt::Debug for ServedProjects {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
 }
 
 /// Whether tasks may run at a site.
@@ -43,13 +71,13 @@ pub enum SiteState {
 impl Foreman {
     /// Applies new rules.
     pub(crate) fn set_rules(&mut self, rules: SiteRules) {
-        let has_new_people = rules.people != self.rules.people;
+        let serves_others =
+            rules.people != self.rules.people || rules.projects != self.rules.projects;
         let has_new_limit = rules.cores_milli_max != self.rules.cores_milli_max;
         self.rules = rules;
         self.parents.request_update();
-        if has_new_people {
-            // Masters may give the site tasks again that it has refused.
-            self.parents.forget_offers();
+        if serves_others {
+            self.withdraw_refusals();
         }
         if has_new_limit {
             self.limit_offers();
@@ -58,9 +86,10 @@ impl Foreman {
         masters
             .into_iter()
             .for_each(|master| self.set_weight(master));
-        let people = &self.rules.people;
-        let loss_of = |lease: &Lease| match self.rules.state {
-            _ if { lease.assigned() }.is_some_and(|task| !people.allow(&task.template)) => {
+        let loss_of = |key: &TaskKey, lease: &Lease| match self.rules.state {
+            _ if { lease.assigned() }
+                .is_some_and(|task| !self.serves(key.master, &task.template)) =>
+            {
                 Some(Loss::NotServed)
             }
             SiteState::Open => None,
@@ -68,17 +97,11 @@ impl Foreman {
             SiteState::Closed | SiteState::Stopped => Some(Loss::Evicted),
         };
         let ended = self.leases.iter();
-        let ended = ended.filter_map(|(key, lease)| Some((*key, loss_of(lease)?)));
-        let ended: Vec<(TaskKey, Loss)> = ended.collect();
+        let ended = ended.filter_map(|(key, lease)| Some((*key, loss_of(key, lease)?)));
+        let mut ended: Vec<(TaskKey, Loss)> = ended.collect();
+        ended.sort_unstable();
         for (key, loss) in ended {
-            if let Some(lease) = self.leases.get(&key)
-                && let LeaseStage::Leased { child } = lease.stage
-                && let Some(link) = self.children.link_of(child)
-            {
-                let attempt_no = lease.attempt_no;
-                self.outbox.cancel(link, AttemptId { key, attempt_no });
-            }
-            self.lose_lease(key, loss);
+            self.vacate(key, loss);
         }
     }
 
@@ -89,10 +112,15 @@ impl Foreman {
         self.sched.set_weight(master, weight);
     }
 
-    /// The project of a master that is a parent.
-    fn project_of(&self, master: MasterId) -> Option<&str> {
-        let peer = self.spool.masters.get(&master)?;
-        (peer.role == Role::Master).then_some(peer.name.as_str())
+    /// Whether the site runs tasks of this master and template.
+    pub(crate) fn serves(&self, master: MasterId, template: &Template) -> bool {
+        self.rules.people.allow(template) && self.serves_project(master)
+    }
+
+    /// Whether the site runs tasks of this master, and gives it its data.
+    pub(crate) fn serves_project(&self, master: MasterId) -> bool {
+        let rule = self.rules.projects.as_ref().zip(self.project_of(master));
+        rule.is_none_or(|(projects, name)| (projects.allows)(name))
     }
 
     /// Says which parts of the site masters have, if there are several.
@@ -125,11 +153,20 @@ impl Foreman {
         };
         if self.rules.cores_milli_max.is_none() {
             self.set_offer(child, link, &offer);
-            self.offers.set_full_offer(child, link, offer);
-            return;
         }
+        self.pools
+            .add_sample(link, &offer, &self.children, &self.sched);
         self.offers.set_full_offer(child, link, offer);
-        self.limit_offers();
+        if self.rules.cores_milli_max.is_some() {
+            self.limit_offers();
+        }
+    }
+
+    /// Returns the cores that the site allows beyond those of its workers, in thousandths.
+    pub(crate) fn cores_milli_left(&self) -> u64 {
+        self.rules.cores_milli_max.map_or(u64::MAX, |most| {
+            most.saturating_sub(self.offers.cores_milli())
+        })
     }
 
     /// Forgets what a lost child has offered. Others may use the cores that it had.
@@ -145,11 +182,22 @@ impl Foreman {
         let mut left = self.rules.cores_milli_max.unwrap_or(u64::MAX);
         for (child, link, mut offer) in self.offers.full_offers() {
             offer.shapes = cut(&offer.shapes, &mut left);
+            let largest = offer
+                .shapes
+                .iter()
+                .map(|(shape, _)| shape.cores_milli)
+                .max();
+            offer.counted.retain(|_| largest.is_some());
+            for (worker, _) in &mut offer.counted {
+                worker.shape.cores_milli = worker.shape.cores_milli.min(largest.unwrap_or(0));
+            }
             self.set_offer(child, link, &offer);
         }
     }
 
     fn set_offer(&mut self, child: ChildId, link: LinkId, offer: &Offer) {
+        // The child may take now what the site has refused.
+        self.withdraw_refusals();
         self.children.set_offer(link, offer, &mut self.sched);
         self.offers.set_offer(child, offer.clone());
         self.pools.set_offer(link, offer, &self.children);

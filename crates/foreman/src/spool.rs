@@ -7,6 +7,7 @@ use muster_proto::batch::cut;
 use muster_proto::machine::RecordedState;
 use muster_proto::outcome::RunResult;
 use muster_proto::task::FileRef;
+use muster_proto::wire::ProjectInfo;
 use muster_proto::{AttemptId, Digest, Epoch, MasterId, Peer};
 
 use crate::event::{SpoolEvent, SpooledResult};
@@ -23,6 +24,8 @@ pub struct Spool {
     pub masters: BTreeMap<MasterId, Peer>,
     /// The last process of each master: its epoch, and the number that it has drawn.
     pub processes: BTreeMap<MasterId, (Epoch, u64)>,
+    /// The project of each master, if it was told.
+    pub projects: BTreeMap<MasterId, ProjectInfo>,
     /// Children that may hold leases.
     pub lessees: HashSet<Peer>,
     /// Files that are retained for a master, with their lengths.
@@ -38,6 +41,9 @@ impl Spool {
             }
             SpoolEvent::Process(master, epoch, process) => {
                 self.processes.insert(*master, (*epoch, *process));
+            }
+            SpoolEvent::Project(project) => {
+                self.projects.insert(project.master, project.clone());
             }
             SpoolEvent::Spooled(results) => {
                 for result in results {
@@ -96,6 +102,7 @@ impl RecordedState for Spool {
         let processes = processes
             .map(|(master, (epoch, process))| SpoolEvent::Process(*master, *epoch, *process));
         met.chain(processes)
+            .chain(self.projects.values().cloned().map(SpoolEvent::Project))
             .chain(results.map(SpoolEvent::Spooled))
             .chain(lessees.into_iter().cloned().map(SpoolEvent::Leased))
             .chain(kept)

@@ -104,7 +104,7 @@ impl Foreman {
         StatusReply {
             epoch: 0,
             rss_bytes: 0,
-            tasks,
+            tasks: Box::new(tasks),
             losses,
             links: parents
                 .chain(self.children.link_statuses(&self.sched))
@@ -112,6 +112,8 @@ impl Foreman {
             notes: notes.collect(),
             cache: Box::new(self.cache.status()),
             sites: below.sites,
+            certificates_left: below.certificates_left,
+            protection: self.children.protection().into(),
             pools: self.pools.summaries(),
             ..StatusReply::default()
         }

@@ -1,5 +1,6 @@
 //! Tells the site's log who ran what.
 
+use muster_proto::AttemptId;
 use muster_proto::TaskId;
 use muster_proto::machine::Output;
 use muster_proto::outcome::RunResult;
@@ -7,7 +8,6 @@ use muster_proto::served_people::OWNER;
 use muster_proto::site_task::SiteTask;
 use muster_proto::task::Argv;
 use muster_proto::task_record::TaskRecord;
-use muster_proto::{AttemptId, Peer};
 
 use crate::leases::Lease;
 use crate::{DataRequest, Effect, Foreman};
@@ -28,11 +28,11 @@ impl Foreman {
         let Some(task) = lease.filter(|_| self.config.has_task_log) else {
             return;
         };
-        let argv = match task.body.argv.is_empty() {
-            true => task.template.command.argv().cloned(),
-            false => Some(task.body.argv.clone()),
-        };
-        let project = self.spool.masters.get(&attempt.key.master);
+        let argv = task.template.command.listed(&task.body.argv);
+        let parent = self.spool.masters.get(&attempt.key.master);
+        let project = self
+            .project_of(attempt.key.master)
+            .or(parent.map(|peer| &*peer.name));
         out.push(Output::Local(LocalRequest::Log(Box::new(SiteTask {
             ended_ms: 0,
             site: String::new(),
@@ -42,11 +42,12 @@ impl Foreman {
                 .as_deref()
                 .unwrap_or(OWNER)
                 .to_owned(),
-            project: project.map_or_else(String::new, |peer: &Peer| peer.name.clone()),
+            project: project.unwrap_or_default().to_owned(),
             task: attempt.key.task,
             host: ran.worker.clone(),
-            command: begin_of(attempt.key.task, &argv.unwrap_or_default()),
+            command: begin_of(attempt.key.task, &argv),
             is_done: ran.result.is_ok(),
+            is_interrupted: task.template.checkpoint && ran.is_interrupted(),
             wall: ran.measured.wall,
             cpu: ran.measured.cpu,
             cores_milli: task.template.resources.cores_milli,

@@ -136,14 +136,18 @@ impl Master {
         for &task in tasks {
             let live = self.live_tasks.get(&task);
             let attempts = live.map_or(0, LiveTask::begun_attempts);
+            let kind = self
+                .saved_work(task, attempts)
+                .unwrap_or(OutcomeKind::Cancelled);
             self.cancel_attempt(task);
             self.history.add(now, task, TaskEvent::Cancelled);
             outcomes.push(Outcome {
                 task,
-                kind: OutcomeKind::Cancelled,
+                kind,
                 attempts,
                 site: Arc::default(),
                 output_dir: None,
+                mixed_input: None,
             });
         }
         self.account(now, outcomes, out);

@@ -1,8 +1,8 @@
 //! Links to children: reconciles their inventories, and gives up the leases of those that do not come back.
 
 use muster_proto::outcome::Loss;
-use muster_proto::wire::{Inventory, Offer};
-use muster_proto::{AttemptId, LinkId, Role, Time};
+use muster_proto::wire::{HeldAttempt, Inventory, Offer};
+use muster_proto::{LinkId, Role, Span, TaskKey, Time};
 use muster_sched::ChildId;
 
 use crate::leases::{LiveTask, TaskStage};
@@ -12,14 +12,28 @@ impl Master {
     /// Takes over what a child offers.
     pub(crate) fn accept_offer(&mut self, link: LinkId, offer: &Offer) {
         self.children.set_offer(link, offer, &mut self.sched);
+        self.second_tries.is_stale = true;
         self.event_log
             .mark_slots_changed(self.children.child_at(link));
         self.pools.set_offer(link, offer, &self.children);
+        self.pools
+            .add_sample(link, offer, &self.children, &self.sched);
     }
 
     /// Handles a lost link, of a child or a user.
     pub(crate) fn disconnect(&mut self, now: Time, link: LinkId, out: &mut Vec<Effect>) {
-        let child = self.children.disconnect(now, link, &mut self.sched);
+        let at_stake = |key: TaskKey| {
+            let saved = self
+                .state
+                .open
+                .get(&key.task)
+                .map_or(0, |open| open.body.saved_time().0);
+            let live = self.live_tasks.get(&key.task);
+            Span(live.map_or(0, |live| live.clock.read(now).0.saturating_sub(saved)))
+        };
+        let child = self
+            .children
+            .disconnect(now, link, &mut self.sched, at_stake);
         self.event_log.mark_slots_changed(child);
         self.fetches.disconnect(link);
         // Tasks that waited for a file from this site wait for the site now.
@@ -55,7 +69,7 @@ impl Master {
         };
         for held in &inventory.held {
             if held.attempt.key.master == self.state.master {
-                self.reconcile_attempt(now, link, child, held.attempt, out);
+                self.reconcile_attempt(now, link, child, held, out);
             }
         }
         if !inventory.last {
@@ -71,6 +85,9 @@ impl Master {
             self.lose_attempt(now, key.task, Loss::Forgotten, out);
         }
         self.restore_site_outputs(child);
+        for digest in self.awaited_outputs.digests() {
+            self.read_data_elsewhere(digest, out);
+        }
         if inventory.settled
             && let (Some(recovery), Some(peer)) =
                 (self.recovery.as_mut(), self.children.peer_of(child))
@@ -85,15 +102,24 @@ impl Master {
         now: Time,
         link: LinkId,
         child: ChildId,
-        attempt: AttemptId,
+        held: &HeldAttempt,
         out: &mut Vec<Effect>,
     ) {
-        let task = attempt.key.task;
-        if !self.state.open.contains_key(&task) || !self.may_exist(attempt) {
+        let (attempt, task) = (held.attempt, held.attempt.key.task);
+        let open = self
+            .state
+            .open
+            .get(&task)
+            .filter(|open| open.body.dependencies.is_empty());
+        let is_behind = |open: &crate::OpenTask| {
+            held.run_time > Span::ZERO && held.run_time < open.body.saved_time()
+        };
+        let is_unwanted = open.is_none_or(is_behind) && !self.is_leased(attempt, child);
+        if is_unwanted || !self.may_exist(attempt) {
             return self.outbox.cancel(link, attempt);
         }
         match self.live_tasks.get(&task) {
-            None => self.adopt(now, child, attempt, out),
+            None => self.adopt(now, child, held, out),
             Some(LiveTask {
                 aborted: Some(aborted),
                 ..
@@ -104,7 +130,7 @@ impl Master {
             }) => {
                 self.sched.forget(attempt.key);
                 self.note_worker_return(task);
-                self.adopt(now, child, attempt, out);
+                self.adopt(now, child, held, out);
             }
             Some(LiveTask {
                 stage: TaskStage::Leased { .. },
@@ -113,8 +139,15 @@ impl Master {
                 if self.is_leased(attempt, child) {
                     // Only the current lease is marked: the report of another attempt says nothing about it.
                     self.children.mark_held(child, attempt.key);
+                    if held.run_time > Span::ZERO {
+                        self.sched.mark_started(now, attempt.key);
+                    }
+                    return;
+                }
+                self.note_worker_return(task);
+                if self.is_ahead(now, held) {
+                    self.switch_attempt(now, child, held, out);
                 } else {
-                    self.note_worker_return(task);
                     self.outbox.cancel(link, attempt);
                 }
             }
@@ -128,13 +161,19 @@ impl Master {
     /// Gives up the leases of children whose grace is over.
     pub(crate) fn expire_children(&mut self, now: Time, out: &mut Vec<Effect>) {
         for expired in self.children.expire(now, &mut self.sched) {
+            self.second_tries.is_stale = true;
             if expired.peer.role == Role::Worker {
                 self.note_worker_end(expired.held.iter().map(|key| key.task));
             }
             for key in expired.held {
                 self.lose_attempt(now, key.task, Loss::LinkLost, out);
             }
-            if self.state.lessees.contains(&expired.peer) {
+            // It may have lost its link before it listed what it holds of earlier epochs.
+            let is_awaited = self
+                .recovery
+                .as_ref()
+                .is_some_and(|it| it.awaited.contains(&expired.peer));
+            if expired.is_removed && !is_awaited && self.state.lessees.contains(&expired.peer) {
                 self.record(MasterEvent::Cleared(expired.peer), out);
             }
         }

@@ -8,11 +8,11 @@ use muster_proto::machine::Output;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{CloseCode, Delivered, Outcomes, Watch};
-use muster_proto::{LinkId, TaskId};
+use muster_proto::{LinkId, TaskId, Time};
 use muster_sched::{SeqMap, send_after};
 
 use crate::submitters::Person;
-use crate::{Effect, Master, MasterEvent};
+use crate::{Effect, Master};
 
 /// A user's link: the tasks it watches, and the outcomes under way to it.
 #[derive(Debug)]
@@ -152,6 +152,19 @@ impl Master {
         };
     }
 
+    /// Replaces the watch of a link by one task of any person. All people may read what tasks write.
+    pub(crate) fn follow(&mut self, link: LinkId, task: TaskId) {
+        if let Some(watcher) = self.watchers.get_mut(&link) {
+            *watcher = Watcher {
+                open: self.state.open.contains_key(&task).into(),
+                ranges: vec![(task, task)],
+                session: watcher.session,
+                is_behind: true,
+                ..Watcher::new(watcher.person.clone())
+            };
+        }
+    }
+
     /// Adds the new tasks from `first` on to the watches that include future tasks of their person.
     pub(crate) fn watch_new_tasks(&mut self, first: TaskId) {
         for watcher in self.watchers.values_mut() {
@@ -176,6 +189,7 @@ impl Master {
     /// Records which outcomes a user has.
     pub(crate) fn record_delivered(
         &mut self,
+        now: Time,
         link: LinkId,
         frame: Delivered,
         out: &mut Vec<Effect>,
@@ -188,7 +202,7 @@ impl Master {
         let mut tasks = frame.tasks;
         tasks.retain(|task| self.state.undelivered.contains_key(task));
         if !tasks.is_empty() {
-            self.record(MasterEvent::Delivered(tasks), out);
+            self.record_delivery(now, tasks, out);
         }
     }
 

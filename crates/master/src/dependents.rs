@@ -8,16 +8,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_proto::batch::cut;
+use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::numbering::IssuedRange;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
-use muster_proto::task::{Dependency, DependencyKind, InputFile, InputKind, OutputLocation};
+use muster_proto::task::{Dependency, DependencyKind, MadeInput};
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::KnownState;
-use muster_proto::{Digest, RelPath, TaskId, Time};
+use muster_proto::{TaskId, Time};
 use muster_sched::QueueEnd;
 
-use crate::snapshot::ITEM_BYTES;
+use crate::checkpoints::PROGRESS_BYTES;
 use crate::{DurableState, Effect, Master, MasterEvent};
 
 /// Tasks that wait for others.
@@ -31,8 +31,6 @@ pub(crate) struct Dependents {
     unmet: BTreeMap<TaskId, usize>,
     /// Dependencies to look at in this turn.
     due: BTreeSet<Dependency>,
-    /// Site outputs that were inputs of tasks which waited for them.
-    intermediate: BTreeSet<Digest>,
 }
 
 /// Whether something has happened for which tasks wait.
@@ -69,11 +67,6 @@ impl Dependents {
         !dependencies.is_empty()
     }
 
-    /// Whether an output was made for other tasks. It is taken from the list.
-    pub fn take_intermediate(&mut self, digest: Digest) -> bool {
-        self.intermediate.remove(&digest)
-    }
-
     /// Notes that a task has its outcome.
     pub fn note_end(&mut self, task: TaskId) {
         self.due
@@ -96,7 +89,7 @@ impl DurableState {
     }
 
     /// The last number under which a task was submitted.
-    fn newest(&self, mut task: TaskId) -> TaskId {
+    pub(crate) fn newest(&self, mut task: TaskId) -> TaskId {
         while let Some(new) = self.failed.retried_as(task).filter(|new| *new > task) {
             task = new;
         }
@@ -126,7 +119,9 @@ impl DurableState {
             .map(IssuedRange::range);
         let preventing = match kind {
             DependencyKind::Ended => None,
-            DependencyKind::Succeeded | DependencyKind::Output(_) => {
+            DependencyKind::Succeeded
+            | DependencyKind::Output(_)
+            | DependencyKind::RenamedOutput { .. } => {
                 let parts = issued.flat_map(|range| self.unsuccessful.parts_of(range));
                 let own = parts.flat_map(|(range, _)| tasks_of(range));
                 let own = own.filter(|task| self.newest(*task) == *task);
@@ -144,31 +139,6 @@ impl DurableState {
             }
         };
         preventing.map_or(Progress::Met, Progress::Impossible)
-    }
-
-    /// Returns an output of a task as an input, if it was returned.
-    fn output_for(&self, task: TaskId, name: &RelPath) -> Option<InputFile> {
-        let task = self.newest(task);
-        let OutcomeKind::Ran { ran, .. } = &self.undelivered.get(&task)?.kind else {
-            return None;
-        };
-        let output = ran.outputs.iter().find(|output| output.name == *name)?;
-        let kind = match output.location {
-            OutputLocation::Master | OutputLocation::Site => match output.executable {
-                true => InputKind::Program,
-                false => InputKind::Data,
-            },
-            OutputLocation::Attributed(attributes) => InputKind::File(attributes),
-            OutputLocation::Packed => InputKind::Archive,
-            OutputLocation::Unnamed | OutputLocation::Special | OutputLocation::LowerLimit => {
-                return None;
-            }
-        };
-        Some(InputFile {
-            name: name.clone(),
-            file: output.file,
-            kind,
-        })
     }
 }
 
@@ -213,32 +183,30 @@ impl Master {
                 *unmet -= 1;
                 if let Some(preventing) = preventing {
                     failed.insert(task, Failure::Dependency(preventing));
-                } else if *unmet == 0 {
-                    ready.push(task);
-                } else if dependency.output().is_some() {
+                    continue;
+                }
+                ready.extend((*unmet == 0).then_some(task));
+                if dependency.output().is_some() {
                     made.entry(task).or_default().push(dependency.clone());
                 }
             }
         }
-        ready.retain(|task| !failed.contains_key(task));
-        for task in &ready {
-            made.remove(task);
-        }
-        self.keep_outputs(made, &mut failed, out);
-        let mut found = Vec::new();
-        for task in ready {
-            match self.inputs_found(task, |_| true) {
-                Ok(inputs) => found.push((task, inputs)),
-                Err(failure) => drop(failed.insert(task, failure)),
+        for (task, dependencies) in made {
+            if !failed.contains_key(&task)
+                && let Err(failure) = self.give_outputs(task, &dependencies, out)
+            {
+                failed.insert(task, failure);
             }
         }
-        self.enqueue_found(found, out);
+        ready.retain(|task| !failed.contains_key(task));
+        self.enqueue_ready(&ready, out);
         let given_up = |(task, failure)| Outcome {
             task,
             kind: OutcomeKind::GivenUp(failure),
             attempts: 0,
             site: Arc::default(),
             output_dir: None,
+            mixed_input: None,
         };
         if !failed.is_empty() {
             self.account(now, failed.into_iter().map(given_up).collect(), out);
@@ -247,76 +215,57 @@ impl Master {
         self.needs_tick |= !self.dependents.due.is_empty();
     }
 
-    /// Gives tasks that wait for more the outputs that are there. They would go away when the user has them.
-    fn keep_outputs(
+    /// Gives a task the outputs that meet these dependencies, also if it waits for more.
+    fn give_outputs(
         &mut self,
-        made: BTreeMap<TaskId, Vec<Dependency>>,
-        failed: &mut BTreeMap<TaskId, Failure>,
-        out: &mut Vec<Effect>,
-    ) {
-        for (task, dependencies) in made {
-            if failed.contains_key(&task) {
-                continue;
-            }
-            match self.inputs_found(task, |dependency| dependencies.contains(dependency)) {
-                Ok(inputs) => {
-                    self.note_outputs_at_sites(task, &inputs);
-                    self.record(MasterEvent::Continued(task, inputs), out);
-                }
-                Err(failure) => drop(failed.insert(task, failure)),
-            }
-        }
-    }
-
-    /// The files that take the place of those dependencies of a task that are outputs and `wanted`.
-    fn inputs_found(
-        &self,
         task: TaskId,
-        wanted: impl Fn(&Dependency) -> bool,
-    ) -> Result<Vec<InputFile>, Failure> {
-        let dependencies = self.state.dependencies(task).iter().filter(|it| wanted(it));
-        let outputs = dependencies.filter_map(|it| Some((it.last, it.output()?)));
-        let found = outputs.map(|(maker, name)| {
-            let missing = || Failure::InputMissing(name.clone());
-            self.state.output_for(maker, name).ok_or_else(missing)
-        });
-        found.collect()
+        met: &[Dependency],
+        out: &mut Vec<Effect>,
+    ) -> Result<(), Failure> {
+        let Some((template, open)) = self.state.described(task) else {
+            return Ok(());
+        };
+        let mut made = Vec::new();
+        for dependency in BTreeSet::from_iter(met) {
+            let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
+                continue;
+            };
+            // Clients of this release refuse both at the submit.
+            let is_rival =
+                |other: &Dependency| other.input_name() == Some(name) && other != dependency;
+            if template.in_place.is_some() || open.body.dependencies.iter().any(is_rival) {
+                return Err(Failure::InputMissing(name.clone()));
+            }
+            made.extend(self.state.made_input(dependency.last, output, name)?);
+        }
+        let weight: usize = made.iter().map(MadeInput::weight).sum();
+        if template.weight() + open.body.weight() + weight > BODY_BYTES_MAX - PROGRESS_BYTES {
+            return Err(Failure::TooMuchOutput);
+        }
+        let template = open.template;
+        let digests = made
+            .iter()
+            .flat_map(|it| &it.files)
+            .map(|input| input.file.digest);
+        for digest in digests.filter(|digest| self.state.site_outputs.contains_key(digest)) {
+            self.classes.place_near_outputs(template);
+            self.intermediate_outputs.add_reader(digest);
+        }
+        self.record_before_assignments(MasterEvent::Received(task, made), out);
+        Ok(())
     }
 
-    fn enqueue_found(&mut self, found: Vec<(TaskId, Vec<InputFile>)>, out: &mut Vec<Effect>) {
-        let weight = |(_, inputs): &(TaskId, Vec<InputFile>)| {
-            let names = inputs
-                .iter()
-                .map(|input| input.name.as_str().len() + ITEM_BYTES);
-            ITEM_BYTES + names.sum::<usize>()
-        };
-        for tasks in cut(found, weight) {
-            self.record_before_assignments(MasterEvent::Ready(tasks.clone()), out);
-            for (task, inputs) in tasks {
+    fn enqueue_ready(&mut self, ready: &[TaskId], out: &mut Vec<Effect>) {
+        for tasks in ready.chunks(BATCH_MAX) {
+            let event = MasterEvent::Ready(tasks.iter().map(|task| (*task, Vec::new())).collect());
+            self.record_before_assignments(event, out);
+            for &task in tasks {
                 self.dependents.unmet.remove(&task);
-                let Some(template) = self.state.open.get(&task).map(|open| open.template) else {
-                    continue;
-                };
-                self.note_outputs_at_sites(task, &inputs);
                 // One of an earlier epoch is released by the recovery.
-                if !self.is_recovering(task)
-                    && let Some(class) = self.class_of(template)
-                {
-                    self.sched
-                        .enqueue(self.key(task), class, QueueEnd::Back, None);
+                if !self.is_recovering(task) {
+                    self.enqueue(task, QueueEnd::Back, None);
                 }
             }
-        }
-    }
-
-    /// Notes which inputs of a task are at a site, so that it runs there, and that they were made for it.
-    fn note_outputs_at_sites(&mut self, task: TaskId, inputs: &[InputFile]) {
-        let digests = inputs.iter().map(|input| input.file.digest);
-        let at_site = digests.filter(|digest| self.state.site_outputs.contains_key(digest));
-        let at_site: Vec<Digest> = at_site.collect();
-        if let Some(open) = self.state.open.get(&task).filter(|_| !at_site.is_empty()) {
-            self.classes.place_near_outputs(open.template);
-            self.dependents.intermediate.extend(at_site);
         }
     }
 

@@ -6,9 +6,11 @@
 use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::outcome::Outcome;
 use muster_proto::record::{PLAIN, TAGGED, read, write};
-use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
+use muster_proto::task::{Checkpoint, FileRef, InputFile, MadeInput, TaskBody, Template};
 use muster_proto::wire::DrainWindow;
-use muster_proto::{Digest, Epoch, MasterId, Peer, TaskId, TemplateId, tagged_fields};
+use muster_proto::{
+    AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId, tagged_fields,
+};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -48,11 +50,24 @@ pub enum MasterEvent {
     Retried(Vec<(TaskId, TaskId)>),
     /// Failed tasks are not kept any longer.
     Dropped(Vec<TaskId>),
-    /// A task gets these files in the place of inputs with their names: it has saved them before an interruption, or others have made
-    /// them for it.
+    /// A task has saved these files, or others have made them for it. Only earlier releases write it.
     Continued(TaskId, Vec<InputFile>),
-    /// Tasks have waited for others, and now have these inputs in the place of their dependencies.
+    /// Tasks wait for others no longer. Earlier releases list the inputs that they have got.
     Ready(Vec<(TaskId, Vec<InputFile>)>),
+    /// A task gets these outputs of others.
+    Received(TaskId, Vec<MadeInput>),
+    /// A task continues from this snapshot.
+    Checkpointed(TaskId, Box<Checkpoint>),
+    /// An attempt has failed, and another follows.
+    AttemptFailed(TaskId, AttemptNo),
+    /// The attempts at a task up to this one had other inputs than it has now, and do not count.
+    Outdated(TaskId, AttemptNo),
+    /// Failed tasks have other files for their retry.
+    Amended(Amended),
+    /// The delivered outputs of these tasks are not kept any longer.
+    OutputsDropped(Vec<TaskId>),
+    /// A site has read these contents from this path of its data directories.
+    DataRead(Digest, RelPath),
     /// An invited person submits the next tasks, from the first to the last.
     SubmittedBy(TaskId, TaskId, String),
     /// Hosts that the tasks are kept away from: all of them.
@@ -95,6 +110,17 @@ tagged_fields!(Submitted {
     ignorable: [part],
 });
 
+/// Failed tasks of one template, with other files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amended {
+    /// Their template from now on.
+    pub template: TemplateId,
+    /// Its contents, if this is its first use.
+    pub contents: Option<Arc<Template>>,
+    /// The tasks.
+    pub tasks: Vec<(TaskId, TaskBody)>,
+}
+
 impl Record for MasterEvent {
     fn encode(&self, buffer: &mut Vec<u8>) {
         match self {
@@ -120,6 +146,13 @@ impl Record for MasterEvent {
             MasterEvent::TemplatesNumbered(count) => write(buffer, (17, PLAIN), count),
             MasterEvent::SessionsEnded(sessions) => write(buffer, (18, PLAIN), sessions),
             MasterEvent::EpochRaised(epoch) => write(buffer, (19, PLAIN), epoch),
+            MasterEvent::Received(task, made) => write(buffer, (20, TAGGED), &(task, made)),
+            MasterEvent::Checkpointed(task, saved) => write(buffer, (21, TAGGED), &(task, saved)),
+            MasterEvent::AttemptFailed(task, number) => write(buffer, (22, PLAIN), &(task, number)),
+            MasterEvent::Amended(amended) => write(buffer, (23, TAGGED), amended),
+            MasterEvent::OutputsDropped(tasks) => write(buffer, (24, PLAIN), tasks),
+            MasterEvent::DataRead(digest, path) => write(buffer, (25, PLAIN), &(digest, path)),
+            MasterEvent::Outdated(task, number) => write(buffer, (26, PLAIN), &(task, number)),
             MasterEvent::Restored(part) => write(buffer, (11, TAGGED), part),
         }
     }
@@ -149,6 +182,13 @@ impl Record for MasterEvent {
             (17, 1) => read(payload).map(MasterEvent::TemplatesNumbered),
             (18, 1) => read(payload).map(MasterEvent::SessionsEnded),
             (19, 1) => read(payload).map(MasterEvent::EpochRaised),
+            (20, TAGGED) => read(payload).map(|(task, made)| MasterEvent::Received(task, made)),
+            (21, TAGGED) => read(payload).map(|(task, it)| MasterEvent::Checkpointed(task, it)),
+            (22, 1) => read(payload).map(|(task, number)| MasterEvent::AttemptFailed(task, number)),
+            (23, TAGGED) => read(payload).map(MasterEvent::Amended),
+            (24, 1) => read(payload).map(MasterEvent::OutputsDropped),
+            (25, 1) => read(payload).map(|(digest, path)| MasterEvent::DataRead(digest, path)),
+            (26, 1) => read(payload).map(|(task, number)| MasterEvent::Outdated(task, number)),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::legacy::decode(kind, schema, payload),
         }

@@ -2,6 +2,7 @@
 
 use muster_proto::limits::EXPLAINED_MAX;
 use muster_proto::task::InputFile;
+use muster_proto::task::{Command, SERVER_REFUSED};
 use muster_proto::wire::ExplainReply;
 use muster_proto::{Digest, TaskId, Time};
 use muster_sched::{ChildId, WaitReason};
@@ -18,7 +19,7 @@ impl Master {
             format!("{} ago: {event}", now.since(entry.at))
         };
         let entries: Vec<&HistoryEntry> = self.history.of(task).collect();
-        let skipped = entries.len().saturating_sub(EXPLAINED_MAX - 5);
+        let skipped = entries.len().saturating_sub(EXPLAINED_MAX - 7);
         let shown = entries.iter().skip(skipped).copied();
         let mut lines: Vec<String> = shown.map(describe).collect();
         if let Some(name) = self.state.submitters.of(task) {
@@ -29,8 +30,31 @@ impl Master {
         }
         lines.extend(self.describe_submit(now, task));
         lines.extend(self.describe_allocation(task));
+        lines.extend(self.describe_checkpoint(task));
+        let mut mixed = self.state.recomputed.mixed();
+        lines.extend(
+            mixed
+                .find(|it| it.producer == task || it.earlier_reader == task)
+                .map(|it| it.to_string()),
+        );
         lines.push(self.describe_state(now, task));
         ExplainReply { lines }
+    }
+
+    /// Says what the checkpoint of an open task holds.
+    fn describe_checkpoint(&self, task: TaskId) -> Option<String> {
+        let saved = self.state.open.get(&task)?.body.checkpoint()?;
+        let files = saved.files.len();
+        let held = format!(
+            "its checkpoint holds {} of run time in {files} file(s)",
+            saved.run_time
+        );
+        Some(match saved.empty_stops {
+            0 => held,
+            stops => format!(
+                "{held}; {stops} periodic stop(s) saved nothing, and each has doubled the interval"
+            ),
+        })
     }
 
     /// Says what a task gets, if that is not what its submit asks for.
@@ -67,7 +91,8 @@ impl Master {
             .map_or_else(|| "one that has left".to_owned(), ToString::to_string)
     }
 
-    fn describe_state(&self, now: Time, task: TaskId) -> String {
+    /// Says where a task is, or why it waits (M14).
+    pub fn describe_state(&self, now: Time, task: TaskId) -> String {
         if let Some(outcome) = self.state.undelivered.get(&task) {
             let outcome = describe_outcome(outcome);
             return format!("{task} has ended, result not yet delivered: {outcome}");
@@ -119,12 +144,19 @@ impl Master {
         if let Some(recovery) = self.recovery.as_ref().filter(|_| self.is_recovering(task)) {
             return format!("{task} waits: {}", recovery.note());
         }
+        if self.continuations.is_delayed(task) {
+            return format!(
+                "{task} waits a moment: it ended with code 85, and its checkpoint has not changed"
+            );
+        }
         if self.is_held_back(task) {
             return format!(
                 "{task} waits: workers have ended while they ran it, and such tasks run one at a time"
             );
         }
-        self.explain_placement(now, task)
+        let placement = self.explain_placement(now, task);
+        let notes = self.pool_notes_of(task).into_iter();
+        ExplainReply::line(notes.fold(placement, |line, note| format!("{line}; {note}")))
     }
 
     /// Says why the scheduler does not place a task.
@@ -139,22 +171,36 @@ impl Master {
             Some(WaitReason::NothingFits { nearest: None }) => {
                 format!("{task} waits: no worker offers resources")
             }
+            Some(WaitReason::NoCountedResources) => format!(
+                "{task} waits: it needs {}, and no worker that it fits has that; see --resource of `muster worker` and `muster master`",
+                self.counted_needs(task).1
+            ),
+            Some(WaitReason::ProjectHasTooFew) => format!(
+                "{task} waits: it needs {}, and the project has only {}",
+                self.counted_needs(task).0,
+                self.sched.project_resources()
+            ),
+            Some(WaitReason::ProjectResourcesInUse) => format!(
+                "{task} waits: it needs {} of the project; {}",
+                self.counted_needs(task).0,
+                self.project_resources_note().unwrap_or_default()
+            ),
             Some(WaitReason::EarlierRelease { missing }) => format!(
                 "{task} waits: workers or foremen that it fits are of an earlier release, which cannot run tasks with {missing}; upgrade them"
             ),
             Some(WaitReason::NoDirectory) => {
                 format!("{task} waits: no worker sees the directory in which it runs")
             }
-            Some(WaitReason::NoFeatures) => {
-                let open = self.state.open.get(&task);
-                let shared = open.and_then(|open| self.state.templates.get(&open.template));
-                let features = shared.map_or_else(String::new, |it| it.template.features.join(" "));
-                format!(
-                    "{task} waits: no worker that it fits has all features that it needs: {features}"
-                )
-            }
+            Some(WaitReason::NoFeatures) => format!(
+                "{task} waits: no worker that it fits has all features that it needs: {}{}",
+                self.needed_features(task),
+                self.refused_server(task)
+            ),
             Some(WaitReason::NotServed) => {
-                format!("{task} waits: no worker or site that it fits runs tasks of its submitter")
+                format!(
+                    "{task} waits: the sites that it fits have refused it: none runs tasks of its submitter, or their workers are drained, or their time ends before the task would{}",
+                    self.refused_server(task)
+                )
             }
             Some(WaitReason::Paced) => {
                 format!("{task} waits: the tasks of its submit start one after the other")
@@ -182,5 +228,20 @@ impl Master {
             Some(WaitReason::NoRoom) => format!("{task} is next; all suitable workers are busy"),
             None => format!("{task} waits"),
         }
+    }
+
+    /// Returns the features that a task needs, separated by spaces.
+    fn needed_features(&self, task: TaskId) -> String {
+        let open = self.state.open.get(&task);
+        let shared = open.and_then(|open| self.state.templates.get(&open.template));
+        shared.map_or_else(String::new, |it| it.template.features.join(" "))
+    }
+
+    /// Returns the further reason for which workers refuse a call, and nothing for a program.
+    fn refused_server(&self, task: TaskId) -> String {
+        let open = self.state.open.get(&task);
+        let shared = open.and_then(|open| self.state.templates.get(&open.template));
+        let call = shared.filter(|it| matches!(it.template.command, Command::Call(_)));
+        call.map_or_else(String::new, |_| format!("; {SERVER_REFUSED}"))
     }
 }

@@ -1,8 +1,9 @@
 //! Deletes files that nothing refers to any more, here and at sites.
 
+use muster_proto::Time;
 use muster_proto::limits::SITE_OUTPUT_GRACE;
 use muster_proto::machine::{Gate, Output};
-use muster_proto::{Span, Time};
+use muster_proto::task::FileRef;
 
 use crate::{Effect, Master};
 
@@ -12,14 +13,15 @@ impl Master {
         self.files.add_candidates(self.state.take_unreferenced());
         for digest in self.files.take_candidates(now) {
             self.files.schedule_here(now, digest);
-            if self.state.site_outputs.contains_key(&digest) {
-                // Nobody looks at what was only made for other tasks.
-                let is_unneeded = !self.state.is_referenced(digest);
-                let grace = match is_unneeded && self.dependents.take_intermediate(digest) {
-                    true => Span::ZERO,
-                    false => SITE_OUTPUT_GRACE,
-                };
-                self.files.schedule_at_site(now + grace, digest);
+            let Some(bytes) = self.state.site_outputs.get(&digest).map(|it| it.bytes) else {
+                continue;
+            };
+            self.files.schedule_at_site(now + SITE_OUTPUT_GRACE, digest);
+            if !self.state.is_referenced(digest) {
+                let (file, bytes_max) = (FileRef { digest, bytes }, self.eviction.bytes_max);
+                for evicted in self.intermediate_outputs.release(file, bytes_max) {
+                    self.files.schedule_at_site(now, evicted);
+                }
             }
         }
         for digest in self.state.lineage.take_unneeded() {

@@ -47,6 +47,10 @@ pub(crate) enum TaskEvent {
     NeedsProcessor(AttemptNo, u8),
     /// An attempt was interrupted, and another goes on with what it has saved.
     Interrupted(AttemptNo),
+    /// An attempt was interrupted without a new checkpoint, and another goes on from the previous.
+    SavedNothing(AttemptNo),
+    /// An attempt that was given up is back, and is ahead of the leased one.
+    Overtaken(AttemptNo),
     /// An attempt has ended; its files are being fetched.
     Arriving(AttemptNo),
     /// The task succeeded after this run time.
@@ -130,6 +134,16 @@ impl TaskEvent {
             TaskEvent::Interrupted(attempt_no) => {
                 format!(
                     "attempt {attempt_no} was interrupted; the next goes on with what it has saved"
+                )
+            }
+            TaskEvent::SavedNothing(attempt_no) => {
+                format!(
+                    "attempt {attempt_no} was interrupted without a new checkpoint; the next begins where it began"
+                )
+            }
+            TaskEvent::Overtaken(attempt_no) => {
+                format!(
+                    "attempt {attempt_no} is back and has run longer; the other run is cancelled"
                 )
             }
             TaskEvent::Arriving(attempt_no) => {

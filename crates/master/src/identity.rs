@@ -36,6 +36,11 @@ pub struct StartHistory {
 }
 
 impl DurableState {
+    /// Identifies the directory of the journal at the last start.
+    pub fn location(&self) -> Option<u64> {
+        self.starts.location
+    }
+
     /// Whether an attempt of an earlier epoch ran the task that has this number here, with the
     /// inputs that it has here.
     pub(crate) fn accepts_earlier_attempt(&self, task: TaskId, epoch: Epoch) -> bool {
@@ -49,11 +54,30 @@ impl DurableState {
             && !has_other_inputs
     }
 
+    /// Whether the inputs of an open task are not final: it waits for others, or reads an output
+    /// that is computed again if its site loses it.
+    fn may_get_other_inputs(&self, task: TaskId) -> bool {
+        let made = self
+            .open
+            .get(&task)
+            .map_or(&[][..], |open| open.body.made_inputs());
+        let mut digests = made
+            .iter()
+            .flat_map(|it| &it.files)
+            .map(|it| it.file.digest);
+        self.is_dependent(task)
+            || digests.any(|digest| {
+                self.lineage.maker(digest).is_some() || self.lineage.is_pending(digest)
+            })
+            || made.iter().any(|it| self.recomputed.update(it).is_some())
+    }
+
     pub(crate) fn begin_epoch(&mut self, opened: Opened) {
         if self.epoch == Epoch(0) {
             self.numbering = Numbering::consecutive(opened.master, 0);
         }
         self.master = opened.master;
+        self.submitters.forget_after(self.numbering.last_used);
         self.advance_epoch(opened.epoch, TAKE_OVER_EPOCHS);
     }
 
@@ -80,7 +104,10 @@ impl DurableState {
         let mut dependent: TaskSet = open.collect();
         if new.skipped_tasks > 0 {
             self.starts.copy_epoch = self.epoch;
-            let waiting = self.open.keys().filter(|task| self.is_dependent(*task));
+            let waiting = self
+                .open
+                .keys()
+                .filter(|task| self.may_get_other_inputs(*task));
             dependent.extend(waiting.map(|task| (task, task)));
         }
         self.dependent_in_copy = dependent;

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use muster_proto::limits::{LOSSES_PER_TASK_MAX, PLACEMENTS_PER_CALL_MAX};
 use muster_proto::outcome::{Failure, Loss, Outcome, OutcomeKind};
-use muster_proto::wire::Assigned;
-use muster_proto::{AttemptId, AttemptNo, TaskId, TemplateId, Time};
-use muster_sched::{ArrivingResult, Assignment, ChildId, PlacementProgress, QueueEnd};
+use muster_proto::wire::{Assigned, HeldAttempt};
+use muster_proto::{AttemptId, AttemptNo, Span, TaskId, TemplateId, Time};
+use muster_sched::{ArrivingResult, Assignment, ChildId, PlacementProgress, QueueEnd, RunClock};
 
 use crate::history::TaskEvent;
+use crate::project_resources::for_children;
 use crate::suspects::WorkerEnds;
 use crate::task_list::LogEvent;
 use crate::{Effect, Master, MasterEvent, OpenTask, OpenTaskInputs};
@@ -23,8 +24,12 @@ pub(crate) struct LiveTask {
     pub returned: u32,
     /// The variant of its template by which it runs since an attempt has lacked something.
     pub variant: Option<TemplateId>,
-    /// Attempts that failed in this epoch.
-    pub failures: u16,
+    /// Attempts in a row that asked to be continued and saved nothing.
+    pub stalls: u8,
+    /// The run time of the leased attempt.
+    pub clock: RunClock,
+    /// The same of its speculative run, while it has one.
+    pub speculative_clock: RunClock,
     /// Attempts that were lost in this epoch.
     pub losses: u32,
     /// Workers that have ended with it.
@@ -94,11 +99,22 @@ impl Master {
         let mut batches: BTreeMap<ChildId, Vec<Assigned>> = BTreeMap::new();
         for placement in placements {
             let (task, child) = (placement.key.task, placement.child);
+            // A task with a checkpoint tries its lost inputs first: a cache may still have them.
+            if !self.state.recomputed.is_empty()
+                && self
+                    .state
+                    .open
+                    .get(&task)
+                    .is_some_and(|it| it.body.saved_time() == Span::ZERO)
+            {
+                self.update_inputs(task, out);
+            }
             let Some(open) = self.state.open.get(&task) else {
                 continue;
             };
             let live = self.live_tasks.or_default(task);
             live.attempts += 1;
+            live.clock = RunClock::start(now, open.body.saved_time());
             let attempt_no = AttemptNo {
                 epoch: self.state.epoch,
                 n: live.attempts,
@@ -129,7 +145,7 @@ impl Master {
             let shared = templates.get(&task.template).map(|shared| &shared.template);
             shared
                 .or_else(|| variants.get(task.template))
-                .map(Arc::clone)
+                .map(|template| for_children(template, self.sched.project_resources()))
         };
         let after = self.journal.assign_after();
         self.children
@@ -152,11 +168,11 @@ impl Master {
         &mut self,
         now: Time,
         child: ChildId,
-        attempt: AttemptId,
+        held: &HeldAttempt,
         out: &mut Vec<Effect>,
     ) {
-        let AttemptId { key, attempt_no } = attempt;
-        let template = self.state.open.get(&key.task).map(|open| open.template);
+        let AttemptId { key, attempt_no } = held.attempt;
+        let template = self.variant_for(key.task);
         let Some(class) = template.and_then(|template| self.class_of(template)) else {
             return;
         };
@@ -164,7 +180,12 @@ impl Master {
         self.record_lessee(child, out);
         self.children.mark_held(child, key);
         self.sched.adopt(key, class, child);
-        self.live_tasks.or_default(key.task).stage = TaskStage::Leased { attempt_no, child };
+        if held.run_time > Span::ZERO {
+            self.sched.mark_started(now, key);
+        }
+        let live = self.live_tasks.or_default(key.task);
+        live.stage = TaskStage::Leased { attempt_no, child };
+        live.clock = RunClock::start(now, held.run_time);
         self.history
             .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
     }
@@ -182,6 +203,8 @@ impl Master {
             return;
         }
         let key = self.key(task);
+        let is_aborted = loss == Loss::Evicted && self.sched.is_aborted(key);
+        let loss = if is_aborted { Loss::FastAbort } else { loss };
         let Some(live) = self.live_tasks.get_mut(&task) else {
             return;
         };
@@ -213,6 +236,7 @@ impl Master {
                 attempts,
                 site: Arc::default(),
                 output_dir: None,
+                mixed_input: None,
             };
             self.account(now, vec![outcome], out);
         } else {
@@ -242,15 +266,18 @@ impl Master {
         if self.is_recovering(task) {
             return self.avoid_after_recovery(task, avoid);
         }
-        let Some(submitted) = self.state.open.get(&task).map(|open| open.template) else {
-            return;
-        };
-        let variant = self.live_tasks.get(&task).and_then(|live| live.variant);
-        if let Some(class) = self.class_of(variant.unwrap_or(submitted))
-            && !self.holds_back(task, avoid)
+        if self.state.open.contains_key(&task) && !self.holds_back(task, avoid) {
+            self.enqueue(task, QueueEnd::Front, avoid);
+        }
+    }
+
+    /// Puts an open task into the queue of the template by which it runs next.
+    pub(crate) fn enqueue(&mut self, task: TaskId, end: QueueEnd, avoid: Option<ChildId>) {
+        if let Some(class) = self
+            .variant_for(task)
+            .and_then(|template| self.class_of(template))
         {
-            self.sched
-                .enqueue(self.key(task), class, QueueEnd::Front, avoid);
+            self.sched.enqueue(self.key(task), class, end, avoid);
         }
     }
 
@@ -296,7 +323,13 @@ impl Master {
                 TaskStage::Ready => assert_eq!(holder, None, "{task} is not leased"),
                 TaskStage::Arriving { .. } => {
                     arriving += 1;
-                    assert_eq!(holder, None, "{task} is not leased");
+                    let is_holding = self.continuations.holding.contains(&task);
+                    leased += u64::from(is_holding);
+                    assert_eq!(
+                        holder.is_some(),
+                        is_holding,
+                        "{task} has a slot only to continue"
+                    );
                 }
                 TaskStage::Leased { child, .. } => {
                     leased += 1;

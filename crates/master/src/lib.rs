@@ -18,6 +18,7 @@
 //! The choice of a child is made in `muster-sched`. Bytes, sockets, files and clocks are the driver's.
 
 mod allocation;
+mod amend;
 mod awaited_outputs;
 mod cancellation;
 mod checkpoints;
@@ -35,15 +36,23 @@ mod file_timers;
 mod files;
 mod history;
 mod identity;
+mod intermediate_outputs;
 mod leases;
 mod legacy;
 mod lineage;
-mod pacing;
+mod made_inputs;
+mod output_cache;
+mod progress;
+mod project;
+mod project_resources;
 mod recall;
 mod recompute;
+mod recomputed;
 mod recovery;
 mod results;
 mod retry;
+mod returned_runs;
+mod second_tries;
 mod site_data;
 mod site_outputs;
 mod snapshot;
@@ -62,11 +71,12 @@ mod template_numbers;
 mod unsuccessful_tasks;
 mod variants;
 
-pub use event::{MasterEvent, Opened, Submitted};
+pub use event::{Amended, MasterEvent, Opened, Submitted};
 pub use failed_tasks::FailedTasks;
 pub use identity::{NewIncarnation, StartHistory};
 pub use lineage::{Lineage, MadeOutputs, Maker};
 pub use recompute::RECOMPUTE_SESSION;
+pub use recomputed::Recomputed;
 pub use snapshot::{Counters, StatePart};
 pub use state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
 pub use submits::{SavedSubmit, SubmitPart};
@@ -75,7 +85,7 @@ pub use task_list::{EndedTask, LISTED_MAX, ListedTasks, LogEntry, LogEvent, LogR
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_proto::machine::{Deadline, Input, Machine, Output, Relation};
-use muster_proto::task::{FileRef, InputFile};
+use muster_proto::task::FileRef;
 use muster_proto::wire::{
     CancelTasks, CancelWaiting, CloseCode, ExplainReply, ExplainSubject, Frame, QueueSize,
     StopTasks,
@@ -90,14 +100,18 @@ use muster_sched::{
 
 use crate::awaited_outputs::AwaitedOutputs;
 use crate::cancellation::{Cancellations, RunningTasks};
+use crate::checkpoints::Continuations;
 use crate::delivery::Watcher;
 use crate::dependents::Dependents;
 use crate::event_log::EventLog;
 use crate::file_collector::FileCollector;
 use crate::history::TaskHistory;
+use crate::intermediate_outputs::IntermediateOutputs;
 use crate::leases::LiveTask;
+use crate::output_cache::CacheEviction;
 use crate::recovery::Recovery;
 use crate::retry::FailedTaskTimers;
+use crate::second_tries::SecondTries;
 use crate::site_data::DataRequests;
 use crate::starts::Start;
 use crate::submitters::Person;
@@ -163,12 +177,16 @@ pub struct Master {
     queries: UserQueries,
     pools: PoolTracker,
     data_requests: DataRequests,
+    intermediate_outputs: IntermediateOutputs,
     recall_timer: RecallTimer,
     variants: Variants,
     suspects: Suspects,
-    /// Tasks that were interrupted in this turn, with what they have saved.
-    interrupted: Vec<(TaskId, Vec<InputFile>)>,
+    second_tries: SecondTries,
+    continuations: Continuations,
+    eviction: CacheEviction,
     is_draining: bool,
+    /// The name and the owner of its project.
+    project: Option<(String, String)>,
     /// Whether the next tick has effects to hand out.
     needs_tick: bool,
 }
@@ -185,9 +203,11 @@ impl Master {
     ) -> Self {
         let (state, lsn, unlogged) = replay_journal(&config, replay);
         let start = Start::new(now, &config, &state);
-        let recovery = Recovery::of(now, &state);
+        let children = ChildRegistry::default();
+        let recovery = Recovery::of(now, &state, &children);
         let files: Vec<FileRef> = files.into_iter().collect();
         let failed_timers = FailedTaskTimers::of(now, &state, &files);
+        let eviction = CacheEviction::of(now, &state, &files);
         let dependents = Dependents::of(&state);
         let mut sched = Scheduler::new(config.seed);
         sched.set_drains(start.opened.master, &state.drains, config.wall);
@@ -200,7 +220,7 @@ impl Master {
             template_numbers: TemplateNumbers(start.incarnation.template_count),
             live_tasks: SeqMap::new(),
             sched,
-            children: ChildRegistry::default(),
+            children,
             classes: TemplateClasses::default(),
             recovery,
             fetches: ResultFetches::default(),
@@ -217,13 +237,32 @@ impl Master {
             queries: UserQueries::default(),
             pools: PoolTracker::default(),
             data_requests: DataRequests::default(),
+            intermediate_outputs: IntermediateOutputs::default(),
             recall_timer: RecallTimer::default(),
             variants: Variants::default(),
             suspects: Suspects::default(),
-            interrupted: Vec::new(),
+            second_tries: SecondTries::default(),
+            continuations: Continuations::default(),
+            eviction,
             is_draining: false,
+            project: None,
             needs_tick: true,
         }
+    }
+
+    /// Sets how long the tasks of a disconnected site stay there. `now` is the time of the start.
+    #[must_use]
+    pub fn with_site_grace(mut self, now: Time, grace: muster_sched::SiteGrace) -> Self {
+        self.children.set_site_grace(grace);
+        self.recovery = Recovery::of(now, &self.state, &self.children);
+        self
+    }
+
+    /// Sets the disk space for delivered outputs that later tasks may need.
+    #[must_use]
+    pub fn with_output_cache(mut self, bytes_max: u64) -> Self {
+        self.eviction.bytes_max = bytes_max;
+        self
     }
 
     /// The fold of the journal.
@@ -256,20 +295,20 @@ impl Master {
         self.log_slots(out);
         self.log_pools(out);
         self.expire_children(now, out);
-        self.sched.advance_drains(now);
         self.sched.end_quarantines(now);
         self.release_recovered(now, out);
         self.release_suspect();
-        self.continue_tasks(out);
+        self.release_delayed(now);
+        self.refit_second_tries();
         self.cancel_some(now, out);
         self.finish_stopping(now, out);
         self.release_dependents(now, out);
         self.recompute_absent(now, out);
         self.drop_failed(now, out);
+        self.evict_outputs(now, out);
+        self.sched.set_has_unknown_leases(self.recovery.is_some());
         if !self.is_draining {
-            self.classes.pacing().permit_due(now, &mut self.sched);
             self.place_tasks(now, out);
-            self.classes.note_starts(now, &self.sched);
             // Slots that are free now are free for long runs, too.
             self.handle_stragglers(now, out);
         }
@@ -289,6 +328,7 @@ impl Master {
             Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
             Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
             Frame::Started(started) => self.mark_started(now, link, &started),
+            Frame::Speculate(frame) => self.permit_speculation(link, &frame),
             Frame::TimeLeft(left) => {
                 self.children
                     .set_time_left(now, link, left.span, &mut self.sched);
@@ -296,11 +336,12 @@ impl Master {
             Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
             Frame::Submit(submit) => self.submit(now, link, submit, out),
             Frame::Watch(watch) => self.watch(link, watch, out),
+            Frame::Follow(follow) => self.follow(link, follow.task),
             Frame::DescribeQueue(_) => self.describe_queue(link, out),
             Frame::QueryStates(query) => self.send_states(link, query.range, out),
             Frame::QuerySubmit(query) => self.send_submit(link, query, out),
             Frame::RaiseEpoch(raise) => self.raise_epoch(link, raise, out),
-            Frame::Delivered(delivered) => self.record_delivered(link, delivered, out),
+            Frame::Delivered(delivered) => self.record_delivered(now, link, delivered, out),
             Frame::CancelTasks(CancelTasks { ranges }) => {
                 self.cancellations.push(link, ranges, RunningTasks::Dropped)
             }
@@ -318,15 +359,16 @@ impl Master {
             Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
             Frame::ExplainReply(reply) => self.queries.add_file(link, reply, &self.children),
             Frame::FindData(find) => self.find_data(link, find, out),
-            Frame::FoundData(found) => self.answer_data(link, found, out),
+            Frame::FoundData(found) => self.answer_data(now, link, found, out),
             Frame::ReadOutput(read) => self.read_output(link, read, out),
-            Frame::ReadOutputReply(reply) => self.forward_output(link, reply, out),
+            Frame::ReadOutputReply(reply) => self.forward_output(now, link, reply, out),
             Frame::Hello(_)
             | Frame::Demand(_)
             | Frame::Assign(_)
             | Frame::Ack(_)
             | Frame::Cancel(_)
             | Frame::Stop(_)
+            | Frame::Vacate(_)
             | Frame::Recall(_)
             | Frame::RetireTemplates(_)
             | Frame::RetainFiles(_)
@@ -334,6 +376,7 @@ impl Master {
             | Frame::CatalogCancel(_)
             | Frame::Trust(_)
             | Frame::MasterProcess(_)
+            | Frame::ProjectInfo(_)
             | Frame::CopyStarted(_)
             | Frame::QueueInfo(_)
             | Frame::TaskStates(_)
@@ -401,7 +444,11 @@ impl Machine for Master {
             );
             self.end_sessions(self.state.sessions.keys().copied().collect(), out);
             self.event_log.add_replayed(out);
+            // Before any task gets outputs that the store lacks.
+            self.evict_outputs(now, out);
         }
+        // The end of a lease or of a link may begin an interval of `--delay`.
+        self.sched.advance_drains(now);
         match input {
             Input::Tick => return self.finish_turn(now, out),
             Input::LinkUp {
@@ -411,6 +458,7 @@ impl Machine for Master {
             } => match relation {
                 Relation::Child => {
                     self.announce_process(now, link, peer.role, out);
+                    self.announce_project(link, peer.role, out);
                     self.children.connect(link, peer, &mut self.sched);
                     self.tell_drains(link, out);
                 }
@@ -423,7 +471,7 @@ impl Machine for Master {
                 }),
             },
             Input::LinkDown { link } => {
-                self.end_data_requests(link, out);
+                self.end_data_requests(now, link, out);
                 self.disconnect(now, link, out);
             }
             Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
@@ -446,6 +494,13 @@ impl Machine for Master {
             why: "a turn has something to hand out",
         });
         let recovery = self.recovery.as_ref().map(Recovery::deadline);
+        // A draining master places and recalls nothing, so these would stay due.
+        let placement = [self.recall_timer.deadline(), self.sched.deadline()];
+        let placement = placement
+            .into_iter()
+            .flatten()
+            .min()
+            .filter(|_| !self.is_draining);
         [
             tick,
             recovery,
@@ -453,11 +508,11 @@ impl Machine for Master {
             self.files.deadline(),
             self.awaited_outputs.deadline(),
             self.failed_timers.deadline(),
-            self.recall_timer.deadline(),
+            placement,
             self.queries.deadline(),
             self.children.deadline(),
-            self.sched.deadline(),
-            self.classes.pacing().deadline(&self.sched),
+            self.continuations.deadline(),
+            self.eviction.deadline(),
         ]
         .into_iter()
         .flatten()

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_proto::batch::cut;
-use muster_proto::outcome::{Outcome, OutcomeKind};
-use muster_proto::task::{TaskBody, Template};
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind, RunResult};
+use muster_proto::task::{OutputLocation, TaskBody, Template};
 use muster_proto::{Digest, Span, TaskId};
 use serde::{Deserialize, Serialize};
 
+use crate::recomputed::Recomputed;
 use crate::snapshot::{ITEM_BYTES, StatePart};
 
 /// Tasks whose outputs stay at a site, and the tasks that the master submits itself to recompute lost ones.
@@ -29,6 +30,8 @@ pub struct Lineage {
     unneeded: Vec<Digest>,
     /// Outputs that no site keeps any more. They can be made again for the makers that need them.
     gone: BTreeSet<Digest>,
+    /// The first task that has read each output.
+    pub(crate) readers: BTreeMap<Digest, TaskId>,
 }
 
 /// A task whose outputs stay at a site, as it was submitted.
@@ -101,45 +104,71 @@ impl Lineage {
         self.recomputing.insert(task, outputs);
     }
 
-    /// Notes the outcome of a task; `is_kept` says which of its outputs a site keeps. Returns whether the task recomputed
-    /// outputs.
-    ///
-    /// Outputs that it was to recompute and did not are given up: the task does not give the same result twice.
+    /// Notes the outcome of a task; `is_kept` says which of its outputs a site keeps. If the task
+    /// recomputed outputs, returns those that it did not give again, and what it gave.
     pub(crate) fn end(
         &mut self,
         outcome: &Outcome,
-        made_by: (Arc<Template>, TaskBody),
+        (template, body): (&Arc<Template>, TaskBody),
         is_kept: impl Fn(&Digest) -> bool,
-    ) -> bool {
+    ) -> Option<Recomputed> {
         let wanted = self.recomputing.remove(&outcome.task);
-        let has_run = matches!(outcome.kind, OutcomeKind::Ran { .. });
-        self.add_maker(outcome, made_by, is_kept);
-        for digest in wanted.iter().flatten() {
-            self.pending.remove(digest);
-            if has_run && self.made.get(digest) != Some(&outcome.task) {
-                self.forget(*digest);
+        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+            for digest in wanted.iter().flatten() {
+                self.pending.remove(digest);
+                if self.gone.contains(digest) || !self.made.contains_key(digest) {
+                    self.forget(*digest);
+                }
+            }
+            return wanted.map(|_| Recomputed::default());
+        };
+        let has_read = wanted.is_none()
+            && !(self.made.is_empty() && self.pending.is_empty())
+            && !matches!(ran.result, Err(Failure::InputMissing(_)));
+        if has_read {
+            for input in template.files().chain(body.files()).filter(|it| {
+                self.made.contains_key(&it.file.digest) || self.pending.contains(&it.file.digest)
+            }) {
+                self.readers
+                    .entry(input.file.digest)
+                    .or_insert(outcome.task);
             }
         }
-        wanted.is_some()
+        self.add_maker(outcome.task, ran, (template, body), is_kept);
+        let mut changed = Recomputed::default();
+        for digest in wanted? {
+            self.pending.remove(&digest);
+            if self.made.get(&digest) != Some(&outcome.task) {
+                changed.reader = changed.reader.or(self.readers.get(&digest).copied());
+                // After a failure, the site may still return with it.
+                changed.lost.extend(ran.result.is_ok().then_some(digest));
+                self.forget(digest);
+            }
+        }
+        changed.outputs.extend(
+            ran.outputs
+                .iter()
+                .filter(|it| it.location == OutputLocation::Site)
+                .cloned(),
+        );
+        Some(changed)
     }
 
     /// Notes that a task made the outputs that are kept.
     fn add_maker(
         &mut self,
-        outcome: &Outcome,
-        (template, body): (Arc<Template>, TaskBody),
+        task: TaskId,
+        ran: &RunResult,
+        (template, body): (&Arc<Template>, TaskBody),
         is_kept: impl Fn(&Digest) -> bool,
     ) {
-        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
-            return;
-        };
         let outputs = ran.staying().map(|file| file.digest).filter(is_kept);
         let outputs: Vec<Digest> = outputs.collect();
         if outputs.is_empty() || ran.result.is_err() {
             return;
         }
         let maker = Maker {
-            template,
+            template: Arc::clone(template),
             body,
             wall: ran.measured.wall,
             outputs,
@@ -150,19 +179,24 @@ impl Lineage {
             *self.needed.entry(*input).or_default() += 1;
         }
         for digest in &maker.outputs {
+            let reader = self.readers.get(digest).copied();
             self.forget(*digest);
+            self.readers.extend(reader.map(|reader| (*digest, reader)));
         }
-        self.insert_maker(outcome.task, maker);
+        self.insert_maker(task, maker);
         for input in inputs {
             *self.needed.entry(input).or_default() -= 1;
         }
     }
 
-    /// Notes that no site keeps an output any more. It is forgotten when no other output is made of it.
+    /// Notes that no site keeps an output any more. It is forgotten when no other output is made of
+    /// it, and not while it is recomputed: that may need the makers of its inputs.
     pub(crate) fn free(&mut self, digest: Digest) {
-        match self.needed.contains_key(&digest) && self.made.contains_key(&digest) {
-            true => drop(self.gone.insert(digest)),
-            false => self.forget(digest),
+        let is_needed = self.needed.contains_key(&digest) || self.pending.contains(&digest);
+        if is_needed && self.made.contains_key(&digest) {
+            self.gone.insert(digest);
+        } else {
+            self.forget(digest);
         }
     }
 
@@ -171,6 +205,10 @@ impl Lineage {
         let mut forgotten = vec![digest];
         while let Some(digest) = forgotten.pop() {
             self.gone.remove(&digest);
+            // The reader of a lost output counts when it comes back with other bytes.
+            if !self.pending.contains(&digest) {
+                self.readers.remove(&digest);
+            }
             let Some(task) = self.made.remove(&digest) else {
                 continue;
             };
@@ -188,7 +226,9 @@ impl Lineage {
                     if *count == 0 {
                         self.needed.remove(&input);
                         self.unneeded.push(input);
-                        forgotten.extend(self.gone.contains(&input).then_some(input));
+                        let is_unused =
+                            self.gone.contains(&input) && !self.pending.contains(&input);
+                        forgotten.extend(is_unused.then_some(input));
                     }
                 }
             }
@@ -219,6 +259,12 @@ impl Lineage {
         let recomputing = recomputing.map(|(task, outputs)| (*task, outputs.clone()));
         let batches = cut(recomputing, |(_, outputs)| weight_of(outputs)).into_iter();
         parts.extend(batches.map(StatePart::Recomputing));
+        let readers = self.readers.iter().map(|(digest, task)| (*digest, *task));
+        parts.extend(
+            cut(readers, |_| ITEM_BYTES)
+                .into_iter()
+                .map(StatePart::Readers),
+        );
     }
 
     /// Adds a maker that a compaction has written.

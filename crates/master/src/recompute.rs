@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use muster_proto::limits::{FOREMAN_GRACE, TASK_NUMBER_MAX};
-use muster_proto::{Digest, Time};
+use muster_proto::{AttemptNo, Digest, TaskId, Time};
 use muster_sched::QueueEnd;
 
 use crate::site_outputs::retains_outputs;
-use crate::{Effect, Master, Submitted};
+use crate::{Effect, Master, MasterEvent, Submitted};
 
 /// The session under which a master submits tasks itself.
 pub const RECOMPUTE_SESSION: u64 = u64::MAX;
@@ -24,7 +24,11 @@ impl Master {
         let Some((of, maker)) = self.state.lineage.maker(digest) else {
             return false;
         };
-        let (contents, body) = (Arc::clone(&maker.template), maker.body.clone());
+        let (contents, mut body) = (Arc::clone(&maker.template), maker.body.clone());
+        body.progress
+            .get_or_insert_default()
+            .recomputes
+            .get_or_insert(of);
         let first = self.state.numbering.next_task();
         if first.0 > TASK_NUMBER_MAX {
             return false;
@@ -60,7 +64,7 @@ impl Master {
     }
 
     /// Whether an output stays at a site that is disconnected.
-    fn is_site_disconnected(&self, digest: Digest) -> bool {
+    pub(crate) fn is_site_disconnected(&self, digest: Digest) -> bool {
         let output = self.state.site_outputs.get(&digest);
         output.is_some_and(|output| {
             retains_outputs(&output.holder) && self.children.find(&output.holder).is_none()
@@ -68,12 +72,52 @@ impl Master {
     }
 
     /// Recomputes outputs whose site has been disconnected for too long, if a task still waits for them.
+    /// A data file is requested again instead.
     pub(crate) fn recompute_absent(&mut self, now: Time, out: &mut Vec<Effect>) {
         while let Some(digest) = self.awaited_outputs.pop_timed_out(now) {
-            if self.is_site_disconnected(digest) {
+            if !self.read_data_again(digest, out) && self.is_site_disconnected(digest) {
                 self.recompute(now, digest, out);
             }
         }
+    }
+
+    /// Gives a task the new contents of inputs that were computed again. Returns whether it had any.
+    /// It begins anew: its checkpoint and its attempts so far come from the lost contents.
+    pub(crate) fn update_inputs(&mut self, task: TaskId, out: &mut Vec<Effect>) -> bool {
+        let Some(open) = self
+            .state
+            .open
+            .get(&task)
+            .filter(|_| !self.state.recomputed.is_empty())
+        else {
+            return false;
+        };
+        let (made, has_saved) = (
+            self.state.recomputed.updates(&open.body),
+            open.body.checkpoint().is_some(),
+        );
+        if made.is_empty() {
+            return false;
+        }
+        let last = AttemptNo {
+            epoch: self.state.epoch,
+            n: self.live_tasks.get(&task).map_or(0, |live| live.attempts),
+        };
+        self.record(MasterEvent::Outdated(task, last), out);
+        if has_saved {
+            self.record(MasterEvent::Checkpointed(task, Box::default()), out);
+        }
+        self.record_before_assignments(MasterEvent::Received(task, made), out);
+        true
+    }
+
+    /// Says which outputs tasks have read in two forms.
+    pub(crate) fn mixture_notes(&self) -> impl Iterator<Item = String> {
+        self.state
+            .recomputed
+            .mixed()
+            .take(MIXTURES_NOTED_MAX)
+            .map(|mixed| mixed.to_string())
     }
 
     /// Says how many tasks are recomputing outputs, if any.
@@ -83,3 +127,6 @@ impl Master {
             .then(|| format!("{count} task(s) run again because a site has lost their outputs"))
     }
 }
+
+/// Notes of the status about changed outputs. `explain` and the event log have all.
+const MIXTURES_NOTED_MAX: usize = 8;

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use muster_proto::limits::{FOREMAN_GRACE, PLACEMENTS_PER_CALL_MAX};
 use muster_proto::machine::Deadline;
 use muster_proto::{TaskId, Time};
-use muster_sched::{AwaitedInventories, ChildId, QueueEnd};
+use muster_sched::{AwaitedInventories, ChildId, ChildRegistry, QueueEnd};
 
 use crate::leases::TaskStage;
 use crate::state::DurableState;
@@ -26,11 +26,16 @@ pub(crate) struct Recovery {
 
 impl Recovery {
     /// The recovery that a start on this state needs; none without open tasks.
-    pub fn of(now: Time, state: &DurableState) -> Option<Recovery> {
+    pub fn of(now: Time, state: &DurableState, children: &ChildRegistry) -> Option<Recovery> {
+        let graces = state
+            .lessees
+            .iter()
+            .map(|peer| children.site_grace(&peer.site));
+        let grace = graces.fold(FOREMAN_GRACE, Ord::max);
         let last = state.open.keys().next_back()?;
         let lessees = state.lessees.iter().cloned();
         Some(Recovery {
-            awaited: AwaitedInventories::new(lessees, now + FOREMAN_GRACE),
+            awaited: AwaitedInventories::new(lessees, now + grace),
             cursor: TaskId(0),
             last,
             avoid: BTreeMap::new(),
@@ -80,7 +85,7 @@ impl Master {
         let waiting = self.state.open.range(rest);
         let released: Vec<_> = waiting
             .take(PLACEMENTS_PER_CALL_MAX)
-            .map(|(task, open)| (task, open.template, recovery.avoid.remove(&task)))
+            .map(|(task, _)| (task, recovery.avoid.remove(&task)))
             .collect();
         match released.last() {
             Some((task, ..)) => recovery.cursor = *task,
@@ -93,16 +98,19 @@ impl Master {
                 }
             }
         }
-        for (task, template, avoid) in released {
+        let has_tasks = !released.is_empty();
+        for (task, avoid) in released {
             let live = self.live_tasks.get(&task);
             if live.is_none_or(|live| matches!(live.stage, TaskStage::Ready))
                 && self.awaited_output(task).is_none()
                 && !self.state.is_dependent(task)
-                && let Some(class) = self.class_of(template)
             {
-                self.sched
-                    .enqueue(self.key(task), class, QueueEnd::Back, avoid);
+                self.enqueue(task, QueueEnd::Back, avoid);
             }
+        }
+        if has_tasks {
+            // The journal does not say when the last task with `--delay` has started.
+            self.sched.begin_intervals(now);
         }
         self.needs_tick = true;
     }

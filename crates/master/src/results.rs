@@ -10,10 +10,9 @@ use muster_proto::outcome::{
 };
 use muster_proto::task::FileRef;
 use muster_proto::wire::{Reports, Started};
-use muster_proto::{AttemptId, Digest, LinkId, TaskId, Time};
+use muster_proto::{AttemptId, Digest, LinkId, Span, TaskId, Time};
 use muster_sched::{ArrivingResult, ChildId, ResultFetchEnd};
 
-use crate::checkpoints::saved_files;
 use crate::history::TaskEvent;
 use crate::leases::{LiveTask, TaskStage};
 use crate::task_list::LogEvent;
@@ -79,6 +78,8 @@ impl Master {
             let attempt = self.attempt(*task, *attempt_no);
             if frame.master == self.state.master && self.is_leased(attempt, child) {
                 self.sched.mark_started(now, attempt.key);
+            } else if self.sched.second_child_of(attempt.key) == Some(child) {
+                self.sched.mark_second_started(now, attempt.key);
             }
         }
     }
@@ -88,6 +89,17 @@ impl Master {
         let mut accounted = BTreeSet::new();
         outcomes.retain(|outcome| accounted.insert(outcome.task));
         self.record_site_outputs(out);
+        if !self.state.recomputed.is_empty() {
+            for outcome in outcomes
+                .iter_mut()
+                .filter(|it| matches!(it.kind, OutcomeKind::Ran { .. }))
+            {
+                let open = self.state.open.get(&outcome.task);
+                let mixed = open
+                    .and_then(|open| self.state.recomputed.mixed_input(outcome.task, &open.body));
+                outcome.mixed_input = mixed.map(Box::new);
+            }
+        }
         let recomputed = |outcome: &Outcome| {
             let outputs = self.state.lineage.recomputed_by(outcome.task);
             outputs.to_vec()
@@ -96,6 +108,7 @@ impl Master {
         for outcomes in cut(outcomes, Outcome::weight) {
             for outcome in &outcomes {
                 self.live_tasks.remove(&outcome.task);
+                self.second_tries.tasks.remove(&outcome.task);
                 self.dependents.note_end(outcome.task);
                 let event = TaskEvent::of_outcome(outcome);
                 self.history.add(now, outcome.task, event);
@@ -112,7 +125,7 @@ impl Master {
                 .collect();
             self.record(MasterEvent::Accounted(outcomes), out);
             if !jobs.is_empty() {
-                self.record(MasterEvent::Delivered(jobs), out);
+                self.record_delivery(now, jobs, out);
             }
         }
         for digest in recomputed {
@@ -138,21 +151,43 @@ impl Master {
             self.wait_for_output(now, attempt, child, file, out);
             return None;
         }
+        if is_current
+            && matches!(ran.result, Err(Failure::InputMissing(_)))
+            // After a restore, an earlier attempt may have had a checkpoint that the copy lacks.
+&& (self.update_inputs(key.task, out) || attempt_no.epoch < self.state.epoch)
+        {
+            self.outbox.acknowledge(link, attempt);
+            self.lose_attempt(now, key.task, Loss::NotStaged, out);
+            return None;
+        }
+        let is_interruption = self.is_interruption(key.task, &ran);
         if is_current {
             self.sched.note_run(now, key, &ran);
-            self.sched.complete(key, ran.measured.wall);
-        } else if !self.counts_late(attempt, child, &ran) {
+            if is_interruption {
+                self.sched.hold_slot(key);
+            } else {
+                let saved = self
+                    .state
+                    .open
+                    .get(&key.task)
+                    .map_or(Span::ZERO, |it| it.body.saved_time());
+                self.sched.complete(key, saved + ran.measured.wall);
+            }
+        } else if !self.counts_late(now, attempt, child, &ran) {
             self.repeat_retention(link, child, &ran);
             self.outbox.acknowledge(link, attempt);
             return None;
         }
         self.children.mark_held(child, key);
         let files = self.files_to_fetch(child, &ran);
+        if !is_current && (is_interruption || !files.is_empty()) {
+            self.replace_attempt(attempt);
+        }
         if files.is_empty() {
             return self.accept_result(now, (link, child), attempt, ran, out);
         }
-        if !is_current {
-            self.replace_attempt(attempt);
+        if is_interruption && self.sched.child_of(key).is_some() {
+            self.continuations.holding.insert(key.task);
         }
         self.files.begin_arrival(&ran);
         let result = Box::new(ArrivingResult {
@@ -191,26 +226,40 @@ impl Master {
     }
 
     /// Whether the result of an attempt that is not the current lease counts. It does if the task has no outcome, the
-    /// attempt succeeded (a failure says little while another attempt is under way), and no other result is arriving.
-    fn counts_late(&self, attempt: AttemptId, child: ChildId, ran: &RunResult) -> bool {
+    /// attempt succeeded or saved more than the task has (a failure says little while another attempt is under way), and no other result is arriving.
+    fn counts_late(&self, now: Time, attempt: AttemptId, child: ChildId, ran: &RunResult) -> bool {
         let task = attempt.key.task;
         let arriving = match self.live_tasks.get(&task).map(|live| &live.stage) {
             Some(TaskStage::Arriving { attempt_no, result }) => Some((*attempt_no, result.child)),
             Some(TaskStage::Ready | TaskStage::Leased { .. }) | None => None,
         };
         let is_repeated = arriving == Some((attempt.attempt_no, child));
-        let is_unclaimed = !self.live_tasks.contains_key(&task);
+        // An input that was missing may be at a site, which only a current attempt waits for.
+        let is_unclaimed = !self.live_tasks.contains_key(&task)
+            && !matches!(ran.result, Err(Failure::InputMissing(_)));
         self.state.open.contains_key(&task)
             && self.may_exist(attempt)
             && (is_repeated || arriving.is_none())
-            && (is_repeated || is_unclaimed || ran.result.is_ok())
+            && (is_repeated
+                || is_unclaimed
+                || ran.result.is_ok()
+                || self.has_later_checkpoint(now, task, ran))
     }
 
-    /// Whether the master may have made an attempt: those of this epoch are counted, those of earlier ones are not known.
+    /// Whether the master may have made an attempt with the present inputs of its task. Those of this
+    /// epoch are counted, those of earlier ones are not known.
     pub(crate) fn may_exist(&self, attempt: AttemptId) -> bool {
         let AttemptId { key, attempt_no } = attempt;
         let live = self.live_tasks.get(&key.task);
         let attempts = live.map_or(0, |live| live.attempts);
+        if self
+            .state
+            .outdated
+            .get(&key.task)
+            .is_some_and(|last| attempt_no <= *last)
+        {
+            return false;
+        }
         let epoch = self.state.epoch;
         if attempt_no.epoch < epoch {
             return self
@@ -227,7 +276,7 @@ impl Master {
         let counters = live.map_or_else(LiveTask::default, |live| LiveTask {
             attempts: live.attempts,
             returned: live.returned,
-            failures: live.failures,
+            stalls: live.stalls,
             losses: live.losses,
             variant: live.variant,
             ..LiveTask::default()
@@ -248,63 +297,104 @@ impl Master {
         self.live_tasks.insert(task, counters);
     }
 
-    /// Accepts a result whose files are all here: it becomes the outcome, unless the attempt failed and may be repeated.
+    /// Accepts a result whose files are all here: it becomes the outcome, unless the task goes on.
     fn accept_result(
         &mut self,
         now: Time,
         (link, child): (LinkId, ChildId),
         attempt: AttemptId,
-        ran: Arc<RunResult>,
+        mut ran: Arc<RunResult>,
         out: &mut Vec<Effect>,
     ) -> Option<Outcome> {
         let AttemptId { key, attempt_no } = attempt;
         let task = key.task;
         self.outbox.acknowledge(link, attempt);
-        let template = self.state.open.get(&task)?.template;
+        let open = self.state.open.get(&task)?;
+        let (template, failures) = (
+            open.template,
+            open.body.progress.as_ref().map_or(0, |it| it.failures),
+        );
+        let saved = open.body.saved_time();
         if self.is_interruption(task, &ran) {
-            self.live_tasks.or_default(task).stage = TaskStage::Ready;
-            self.history
-                .add(now, task, TaskEvent::Interrupted(attempt_no));
-            self.interrupted.push((task, saved_files(&ran)));
-            let cause = "interrupted";
-            self.log(LogEvent::Repeated { task, cause }, out);
+            self.release_slot(attempt, &ran);
+            // A user who cancels the task gets what it has saved.
+            let continued = if self.cancellations.is_stopping(task) {
+                Err(Failure::Cancelled)
+            } else {
+                self.continue_task(now, attempt, &ran, out)
+            };
+            Arc::make_mut(&mut ran).result = Err(continued.err()?);
+        }
+        if ran.result.is_err() && self.repeat_failed(now, child, attempt, &ran, out) {
             return None;
         }
-        if let Some(event) = self.give_more(attempt_no, task, &ran) {
-            self.live_tasks.or_default(task).stage = TaskStage::Ready;
-            self.history.add(now, task, event);
-            let cause = "too_little";
-            self.log(LogEvent::Repeated { task, cause }, out);
-            self.requeue(task, None);
-            return None;
+        if ran.interruption.is_some() {
+            Arc::make_mut(&mut ran).interruption = None;
         }
-        let shared = self.state.templates.get(&template);
-        let retries = shared.map_or(0, |shared| shared.template.policy.retries);
-        let live = self.live_tasks.or_default(task);
-        let is_cancelled = ran.result == Err(Failure::Cancelled);
-        if ran.result.is_err() && !is_cancelled && live.failures < retries {
-            live.failures += 1;
-            live.stage = TaskStage::Ready;
-            self.history.add(now, task, TaskEvent::Retried(attempt_no));
-            let cause = "failed";
-            self.log(LogEvent::Repeated { task, cause }, out);
-            self.requeue(task, Some(child));
-            return None;
+        if saved > Span::ZERO {
+            // The result is the work of all attempts since the first snapshot.
+            Arc::make_mut(&mut ran).measured.wall = saved + ran.measured.wall;
         }
-        let attempts = live.begun_attempts().max(1);
+        // Attempts before a restart are known only if they failed.
+        let attempts = self
+            .live_tasks
+            .or_default(task)
+            .begun_attempts()
+            .max(u32::from(failures) + 1);
         self.note_usage(template, &ran);
         self.note_site_outputs(link, child, &ran);
         if !self.is_leased(attempt, child) {
             self.cancel_attempt(task);
         }
-        let peer = self.children.peer_of(child);
+        let site = ran
+            .site
+            .as_deref()
+            .map_or_else(|| self.children.site_of(child), Into::into);
         Some(Outcome {
             task,
             kind: OutcomeKind::Ran { attempt_no, ran },
             attempts,
-            site: peer.map_or_else(Arc::default, |peer| Arc::from(peer.site.as_str())),
+            site,
             output_dir: None,
+            mixed_input: None,
         })
+    }
+
+    /// Lets a task whose attempt has failed run again, if it gets more or has retries left.
+    fn repeat_failed(
+        &mut self,
+        now: Time,
+        child: ChildId,
+        attempt: AttemptId,
+        ran: &RunResult,
+        out: &mut Vec<Effect>,
+    ) -> bool {
+        let (task, attempt_no) = (attempt.key.task, attempt.attempt_no);
+        let Some((template, open)) = self.state.described(task) else {
+            return false;
+        };
+        let progress = open.body.progress.as_deref();
+        let has_retries = progress.map_or(0, |it| it.failures) < template.policy.retries;
+        // A child that has missed the acknowledgement reports it again, perhaps after later failures.
+        let is_counted = progress.is_some_and(|it| it.last_failure >= Some(attempt_no));
+        let (event, cause, avoid) = if let Some(event) = self.give_more(attempt_no, task, ran) {
+            (event, "too_little", None)
+        } else if (has_retries || is_counted) && ran.result != Err(Failure::Cancelled) {
+            if !is_counted {
+                self.keep_for_retry(task, ran, out);
+                self.record_before_assignments(MasterEvent::AttemptFailed(task, attempt_no), out);
+            }
+            (TaskEvent::Retried(attempt_no), "failed", Some(child))
+        } else {
+            return false;
+        };
+        self.live_tasks.or_default(task).stage = TaskStage::Ready;
+        self.history.add(now, task, event);
+        self.log(LogEvent::Repeated { task, cause }, out);
+        // After a late result it may wait already, by the variant that has failed.
+        self.sched.remove(attempt.key);
+        self.requeue(task, avoid);
+        true
     }
 
     pub(crate) fn finish_fetch(
@@ -366,6 +456,7 @@ impl Master {
     /// Notes that a result is not arriving any more: it is here, or not wanted.
     pub(crate) fn end_arrival(&mut self, task: TaskId, result: &ArrivingResult) {
         self.children.remove_arriving(result.child, self.key(task));
+        self.continuations.holding.remove(&task);
         self.files.end_arrival(&result.ran);
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use muster_proto::limits::{FAILED_TASK_AGE_MAX, TASK_NUMBER_MAX};
+use muster_proto::limits::{BATCH_MAX, FAILED_TASK_AGE_MAX, TASK_NUMBER_MAX};
 use muster_proto::machine::{Deadline, Output};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{CloseCode, Retried, RetryTasks};
@@ -103,6 +103,8 @@ impl Master {
         if !events.is_empty() {
             self.record_retried(now, events, out);
         }
+        // Clients name the followers too if there are more.
+        retried.truncate(BATCH_MAX);
         let tasks = retried;
         out.push(send_after(self.journal.last(), link, Retried { tasks }));
     }
@@ -116,15 +118,12 @@ impl Master {
             if new < first_new {
                 continue;
             }
-            let template = self.state.open.get(&new).map(|open| open.template);
-            if let Some(class) = template.and_then(|template| self.class_of(template)) {
+            if self.state.open.contains_key(&new) {
                 self.history.add(now, task, TaskEvent::SubmittedAgain(new));
                 self.history.add(now, new, TaskEvent::Submitted);
-                if self.await_dependencies(new) {
-                    continue;
+                if !self.await_dependencies(new) {
+                    self.enqueue(new, QueueEnd::Back, None);
                 }
-                self.sched
-                    .enqueue(self.key(new), class, QueueEnd::Back, None);
             }
         }
     }

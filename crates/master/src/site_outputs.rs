@@ -119,7 +119,11 @@ impl Master {
     }
 
     /// Tells a foreman that it need not retain these outputs any more.
-    fn end_retention(&mut self, link: LinkId, digests: impl IntoIterator<Item = Digest>) {
+    pub(crate) fn end_retention(
+        &mut self,
+        link: LinkId,
+        digests: impl IntoIterator<Item = Digest>,
+    ) {
         for digest in digests {
             self.outbox
                 .set_retention(link, self.state.master, digest, Retention::Freed);
@@ -153,7 +157,7 @@ impl Master {
     ) {
         let output = self.state.site_outputs.get(&digest);
         let holder = output.and_then(|output| self.children.find(&output.holder));
-        if holder.is_some_and(|(_, of)| of == link) {
+        if holder.is_some_and(|(_, of)| of == link) && !self.read_data_again(digest, out) {
             self.end_retention(link, [digest]);
             self.replace_lost_output(now, digest, out);
         }
@@ -204,6 +208,7 @@ impl Master {
         // If the site is connected, the fetch shows whether it still has the file.
         self.fetch_from_site(now, file.digest, out);
         self.await_site(now, file.digest);
+        self.read_data_elsewhere(file.digest, out);
         if !self.state.site_outputs.contains_key(&file.digest) {
             self.recompute(now, file.digest, out);
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use muster_proto::batch::cut;
 use muster_proto::machine::RecordedState;
 use muster_proto::numbering::Numbering;
-use muster_proto::outcome::Outcome;
+use muster_proto::outcome::{Outcome, ReturnedFile};
 use muster_proto::task::Template;
 use muster_proto::task_set::TaskRange;
 use muster_proto::wire::KnownState;
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lineage::MadeOutputs;
 use crate::submits::SavedSubmit;
-use crate::{DurableState, MasterEvent, OpenTask, Session, SiteOutput, StartHistory};
+use crate::{DurableState, MasterEvent, OpenTask, Recomputed, Session, SiteOutput, StartHistory};
 
 /// A part of a durable state. The parts of one state are applied to an empty one, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +53,12 @@ pub enum StatePart {
     Ends(Vec<(TaskRange, KnownState)>),
     /// A submit, or further tasks of it.
     Submit(SavedSubmit),
+    /// The outputs of delivered tasks.
+    CachedOutputs(Vec<(TaskId, Vec<ReturnedFile>)>),
+    /// The first readers of site outputs.
+    Readers(Vec<(Digest, TaskId)>),
+    /// Outputs that were computed again with other bytes.
+    Recomputed(TaskId, Recomputed),
 }
 
 /// The counters of a durable state.
@@ -119,6 +125,11 @@ impl RecordedState for DurableState {
         parts.extend(batches.map(StatePart::SurplusCopies));
         self.lineage.add_parts(&mut parts);
         parts.extend(self.submits.save().map(StatePart::Submit));
+        self.add_output_parts(&mut parts);
+        let data = self
+            .data_paths
+            .iter()
+            .map(|(digest, path)| MasterEvent::DataRead(*digest, path.clone()));
         let submitters = { self.submitters.iter() }
             .map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name));
         let drained = (!self.drains.is_empty()).then(|| MasterEvent::Drained(self.drains.clone()));
@@ -128,6 +139,12 @@ impl RecordedState for DurableState {
         parts
             .chain(submitters)
             .chain(ended.map(MasterEvent::SessionsEnded))
+            .chain(data)
+            .chain(
+                self.outdated
+                    .iter()
+                    .map(|(task, last)| MasterEvent::Outdated(*task, *last)),
+            )
             .chain(drained)
             .chain(lessees)
             .collect()
@@ -142,6 +159,11 @@ impl DurableState {
             StatePart::Identity(numbering, starts) => {
                 (self.numbering, self.starts) = (numbering.clone(), starts.clone());
             }
+            StatePart::CachedOutputs(tasks) => tasks
+                .iter()
+                .for_each(|(task, outputs)| self.cache_outputs(*task, outputs)),
+            StatePart::Readers(readers) => self.lineage.readers.extend(readers.iter().copied()),
+            StatePart::Recomputed(task, changed) => self.recomputed.add(*task, changed.clone()),
             StatePart::Submit(saved) => self.submits.restore(saved),
             StatePart::DependentInCopy(tasks) => self.dependent_in_copy.extend(tasks.clone()),
             StatePart::Ends(ends) => {
@@ -183,15 +205,7 @@ impl DurableState {
             }
             StatePart::SiteOutputs(outputs) => self.site_outputs.extend(outputs.iter().cloned()),
             StatePart::SurplusCopies(copies) => self.surplus_copies.extend(copies.iter().cloned()),
-            StatePart::Makers(template, makers) => {
-                for (task, made) in makers {
-                    self.lineage.restore_maker(*task, template, made);
-                    let is_kept = |digest: &&Digest| self.site_outputs.contains_key(digest);
-                    for digest in made.outputs.iter().filter(|digest| !is_kept(digest)) {
-                        self.lineage.restore_gone(*digest);
-                    }
-                }
-            }
+            StatePart::Makers(template, makers) => self.restore_makers(template, makers),
             StatePart::Unsuccessful(tasks) => {
                 for task in tasks {
                     self.unsuccessful.add((*task, *task), KnownState::Failed);
@@ -201,6 +215,37 @@ impl DurableState {
                 for (task, outputs) in tasks {
                     self.lineage.restore_recomputing(*task, outputs);
                 }
+            }
+        }
+    }
+
+    /// Appends what a compaction writes of delivered and recomputed outputs.
+    fn add_output_parts(&self, parts: &mut Vec<StatePart>) {
+        let cached = self
+            .output_cache
+            .iter()
+            .map(|(task, outputs)| (task, outputs.to_vec()));
+        let batches = cut(cached, |(_, outputs)| {
+            outputs
+                .iter()
+                .map(|it| it.name.as_str().len() + 2 * ITEM_BYTES)
+                .sum()
+        });
+        parts.extend(batches.into_iter().map(StatePart::CachedOutputs));
+        parts.extend(
+            self.recomputed
+                .0
+                .iter()
+                .map(|(task, it)| StatePart::Recomputed(*task, it.clone())),
+        );
+    }
+
+    fn restore_makers(&mut self, template: &Arc<Template>, makers: &[(TaskId, MadeOutputs)]) {
+        for (task, made) in makers {
+            self.lineage.restore_maker(*task, template, made);
+            let is_kept = |digest: &&Digest| self.site_outputs.contains_key(digest);
+            for digest in made.outputs.iter().filter(|digest| !is_kept(digest)) {
+                self.lineage.restore_gone(*digest);
             }
         }
     }

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use muster_proto::limits::SESSIONS_MAX;
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Outcome, OutcomeKind};
-use muster_proto::task::{InputFile, InputKind, TaskBody, Template, ThinVec};
+use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{DrainWindow, KnownState, QueueSize};
-use muster_proto::{Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId};
+use muster_proto::{AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId};
 use muster_sched::SeqMap;
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,10 @@ use crate::event::{MasterEvent, Submitted};
 use crate::failed_tasks::FailedTasks;
 use crate::identity::StartHistory;
 use crate::lineage::Lineage;
+use crate::output_cache::OutputCache;
+use crate::progress::without_attempts;
 use crate::recompute::RECOMPUTE_SESSION;
+use crate::recomputed::RecomputedOutputs;
 use crate::submits::Submits;
 use crate::submitters::Submitters;
 use crate::task_states::state_of;
@@ -36,7 +39,7 @@ pub struct DurableState {
     /// The task numbers that were issued.
     pub numbering: Numbering,
     pub(crate) starts: StartHistory,
-    /// Tasks that waited for others when the master started on a copy.
+    /// Tasks whose inputs were not final when the master started on a copy.
     pub(crate) dependent_in_copy: TaskSet,
     pub(crate) unsuccessful: UnsuccessfulTasks,
     /// Tasks without an outcome.
@@ -57,6 +60,12 @@ pub struct DurableState {
     pub surplus_copies: BTreeSet<(Peer, Digest)>,
     /// The tasks that made the site outputs.
     pub lineage: Lineage,
+    pub(crate) recomputed: RecomputedOutputs,
+    /// For open tasks that have got recomputed inputs, the last attempt with the lost ones.
+    pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
+    /// The paths of those site outputs that sites have read from their data directories.
+    pub(crate) data_paths: BTreeMap<Digest, RelPath>,
+    pub(crate) output_cache: OutputCache,
     /// Failed tasks, which can run again.
     pub failed: FailedTasks,
     /// Tasks of invited people.
@@ -72,7 +81,7 @@ pub struct DurableState {
     /// The last template number that was used or skipped.
     pub template_count: u32,
     /// The weight of the open tasks and the templates.
-    open_weight: usize,
+    pub(crate) open_weight: usize,
     /// The number of references to each file by open tasks, templates and undelivered outcomes.
     references: BTreeMap<Digest, u32>,
     /// Files that lost their last reference since these were last taken.
@@ -145,20 +154,10 @@ impl DurableState {
             MasterEvent::Cleared(peer) => {
                 self.lessees.remove(peer);
             }
-            MasterEvent::Kept(peer, files) => {
-                for file in files {
-                    let output = SiteOutput {
-                        holder: peer.clone(),
-                        bytes: file.bytes,
-                    };
-                    let before = self.site_outputs.insert(file.digest, output);
-                    let before = before.map(|output| (output.holder, file.digest));
-                    self.surplus_copies.extend(before);
-                    self.surplus_copies.remove(&(peer.clone(), file.digest));
-                }
-            }
+            MasterEvent::Kept(peer, files) => self.keep_at_site(peer, files),
             MasterEvent::Freed(files) => files.iter().for_each(|digest| {
                 self.site_outputs.remove(digest);
+                self.data_paths.remove(digest);
                 self.lineage.free(*digest);
             }),
             MasterEvent::Restored(part) => self.restore(part),
@@ -173,7 +172,18 @@ impl DurableState {
                 self.submitters.add(*first, *last, name);
             }
             MasterEvent::Drained(windows) => self.drains.clone_from(windows),
-            MasterEvent::Continued(task, saved) => self.continue_task(*task, saved),
+            MasterEvent::Continued(task, saved) => self.merge_inputs(*task, saved),
+            MasterEvent::Received(task, made) => self.receive_inputs(*task, made),
+            MasterEvent::Checkpointed(task, checkpoint) => self.set_checkpoint(*task, checkpoint),
+            MasterEvent::AttemptFailed(task, attempt_no) => self.count_failure(*task, *attempt_no),
+            MasterEvent::Outdated(task, last) => drop(self.outdated.insert(*task, *last)),
+            MasterEvent::Amended(amended) => self.amend(amended),
+            MasterEvent::OutputsDropped(tasks) => {
+                tasks.iter().for_each(|task| self.drop_outputs(*task))
+            }
+            MasterEvent::DataRead(digest, path) => {
+                drop(self.data_paths.insert(*digest, path.clone()))
+            }
             MasterEvent::Ready(tasks) => {
                 for (task, inputs) in tasks {
                     self.make_ready(*task, inputs);
@@ -300,6 +310,19 @@ impl DurableState {
         }
     }
 
+    fn keep_at_site(&mut self, peer: &Peer, files: &[FileRef]) {
+        for file in files {
+            let output = SiteOutput {
+                holder: peer.clone(),
+                bytes: file.bytes,
+            };
+            let before = self.site_outputs.insert(file.digest, output);
+            let before = before.map(|output| (output.holder, file.digest));
+            self.surplus_copies.extend(before);
+            self.surplus_copies.remove(&(peer.clone(), file.digest));
+        }
+    }
+
     fn count_new_tasks(&mut self, count: u64) {
         self.submitted += count;
         let last = TaskId(self.numbering.last_used.0 + count);
@@ -353,10 +376,11 @@ impl DurableState {
             return;
         };
         self.open_weight -= task.body.weight();
+        self.outdated.remove(&outcome.task);
         let is_failed = !outcome.is_done() && !outcome.is_cancelled();
         let kept = is_failed.then(|| OpenTask {
             template: task.template,
-            body: task.body.clone(),
+            body: without_attempts(task.body.clone()),
         });
         self.remove_references(task.body.files());
         let shared = &self.templates[&task.template];
@@ -366,9 +390,15 @@ impl DurableState {
             .as_ref()
             .or(shared.template.output_dir.as_ref())
             .cloned();
-        let made_by = (Arc::clone(&shared.template), task.body);
+        if let Some(mixed) = &outcome.mixed_input {
+            self.recomputed.add_reader(**mixed);
+        }
+        let producer = task.body.progress.as_ref().and_then(|it| it.recomputes);
+        let is_batch_job = shared.template.batch_job.is_some();
+        let made_by = (&shared.template, without_attempts(task.body));
         let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
-        if self.lineage.end(outcome, made_by, is_kept) {
+        if let Some(changed) = self.lineage.end(outcome, made_by, is_kept) {
+            self.replace_outputs(producer, changed);
             // The master submitted this task itself: there is no user to deliver the outcome to.
             self.delivered += 1;
         } else {
@@ -379,8 +409,27 @@ impl DurableState {
             if let Some(kept) = kept {
                 self.keep_failed(outcome.task, kept);
             }
+            // No user waits for it, and a crash may lose the record of its delivery.
+            if is_batch_job {
+                self.deliver(outcome.task);
+            }
         }
         self.remove_user(task.template);
+    }
+
+    /// Gives up lost outputs that a recomputation did not give again. A site that returns with
+    /// them drops them.
+    fn replace_outputs(&mut self, producer: Option<TaskId>, changed: crate::Recomputed) {
+        for digest in &changed.lost {
+            let copy = self
+                .site_outputs
+                .remove(digest)
+                .map(|output| (output.holder, *digest));
+            self.surplus_copies.extend(copy);
+        }
+        if let Some(producer) = producer.filter(|_| !changed.lost.is_empty()) {
+            self.recomputed.add(producer, changed);
+        }
     }
 
     /// Keeps an outcome and its files until it is delivered.
@@ -411,46 +460,15 @@ impl DurableState {
                 self.submits.add_retry(task, new);
                 self.open_weight += failed.body.weight();
                 self.open.insert(new, failed);
+                self.wait_for_retries(task, new);
             }
             Some(failed) => self.release(&failed),
             None => {}
         }
     }
 
-    /// Gives an open task the files that it has saved, in the place of others with their names.
-    fn continue_task(&mut self, task: TaskId, saved: &[InputFile]) {
-        let Some(open) = self.open.get_mut(&task) else {
-            return;
-        };
-        let names: BTreeSet<&RelPath> = saved.iter().map(|input| &input.name).collect();
-        let is_replaced =
-            |input: &InputFile| input.kind != InputKind::Archive && names.contains(&input.name);
-        self.open_weight -= open.body.weight();
-        let dependencies = &mut open.body.dependencies;
-        dependencies.retain(|it| it.output().is_none_or(|name| !names.contains(name)));
-        let before = std::mem::take(&mut open.body.inputs).into_iter();
-        let (replaced, mut inputs): (Vec<InputFile>, Vec<InputFile>) =
-            before.partition(is_replaced);
-        inputs.extend_from_slice(saved);
-        open.body.inputs = inputs.into();
-        self.open_weight += open.body.weight();
-        self.add_references(saved);
-        self.remove_references(&replaced);
-    }
-
-    /// Gives an open task these inputs in the place of its dependencies.
-    fn make_ready(&mut self, task: TaskId, found: &[InputFile]) {
-        if let Some(open) = self.open.get_mut(&task) {
-            self.open_weight -= open.body.weight();
-            open.body.dependencies = ThinVec::new();
-            open.body.inputs.extend_from_slice(found);
-            self.open_weight += open.body.weight();
-            self.add_references(found);
-        }
-    }
-
     /// Releases the template and the inputs of a task that was kept.
-    fn release(&mut self, task: &OpenTask) {
+    pub(crate) fn release(&mut self, task: &OpenTask) {
         self.remove_references(task.body.files());
         self.remove_user(task.template);
     }
@@ -458,6 +476,12 @@ impl DurableState {
     fn deliver(&mut self, task: TaskId) {
         if let Some(outcome) = self.undelivered.remove(&task) {
             self.delivered += 1;
+            if let OutcomeKind::Ran { ran, .. } = &outcome.kind
+                && !ran.outputs.is_empty()
+                && (ran.result.is_ok() || self.has_returned_input(task, &ran.outputs))
+            {
+                self.cache_outputs(task, &ran.outputs);
+            }
             for_each_file(&outcome, |digest| self.remove_reference(digest));
         }
     }
@@ -482,23 +506,26 @@ impl DurableState {
         }
     }
 
-    fn add_references<'a>(&mut self, inputs: impl IntoIterator<Item = &'a InputFile>) {
+    pub(crate) fn add_references<'a>(&mut self, inputs: impl IntoIterator<Item = &'a InputFile>) {
         for input in inputs {
             self.add_reference(input.file.digest);
         }
     }
 
-    fn remove_references<'a>(&mut self, inputs: impl IntoIterator<Item = &'a InputFile>) {
+    pub(crate) fn remove_references<'a>(
+        &mut self,
+        inputs: impl IntoIterator<Item = &'a InputFile>,
+    ) {
         for input in inputs {
             self.remove_reference(input.file.digest);
         }
     }
 
-    fn add_reference(&mut self, digest: Digest) {
+    pub(crate) fn add_reference(&mut self, digest: Digest) {
         *self.references.entry(digest).or_default() += 1;
     }
 
-    fn remove_reference(&mut self, digest: Digest) {
+    pub(crate) fn remove_reference(&mut self, digest: Digest) {
         if let Some(count) = self.references.get_mut(&digest) {
             *count -= 1;
             if *count == 0 {

@@ -26,7 +26,8 @@ impl Master {
 
     /// Returns the number of tasks in each state. Costs O(1).
     pub fn counts(&self) -> TaskCounts {
-        let leased = self.sched.counts().leased + self.files.arriving_count();
+        let leased = self.sched.counts().leased + self.files.arriving_count()
+            - self.continuations.holding.len() as u64;
         TaskCounts {
             submitted: self.state.submitted,
             waiting: self.state.open.len() as u64 - leased,
@@ -77,6 +78,7 @@ impl Master {
 
     fn status(&self, now: Time, below: SiteReplies) -> StatusReply {
         let losses = Loss::count_by_name(self.attempts.losses());
+        let pool_notes = self.pool_notes();
         let notes = self
             .recovery
             .iter()
@@ -84,18 +86,25 @@ impl Master {
             .chain(self.full_disk_note())
             .chain(self.children.notes(now, &self.sched))
             .chain(self.recompute_note())
+            .chain(self.mixture_notes())
             .chain(self.drain_notes(now))
+            .chain(self.project_resources_note())
+            .chain(pool_notes.iter().cloned())
             .chain(below.notes)
             .collect();
         StatusReply {
             epoch: self.state.epoch.0,
             rss_bytes: 0,
-            tasks: self.counts(),
+            tasks: Box::new(self.counts()),
             losses,
             links: self.children.link_statuses(&self.sched).collect(),
             notes,
+            pool_notes: pool_notes.into(),
             cache: Box::default(),
             sites: below.sites,
+            owner: self.owner(),
+            certificates_left: below.certificates_left,
+            protection: self.children.protection().into(),
             failed: self.state.failed.len() as u64,
             master: self.state.master,
             pools: self.pools.summaries(),

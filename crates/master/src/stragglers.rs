@@ -1,8 +1,9 @@
 //! Attempts that take much longer than others: they are aborted, or run a second time at another child.
 
 use muster_proto::outcome::Loss;
-use muster_proto::{AttemptId, TaskId, Time};
-use muster_sched::ChildId;
+use muster_proto::wire::Speculate;
+use muster_proto::{AttemptId, Capabilities, LinkId, TaskId, Time};
+use muster_sched::{ChildId, RunClock};
 
 use crate::history::TaskEvent;
 use crate::leases::{LiveTask, TaskStage};
@@ -22,6 +23,22 @@ impl Master {
         }
     }
 
+    /// Permits a foreman those speculative runs that the limits of their submits have room for.
+    pub(crate) fn permit_speculation(&mut self, link: LinkId, frame: &Speculate) {
+        let child = self
+            .children
+            .child_at(link)
+            .filter(|_| frame.master == self.state.master);
+        for (task, attempt_no) in &frame.attempts {
+            let attempt = self.attempt(*task, *attempt_no);
+            if child.is_some_and(|child| self.is_leased(attempt, child))
+                && self.sched.permit_speculation(attempt.key)
+            {
+                self.outbox.speculate(link, attempt);
+            }
+        }
+    }
+
     fn abort(&mut self, now: Time, task: TaskId, out: &mut Vec<Effect>) {
         if let Some(LiveTask {
             stage: TaskStage::Leased { attempt_no, child },
@@ -30,6 +47,14 @@ impl Master {
             && let Some(link) = self.children.link_of(*child)
         {
             let attempt_no = *attempt_no;
+            let saves = self
+                .state
+                .described(task)
+                .is_some_and(|(template, _)| template.checkpoint);
+            if saves && self.sched.is_capable(*child, Capabilities::SNAPSHOTS) {
+                // The lease ends with the child's report.
+                return self.outbox.vacate(link, self.attempt(task, attempt_no));
+            }
             self.outbox.cancel(link, self.attempt(task, attempt_no));
             self.lose_attempt(now, task, Loss::FastAbort, out);
             if let Some(live) = self.live_tasks.get_mut(&task) {
@@ -45,10 +70,11 @@ impl Master {
         child: ChildId,
         out: &mut Vec<Effect>,
     ) {
-        let live = self.live_tasks.get(&task);
+        let live = self.live_tasks.get_mut(&task);
         if let (Some(live), Some(open)) = (live, self.state.open.get(&task))
             && let TaskStage::Leased { attempt_no, .. } = live.stage
         {
+            live.speculative_clock = RunClock::start(now, open.body.saved_time());
             let assigned = self.assigned(task, attempt_no, open);
             self.attempts.add_lease();
             self.history
@@ -110,10 +136,11 @@ impl Master {
             && let (Some(second), TaskStage::Leased { child, .. }) = (second, &mut live.stage)
         {
             *child = second;
+            live.clock = live.speculative_clock;
         }
     }
 
-    fn cancel_at(&mut self, child: ChildId, task: TaskId) {
+    pub(crate) fn cancel_at(&mut self, child: ChildId, task: TaskId) {
         let stage = self.live_tasks.get(&task).map(|live| &live.stage);
         if let (Some(link), Some(TaskStage::Leased { attempt_no, .. })) =
             (self.children.link_of(child), stage)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_proto::machine::Output;
 use muster_proto::task::{Dependency, TaskBody, Template};
 use muster_proto::wire::{self, CloseCode, QueueSize, Submit, SubmitRefusal};
-use muster_proto::{Capabilities, LinkId, TaskId, Time};
+use muster_proto::{Capabilities, LinkId, TaskId, TemplateId, Time};
 use muster_sched::{QueueEnd, send_after, send_now};
 
 use crate::history::TaskEvent;
@@ -28,6 +28,7 @@ impl Master {
             tasks,
             begins,
             rows,
+            amends,
         } = submit;
         if let Some(watcher) = self.watchers.get_mut(&link) {
             watcher.session = Some(session);
@@ -42,33 +43,33 @@ impl Master {
             let code = CloseCode::Protocol;
             return out.push(Output::Close { link, code });
         }
-        if let Err(refusal) = self.check_submit(&tasks) {
+        let added = if amends.is_empty() { &tasks[..] } else { &[] };
+        if let Err(refusal) = self.check_submit(added) {
             return out.push(send_now(link, reply(Err(refusal))));
         }
-        for input in tasks
-            .iter()
-            .flat_map(TaskBody::files)
-            .chain(template.files())
-        {
+        let own = tasks.iter().flat_map(TaskBody::files);
+        for input in own.chain(template.files()) {
             self.files.mark_submitted(input.file.digest);
         }
         let first = self.state.numbering.next_task();
         let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
         let person = { self.watchers.get(&link) }.and_then(|watcher| watcher.person.name.clone());
+        if !amends.is_empty() {
+            self.amend_tasks(
+                person.as_deref(),
+                &template,
+                amends.into_iter().zip(tasks),
+                out,
+            );
+            return out.push(send_after(self.journal.last(), link, reply(Ok((first, 0)))));
+        }
         complete_template(&mut template, person.as_deref(), &tasks);
         let part = template.submit.map(|_| SubmitPart {
             at_ms: self.wall_ms(now),
             begins,
             rows,
         });
-        let known = before.map(|before| before.template).filter(|known| {
-            let shared = self.state.templates.get(known);
-            shared.is_some_and(|shared| shared.template == template)
-        });
-        let (template, contents) = match known {
-            Some(known) => (known, None),
-            None => (self.number_template(), Some(template)),
-        };
+        let (template, contents) = self.number_unless_known(before.map(|it| it.template), template);
         let submitted = Submitted {
             session,
             sequence,
@@ -89,6 +90,22 @@ impl Master {
             link,
             reply(Ok((first, count))),
         ));
+    }
+
+    /// Returns the number of a template, and its contents unless it is the session's `last` one.
+    fn number_unless_known(
+        &mut self,
+        last: Option<TemplateId>,
+        template: Arc<Template>,
+    ) -> (TemplateId, Option<Arc<Template>>) {
+        let known = last.filter(|known| {
+            let shared = self.state.templates.get(known);
+            shared.is_some_and(|shared| shared.template == template)
+        });
+        match known {
+            Some(known) => (known, None),
+            None => (self.number_template(), Some(template)),
+        }
     }
 
     /// Checks that the master can accept tasks.
@@ -136,14 +153,19 @@ impl Master {
         {
             self.classes.place_near_outputs(template);
         }
+        let is_plain = submitted
+            .tasks
+            .iter()
+            .all(|it| it.dependencies.is_empty() && it.progress.is_none());
         self.record_before_assignments(MasterEvent::Submitted(submitted), out);
         if let Some(class) = self.class_of(template) {
             for task in (first.0..).take(count).map(TaskId) {
                 self.history.add(now, task, TaskEvent::Submitted);
-                if self.await_dependencies(task) {
-                    continue;
+                if is_plain {
+                    self.sched.enqueue(self.key(task), class, end, None);
+                } else if !self.await_dependencies(task) {
+                    self.enqueue(task, end, None);
                 }
-                self.sched.enqueue(self.key(task), class, end, None);
             }
         }
     }

@@ -39,6 +39,14 @@ impl Submitters {
         }
     }
 
+    /// Forgets the numbers after `last_used`. A crash may have lost the record of their tasks.
+    pub(crate) fn forget_after(&mut self, last_used: TaskId) {
+        self.ranges.retain(|first, (last, _)| {
+            *last = last_used.min(*last);
+            *first <= last_used
+        });
+    }
+
     /// The person who submitted a task.
     pub fn of(&self, task: TaskId) -> Option<&str> {
         let (_, (last, name)) = self.ranges.range(..=task).next_back()?;

@@ -117,7 +117,7 @@ impl EndedTask {
         let open = state.open.get(&outcome.task)?;
         let inputs = match outcome.is_done() {
             true => Box::default(),
-            false => open.body.files().cloned().collect(),
+            false => open.body.submitted_files().cloned().collect(),
         };
         Some(EndedTask {
             outcome: outcome.clone(),
@@ -180,6 +180,13 @@ impl LogEntry {
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::Continued(..)
             | MasterEvent::Ready(_)
+            | MasterEvent::Received(..)
+            | MasterEvent::Checkpointed(..)
+            | MasterEvent::AttemptFailed(..)
+            | MasterEvent::Outdated(..)
+            | MasterEvent::Amended(_)
+            | MasterEvent::OutputsDropped(_)
+            | MasterEvent::DataRead(..)
             | MasterEvent::Restored(_) => return None,
         };
         Some(LogEntry {
@@ -222,12 +229,8 @@ impl DurableState {
 
     /// The command line of a task.
     fn argv(&self, task: &OpenTask) -> Argv {
-        if !task.body.argv.is_empty() {
-            return task.body.argv.clone();
-        }
-        let shared = self.templates.get(&task.template);
-        let shared = shared.and_then(|shared| shared.template.command.argv());
-        shared.cloned().unwrap_or_default()
+        let (own, shared) = (&task.body.argv, self.templates.get(&task.template));
+        shared.map_or_else(|| own.clone(), |it| it.template.command.listed(own))
     }
 }
 
@@ -262,6 +265,9 @@ impl Master {
         let record = TaskRecord {
             category: category.unwrap_or_default(),
             batch_job: self.state.batch_job(task).map(str::to_owned),
+            has_checkpoints: shared
+                .is_some_and(|it| it.template.checkpoint && it.template.batch_job.is_none()),
+            submitter: self.state.submitters.of(task).map(str::to_owned),
             ..TaskRecord::waiting(task, &self.state.argv(open))
         };
         let live = self.live_tasks.get(&task);

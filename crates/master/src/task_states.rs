@@ -16,6 +16,7 @@ impl Master {
             numbering: self.state.numbering.clone(),
             open: self.state.open_size(),
             open_max: self.config.open_max,
+            owner: self.owner(),
         };
         // It acknowledges nothing, and a user needs it while the disk is full too.
         out.push(send_now(link, info));

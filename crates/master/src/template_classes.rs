@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::TemplateId;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::task::Algorithm;
-use muster_proto::{TemplateId, Time};
 use muster_sched::{ClassId, ClassSpec, LimitGroup, Scheduler};
 
 use crate::Master;
-use crate::pacing::StartPacing;
+use crate::project_resources::for_children;
 
 /// The classes that the master holds in its scheduler.
 #[derive(Debug, Default)]
@@ -16,7 +16,6 @@ pub(crate) struct TemplateClasses {
     by_template: BTreeMap<TemplateId, ClassId>,
     /// Templates whose tasks need site outputs, and are placed where these are.
     near_outputs: BTreeSet<TemplateId>,
-    pacing: StartPacing,
 }
 
 impl TemplateClasses {
@@ -34,19 +33,8 @@ impl TemplateClasses {
     pub fn release(&mut self, template: TemplateId, sched: &mut Scheduler) {
         self.near_outputs.remove(&template);
         if let Some(class) = self.by_template.remove(&template) {
-            self.pacing.remove(class);
             sched.release_class(class);
         }
-    }
-
-    /// Returns the pacing of the classes with a start interval.
-    pub fn pacing(&self) -> &StartPacing {
-        &self.pacing
-    }
-
-    /// Begins the next start interval of each class of which a task has started.
-    pub fn note_starts(&mut self, now: Time, sched: &Scheduler) {
-        self.pacing.note_starts(now, sched);
     }
 }
 
@@ -60,26 +48,29 @@ impl Master {
         let shared = self.state.templates.get(&template);
         let contents = shared.map(|shared| &shared.template);
         let contents = contents.or_else(|| self.variants.get(template))?;
-        let mut spec = ClassSpec::of(self.state.master, contents);
+        let of_project = self.sched.project_resources();
+        let mut spec = ClassSpec::of(self.state.master, &for_children(contents, of_project));
+        (spec.of_project, _) = contents.counted.split_by(of_project);
         let origin = self.variants.origin(template);
         if self.classes.near_outputs.contains(&origin)
             && spec.policy.algorithm == Algorithm::FirstCome
         {
             spec.policy.algorithm = Algorithm::CachedFiles;
         }
-        let interval = contents.start_interval;
-        spec.needs_permits = interval.is_some();
-        let is_limited = interval.is_some() || spec.leased_max.is_some();
-        if let Some(key) = contents.submit.filter(|_| is_limited && origin == template) {
-            spec.group = Some(LimitGroup::Submit(key));
-        } else if is_limited || origin != template || contents.allocation != AllocationMode::Fixed {
+        if std::mem::take(&mut spec.needs_permits) {
+            (spec.leased_max, spec.start_interval) =
+                (contents.running_max, contents.start_interval);
+            spec.group = Some(
+                contents
+                    .submit
+                    .map_or(LimitGroup::Template(origin), LimitGroup::Submit),
+            );
+        }
+        if origin != template || contents.allocation != AllocationMode::Fixed {
             // A new allocation moves all waiting tasks of the class to a variant of this template.
-            spec.group = Some(LimitGroup::Template(template));
+            spec.template = Some(template);
         }
         let class = self.sched.acquire_class(spec);
-        if let Some(interval) = interval {
-            self.classes.pacing.add(class, interval);
-        }
         self.classes.by_template.insert(template, class);
         Some(class)
     }

@@ -1,20 +1,18 @@
 //! Variants of templates: the same tasks with other resources, or for processors of a higher level.
 //!
-//! A task that has exceeded its memory or disk, or met an instruction that its processor does not have, gets a variant with more,
-//! without being charged. Tasks whose allocation follows their category begin with one that fits what others have used.
+//! A second try has a variant with more (see `second_tries`). Tasks whose allocation follows their category begin with one that fits what others have used.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use muster_proto::allocation::AllocationMode;
-use muster_proto::features::PROCESSOR;
-use muster_proto::outcome::{Failure, Resource, RunResult};
+use muster_proto::features::{PROCESSOR, suffice};
+use muster_proto::outcome::RunResult;
 use muster_proto::task::Template;
-use muster_proto::{AttemptNo, Resources, TaskId, TemplateId};
+use muster_proto::{Capabilities, Resources, TaskId, TemplateId};
 
 use crate::Master;
 use crate::allocation::CategoryUsage;
-use crate::history::TaskEvent;
 
 /// The variants of all templates.
 #[derive(Debug, Default)]
@@ -24,7 +22,7 @@ pub(crate) struct Variants {
     /// The variants of first attempts, by submitted template.
     first: BTreeMap<TemplateId, TemplateId>,
     /// What the tasks of each category have used, if their allocation follows that.
-    usage: BTreeMap<String, CategoryUsage>,
+    pub usage: BTreeMap<String, CategoryUsage>,
 }
 
 #[derive(Debug)]
@@ -36,10 +34,12 @@ struct Variant {
 
 /// What a variant has of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Difference {
-    resources: Resources,
+pub(crate) struct Difference {
+    pub resources: Resources,
     /// The level that its processor needs at least; 0 for any.
-    processor_level: u8,
+    pub processor_level: u8,
+    /// Whether its tasks have inputs within archives of other tasks' outputs.
+    has_pack: bool,
     /// Whether it is for first attempts.
     is_first: bool,
 }
@@ -75,14 +75,7 @@ impl Variants {
         template: &Template,
         difference: Difference,
     ) {
-        let mut template = template.clone();
-        template.resources = difference.resources;
-        if difference.processor_level > 0 {
-            template
-                .features
-                .push(format!("{PROCESSOR}{}", difference.processor_level));
-        }
-        let template = Arc::new(template);
+        let template = Arc::new(difference.apply_to(template));
         self.variants.insert(number, Variant { origin, template });
         self.numbers.insert((origin, difference), number);
     }
@@ -108,52 +101,79 @@ impl Variants {
 }
 
 impl Master {
-    /// Lets a task that has lacked something run again where it has more of that, without being charged. Returns the event of the
-    /// attempt; none if no worker has more, or if more does not help.
-    pub(crate) fn give_more(
-        &mut self,
-        attempt_no: AttemptNo,
-        task: TaskId,
-        ran: &RunResult,
-    ) -> Option<TaskEvent> {
-        let failure = ran.result.as_ref().err()?;
-        let origin = self.state.open.get(&task)?.template;
+    /// Returns the template by which the next attempt at an open task runs.
+    pub(crate) fn variant_for(&mut self, task: TaskId) -> Option<TemplateId> {
+        self.fit_second_try(task);
+        let open = self.state.open.get(&task)?;
+        let (origin, has_pack) = (
+            open.template,
+            open.body.made_inputs().iter().any(|it| it.pack.is_some()),
+        );
+        let own = self.live_tasks.get(&task).and_then(|live| live.variant);
+        if !has_pack {
+            return Some(own.unwrap_or(origin));
+        }
         let submitted = Arc::clone(&self.state.templates.get(&origin)?.template);
+        let difference = Difference {
+            has_pack,
+            ..self.difference_of(task, origin, &submitted)
+        };
+        Some(self.variant_of(origin, &submitted, difference))
+    }
+
+    /// Returns what the attempts at a task have at present.
+    pub(crate) fn difference_of(
+        &self,
+        task: TaskId,
+        origin: TemplateId,
+        submitted: &Arc<Template>,
+    ) -> Difference {
         let own = self.live_tasks.get(&task).and_then(|live| live.variant);
         let present = own.unwrap_or_else(|| self.variants.first(origin));
-        let contents = self.variants.get(present).unwrap_or(&submitted);
-        let mut difference = Difference {
+        let contents = self.variants.get(present).unwrap_or(submitted);
+        Difference {
             resources: contents.resources,
             processor_level: needed_level(contents),
-            is_first: false,
+            ..Difference::LEAST
+        }
+    }
+
+    /// Returns the shapes of the workers that can run the tasks of a template. Earlier releases do
+    /// not say their features, and are assumed to have all.
+    pub(crate) fn shapes_for<'a>(
+        &'a self,
+        template: &'a Template,
+    ) -> impl Iterator<Item = &'a Resources> {
+        let is_known = |has: Capabilities| {
+            !template.features.is_empty() && has.contains(Capabilities::SNAPSHOTS)
         };
-        let event = if let Failure::Exhausted {
-            resource, limit, ..
-        } = failure
-        {
-            let amount = extensible(&mut difference.resources, *resource)?;
-            // The allocation of first attempts may be another by now.
-            let before = own.map_or(*limit, |_| *amount);
-            *amount = self.more_than(before, &submitted, *resource)?;
-            TaskEvent::NeedsMore(attempt_no, *resource)
-        } else if let Failure::Signal(SIGILL) | Failure::Exit(SIGILL_OF_SHELL) = failure {
-            let level = ran.measured.processor_level;
-            let is_known = level > 0 && level >= difference.processor_level;
-            if !is_known || self.children.processor_level() <= level {
-                return None;
-            }
-            difference.processor_level = level + 1;
-            TaskEvent::NeedsProcessor(attempt_no, level)
-        } else {
-            return None;
+        let unknown = self
+            .sched
+            .shapes()
+            .filter(move |(_, has)| !is_known(*has))
+            .map(|(shape, _)| shape);
+        let (_, counted) = template.counted.split_by(self.sched.project_resources());
+        let needed = counted.clone();
+        let featured = self.children.featured_workers().filter(move |it| {
+            !template.features.is_empty()
+                && suffice(&it.features, template)
+                && needed.times_in(&it.counted) > 0
+        });
+        let has_counted = move |shape: &&Resources| {
+            counted.is_empty()
+                || self
+                    .sched
+                    .counted_workers()
+                    .any(|it| it.shape == **shape && counted.times_in(&it.counted) > 0)
         };
-        let variant = self.variant_of(origin, &submitted, difference);
-        self.live_tasks.or_default(task).variant = Some(variant);
-        Some(event)
+        unknown
+            .filter(has_counted)
+            .chain(featured.map(|it| &it.shape))
+            .filter(|shape| template.resources.times_in(shape) > 0)
     }
 
     /// Returns the variant of a submitted template that differs in this, made if there is none.
-    fn variant_of(
+    pub(crate) fn variant_of(
         &mut self,
         origin: TemplateId,
         template: &Template,
@@ -165,27 +185,6 @@ impl Master {
         let number = self.number_template();
         self.variants.add(number, origin, template, difference);
         number
-    }
-
-    /// Returns the amount for a task that had `before` and needs more: twice that, as far as a worker has so much. It may exceed what
-    /// its submit asks for once.
-    fn more_than(&self, before: u64, submitted: &Template, resource: Resource) -> Option<u64> {
-        let amount = |resources: &Resources| {
-            let mut resources = *resources;
-            extensible(&mut resources, resource).map_or(0, |amount| *amount)
-        };
-        let asked = amount(&submitted.resources);
-        if asked > 0 && before > asked {
-            return None;
-        }
-        let usage = self.variants.usage.get(&submitted.category);
-        let used = usage.map_or(0, |usage| usage.greatest(resource));
-        let mut more = before.saturating_mul(2).max(used);
-        if before < asked {
-            more = more.min(asked);
-        }
-        let at_workers = self.sched.greatest(&submitted.resources, amount);
-        Some(more.min(at_workers)).filter(|more| *more > before)
     }
 
     /// Notes what a task has used, if those of its category get resources by that.
@@ -217,23 +216,29 @@ impl Master {
             .collect();
         for (origin, template) in alike {
             let mode = template.allocation;
-            // Tasks that are limited in number or paced stay together.
-            let is_limited = template.running_max.is_some() || template.start_interval.is_some();
             let Some(usage) = self.variants.usage.get(category) else {
                 return;
             };
-            if mode == AllocationMode::Fixed || is_limited {
+            if mode == AllocationMode::Fixed {
                 continue;
             }
             let mut resources = usage.allocation(mode, &template.resources);
-            let cores = |shape: &Resources| u64::from(shape.cores_milli);
-            let most = self.sched.greatest(&template.resources, cores);
-            resources.cores_milli = resources
-                .cores_milli
-                .min(u32::try_from(most).unwrap_or(u32::MAX));
-            let most = self
-                .sched
-                .greatest(&template.resources, |shape| shape.memory_bytes);
+            // One worker must have both.
+            let largest = self.shapes_for(&template).max_by_key(|shape| {
+                (
+                    shape.memory_bytes.min(resources.memory_bytes),
+                    shape.cores_milli,
+                )
+            });
+            let Some(&Resources {
+                cores_milli,
+                memory_bytes: most,
+                ..
+            }) = largest
+            else {
+                continue;
+            };
+            resources.cores_milli = resources.cores_milli.min(cores_milli);
             resources.memory_bytes = resources.memory_bytes.min(most);
             if most > 0 {
                 self.begin_with(origin, &template, resources);
@@ -245,8 +250,8 @@ impl Master {
     fn begin_with(&mut self, origin: TemplateId, template: &Template, resources: Resources) {
         let difference = Difference {
             resources,
-            processor_level: 0,
             is_first: true,
+            ..Difference::LEAST
         };
         let before = self.variants.first(origin);
         let first = self.variant_of(origin, template, difference);
@@ -261,15 +266,6 @@ impl Master {
     }
 }
 
-/// The amount of a resource of which a task can have more than it had.
-fn extensible(resources: &mut Resources, resource: Resource) -> Option<&mut u64> {
-    match resource {
-        Resource::Memory => Some(&mut resources.memory_bytes),
-        Resource::Disk => Some(&mut resources.disk_bytes),
-        Resource::Files | Resource::Processes => None,
-    }
-}
-
 /// The level that the processor of a template's tasks needs at least; 0 for any.
 fn needed_level(template: &Template) -> u8 {
     let needed = template.features.iter();
@@ -278,17 +274,29 @@ fn needed_level(template: &Template) -> u8 {
 }
 
 impl Difference {
+    /// Returns the variant of a submitted template that differs in this.
+    pub fn apply_to(self, template: &Template) -> Template {
+        let mut template = template.clone();
+        template.resources = self.resources;
+        if self.has_pack {
+            template.body_needs = template.body_needs | Capabilities::PACKED_INPUTS;
+        }
+        if self.processor_level > 0 {
+            template
+                .features
+                .push(format!("{PROCESSOR}{}", self.processor_level));
+        }
+        template
+    }
+
     /// The first in order.
     const LEAST: Difference = Difference {
         resources: Resources::cores(0),
         processor_level: 0,
+        has_pack: false,
         is_first: false,
     };
 }
 
-/// The signal of a process that has met an instruction which its processor does not have.
-const SIGILL: i32 = 4;
-/// The exit code by which a shell reports it.
-const SIGILL_OF_SHELL: i32 = 128 + SIGILL;
 /// Categories whose use of resources is remembered: some kilobytes each.
 const CATEGORIES_MAX: usize = 4_096;

@@ -2,6 +2,7 @@
 
 mod after;
 mod catalog;
+mod counted;
 mod daemon;
 mod event_source;
 mod journal_dir;
@@ -11,12 +12,14 @@ mod master;
 mod people;
 mod place;
 mod receive;
+mod site_grace;
 mod task_selector;
 mod tasks;
 pub mod values;
 
 pub use after::AfterArgs;
 pub use catalog::{CatalogAddressArgs, CatalogClientArgs, CatalogReadArgs, NoCatalog};
+pub use counted::counted_resources;
 pub use daemon::{DaemonArgs, DiscoveryArgs, LinkArgs, NoParent, exit_with_parent};
 pub use event_source::{EventSource, LAST_RUN, read_history};
 pub use journal_dir::journal_dir;
@@ -27,6 +30,7 @@ pub use muster_client::task_options::TaskHosts;
 pub use people::PersonArgs;
 pub use place::{DebugArgs, PlaceArgs};
 pub use receive::ReceiveArgs;
+pub use site_grace::SiteGraceArgs;
 pub use task_selector::{
     BadSelector, TaskSelector, check_not_reissued, describe_tasks, existing_tasks, format_ranges,
 };

@@ -256,6 +256,14 @@ key revoke
     muster key revoke carol --reason stolen
     muster key revoke nd
     muster key revoke 3f9a6c0b12de
+key backup
+    muster key backup keys.backup
+    muster key backup /media/usb/muster.backup
+    muster key backup keys.backup --keys ~/other-keys
+key restore
+    muster key restore keys.backup
+    muster key restore keys.backup --replace
+    muster key restore keys.backup --keys ~/other-keys
 key rotate
     muster key rotate
     muster key list

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use muster_client::embedded::FederationPlan;
 use muster_node::host;
+use muster_node::task_runner::Gpus;
 use muster_proto::Resources;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_report::amounts::counted;
@@ -12,6 +13,7 @@ use muster_report::amounts::counted;
 #[derive(Clone, Copy, Debug)]
 pub struct HostCapacity {
     cores: u32,
+    gpus: u32,
     memory_bytes: u64,
 }
 
@@ -20,6 +22,7 @@ impl HostCapacity {
     pub fn of_this_host() -> HostCapacity {
         HostCapacity {
             cores: host::cores(),
+            gpus: Gpus::detect(None).count(),
             memory_bytes: host::memory_bytes(),
         }
     }
@@ -46,18 +49,20 @@ impl HostCapacity {
             let mib = |bytes: u64| format!("{} MiB of memory", bytes >> 20);
             return impossible(mib(task.memory_bytes), mib(self.memory_bytes));
         }
-        if task.gpus > 0 {
-            return impossible(
-                "graphics processors".to_owned(),
-                "none it would offer".to_owned(),
-            );
+        if task.gpus > self.gpus {
+            return impossible(counted(task.gpus, "GPU", "GPUs"), self.gpus.to_string());
         }
         let by_memory = self
             .memory_bytes
             .checked_div(task.memory_bytes)
             .unwrap_or(u64::MAX);
         let fitting = (self.cores / cores).min(u32::try_from(by_memory).unwrap_or(u32::MAX));
-        let workers = workers.unwrap_or(fitting.max(sites));
+        // The first worker has all GPUs, so it runs as many tasks as the host has room for.
+        let (sites, workers, cores) = if task.gpus > 0 {
+            (sites.min(1), 1, cores * workers.unwrap_or(fitting).max(1))
+        } else {
+            (sites, workers.unwrap_or(fitting.max(sites)), cores)
+        };
         Ok(FederationPlan {
             sites,
             workers,
@@ -99,6 +104,7 @@ mod tests {
     fn workers_are_as_many_as_the_machine_has_room_for() {
         let capacity = HostCapacity {
             cores: 8,
+            gpus: 2,
             memory_bytes: 16 << 30,
         };
         let task = |cores_milli, memory_bytes| Resources {
@@ -120,11 +126,21 @@ mod tests {
             (3, 8),
             "no site is without a worker"
         );
+        assert_eq!(
+            workers(
+                &Resources {
+                    gpus: 1,
+                    ..task(1_000, 0)
+                },
+                1
+            ),
+            (1, 8)
+        );
         for impossible in [
             task(9_000, 0),
             task(1_000, 17 << 30),
             Resources {
-                gpus: 1,
+                gpus: 3,
                 ..task(1_000, 0)
             },
         ] {

@@ -16,10 +16,12 @@ mod old_names;
 mod output;
 mod pool_link;
 mod receive;
+mod replace_keys;
 mod simulation;
 mod site_probe;
 mod submitted;
 mod task_list;
+mod task_protection;
 mod unknown_option;
 
 use std::env;
@@ -69,7 +71,7 @@ enum Command {
     Undrain(drain::UndrainArgs),
     Master(master::MasterArgs),
     Foreman(foreman::ForemanArgs),
-    Worker(worker::WorkerArgs),
+    Worker(Box<worker::WorkerArgs>),
     #[command(subcommand)]
     Catalog(catalog::Catalog),
     #[command(subcommand)]

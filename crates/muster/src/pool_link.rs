@@ -35,14 +35,13 @@ impl ParentLink for ClientLink {
             (link.peer.name, WorkerUse { slots, tasks })
         });
         // A master of an earlier release does not report its demand.
-        let demand = client.demand(room).await?;
-        let (waiting, drained) =
-            demand.map_or_else(Default::default, |demand| (demand.tasks, demand.drained));
+        let demand = client.demand(room).await?.unwrap_or_default();
         self.0 = Some(client);
         Ok(SiteAnswer {
             workers: workers.collect(),
-            waiting,
-            drained: drained.into_iter().collect(),
+            waiting: demand.tasks,
+            samples: demand.samples,
+            drained: demand.drained.into_iter().collect(),
         })
     }
 

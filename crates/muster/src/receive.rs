@@ -16,6 +16,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use tokio::time::timeout;
 
 use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
+use crate::output::print_pool_notes;
 use crate::runtime::Interrupt;
 use crate::submitted::LastWait;
 use receiver::Receiver;
@@ -44,6 +45,7 @@ pub async fn receive(
     let exit = tokio::select! {
         received = timeout(limit, complete) => received.unwrap_or(Ok(ExitCode::TimedOut)),
         () = interrupt.received() => Ok(ExitCode::Interrupted),
+        never = print_pool_notes(client) => match never {},
     };
     if let Some(receiver) = receiver {
         receiver.finish();

@@ -7,5 +7,5 @@ mod task_rows;
 
 pub use again_tasks::AgainTasks;
 pub use last_submit::{LastSubmit, LastWait};
-pub use remembered_submits::{RememberedSubmit, RememberedSubmits};
+pub use remembered_submits::{RememberedSubmit, RememberedSubmits, SubmitContext};
 pub use task_rows::TaskRows;

@@ -273,7 +273,7 @@ fn table_row([task, state, exit, host, seconds]: [&str; 5], command: &str) -> St
 
 /// Returns the JSON form of a task in lists.
 pub fn to_json(record: &TaskRecord) -> serde_json::Value {
-    json!({
+    let mut line = json!({
         "schema": "muster.task/1",
         "task": record.task.0,
         "state": record.state,
@@ -289,7 +289,11 @@ pub fn to_json(record: &TaskRecord) -> serde_json::Value {
         "retried_as": record.retried_as,
         "command": shell_quote(&record.command),
         "stderr": record.stderr,
-    })
+    });
+    if let Some(mixed) = record.mixed_input {
+        line["warning"] = json!(mixed.to_string());
+    }
+    line
 }
 
 fn csv_cells(record: &TaskRecord) -> Vec<String> {

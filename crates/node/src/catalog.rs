@@ -8,6 +8,7 @@
 
 pub mod addresses;
 pub mod client;
+pub(crate) mod command_version;
 mod connection;
 pub mod gateway;
 mod links;

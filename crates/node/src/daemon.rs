@@ -11,6 +11,7 @@ mod event_log;
 mod foreman;
 mod master;
 mod offered_data;
+mod project_name;
 mod state;
 mod task_log;
 mod worker;
@@ -29,6 +30,7 @@ use muster_store::{ContentError, ContentStore, HostShare, JournalError, LockErro
 use crate::driver::{Acceptor, DriverError};
 
 pub use crate::driver::{GivenAddress, ProjectRules};
+pub use muster_sched::SiteGrace;
 use muster_transport::endpoint::{EndpointError, LinkRate, Listener, listen};
 use muster_transport::identity::{Credentials, IdentityError};
 
@@ -138,6 +140,17 @@ pub enum DaemonError {
          other gets no results any more"
     )]
     OtherCopy(String),
+    /// Another project has the name.
+    #[error(
+        "the name {project} is in use: the catalog names another master at {address}. Choose another name, or stop that master; if it has \
+         been killed, the name is free within 30 s. If this is a copy of its state, --take-over replaces it"
+    )]
+    NameInUse {
+        /// The name.
+        project: String,
+        /// The other master.
+        address: String,
+    },
     /// The replica of the catalog has stopped.
     #[error(transparent)]
     Halted(muster_catalog::HaltReason),
@@ -183,6 +196,7 @@ fn open_acceptor(
     common: &DaemonOptions,
     credentials: &Credentials,
     relations: &[(Role, Relation)],
+    owner: Option<&str>,
 ) -> Result<Option<Acceptor>, DaemonError> {
     let Some(address) = common.listen else {
         return Ok(None);
@@ -191,6 +205,7 @@ fn open_acceptor(
     Ok(Some(Acceptor {
         listener: open_listener(common, address, credentials, &roles)?,
         relations: relations.to_vec(),
+        owner: owner.map(str::to_owned),
     }))
 }
 
@@ -232,6 +247,11 @@ fn report_ready(
 /// Creates the single-threaded runtime of a daemon, which uses the calling thread.
 fn runtime() -> Result<tokio::runtime::Runtime, DaemonError> {
     muster_transport::memory::return_large_buffers();
+    embedded_runtime()
+}
+
+/// Creates the same within a user's program, whose allocator keeps its settings.
+fn embedded_runtime() -> Result<tokio::runtime::Runtime, DaemonError> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

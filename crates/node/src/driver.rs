@@ -22,6 +22,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_foreman::ServedProjects;
 use muster_proto::machine::{Input, Machine, Never, Output, Record, Relation};
 use muster_proto::{Lsn, Peer, Role};
 use tokio::sync::{mpsc, watch};
@@ -73,8 +74,8 @@ pub struct DriverConfig<M, L, H> {
     pub shutdown: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Returns whether a draining machine has nothing left to do.
     pub is_drained: fn(&M) -> bool,
-    /// The time to wait for that. What remains is in the journal.
-    pub drain_timeout: Duration,
+    /// Returns the time to wait for that. What remains is in the journal.
+    pub drain_timeout: fn(&M) -> Duration,
 }
 
 /// The parents to dial, and those that are linked.
@@ -100,13 +101,24 @@ pub struct ProjectRules {
 }
 
 impl ProjectRules {
-    /// Whether a peer may bring tasks. A foreman may bring those of any project.
+    /// Whether a peer may bring tasks. A foreman may bring those of any project, and each is checked.
     fn allow(&self, peer: &Peer) -> bool {
-        let matches = |pattern: &Option<NamePattern>| {
-            { pattern.as_ref() }.map(|pattern| pattern.matches(&peer.name))
-        };
-        peer.role != Role::Master
-            || matches(&self.served) != Some(false) && matches(&self.banned) != Some(true)
+        peer.role != Role::Master || self.allow_project(&peer.name)
+    }
+
+    fn allow_project(&self, name: &str) -> bool {
+        let matches =
+            |pattern: &Option<NamePattern>| pattern.as_ref().map(|pattern| pattern.matches(name));
+        matches(&self.served) != Some(false) && matches(&self.banned) != Some(true)
+    }
+
+    /// Returns the same rules for the foreman's state machine.
+    pub(crate) fn for_tasks(&self) -> Option<ServedProjects> {
+        let rules = self.clone();
+        (self.served.is_some() || self.banned.is_some()).then(|| ServedProjects {
+            text: format!("{self:?}"),
+            allows: Arc::new(move |name| rules.allow_project(name)),
+        })
     }
 }
 
@@ -221,6 +233,8 @@ pub struct Acceptor {
     pub listener: Listener,
     /// The relation to this process of a peer of each role.
     pub relations: Vec<(Role, Relation)>,
+    /// The owner of a master's project. As a submitter, that person has an owner's rights here.
+    pub owner: Option<String>,
 }
 
 /// Performs the effects that only one role has. Results come back through [`DriverConfig::local_inputs`].

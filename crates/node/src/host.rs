@@ -63,9 +63,26 @@ pub fn job_scratch() -> Option<PathBuf> {
     })
 }
 
+/// The variables with the number of a batch job.
+const JOB_NUMBERS: [&str; 4] = ["SLURM_JOB_ID", "JOB_ID", "PBS_JOBID", "LSB_JOBID"];
+
+/// Whether these are the variables of a batch job.
+pub(crate) fn is_batch_job(variable: &impl Fn(&str) -> Option<String>) -> bool {
+    // Other programs set `JOB_ID`, too.
+    [
+        "SLURM_JOB_ID",
+        "PBS_JOBID",
+        "LSB_JOBID",
+        "NSLOTS",
+        "_CONDOR_MACHINE_AD",
+        "_CONDOR_SCRATCH_DIR",
+    ]
+    .iter()
+    .any(|name| variable(name).is_some())
+}
+
 fn scratch_of(variable: &impl Fn(&str) -> Option<String>) -> Option<PathBuf> {
-    let in_job = ["SLURM_JOB_ID", "JOB_ID", "PBS_JOBID", "LSB_JOBID"];
-    let number = in_job.iter().find_map(|name| variable(name));
+    let number = JOB_NUMBERS.iter().find_map(|name| variable(name));
     let number = number
         .as_deref()
         .map(|number| number.split('.').next().unwrap_or(number));
@@ -96,7 +113,7 @@ pub fn local_now() -> ZonedDateTime {
         .to_zoned_datetime(TimeZone::system())
 }
 
-fn variable(name: &str) -> Option<String> {
+pub(crate) fn variable(name: &str) -> Option<String> {
     env::var(name).ok()
 }
 
@@ -108,7 +125,7 @@ struct BatchJob {
 }
 
 impl BatchJob {
-    /// Reads the variables of Slurm, Grid Engine and HTCondor.
+    /// Reads the variables of Slurm, PBS, Grid Engine and HTCondor.
     fn of(variable: &impl Fn(&str) -> Option<String>) -> BatchJob {
         let number = |name| first_number(&variable(name)?);
         let megabytes = |count: u64| count.saturating_mul(1 << 20);
@@ -122,9 +139,9 @@ impl BatchJob {
                 memory_bytes: memory.map(megabytes),
             };
         }
-        if variable("JOB_ID").is_some()
-            && let Some(cores) = number("NSLOTS")
-        {
+        let of_pbs =
+            variable("PBS_JOBID").and_then(|_| number("NCPUS").or_else(|| number("PBS_NUM_PPN")));
+        if let Some(cores) = variable("JOB_ID").and_then(|_| number("NSLOTS")).or(of_pbs) {
             return BatchJob {
                 cores: Some(cores),
                 memory_bytes: None,
@@ -215,6 +232,7 @@ mod tests {
         // Without a limit, Slurm says 0.
         assert_eq!(job(&[slurm, ("SLURM_MEM_PER_NODE", "0")]), of(4, None));
         assert_eq!(job(&[("JOB_ID", "7"), ("NSLOTS", "2")]), of(2, None));
+        assert_eq!(job(&[("PBS_JOBID", "7.head"), ("NCPUS", "3")]), of(3, None));
         assert_eq!(job(&[("NSLOTS", "2")]), BatchJob::default());
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("machine.ad");

@@ -6,12 +6,16 @@
 
 mod batch_command;
 mod directory;
+mod job_output;
 mod keeper;
 mod site_state;
 mod submit;
+mod variables;
 
 pub use batch_command::{Ran, run_command};
 pub use directory::{PoolDir, pools_of};
+pub use job_output::job_output;
 pub use keeper::{ParentLink, PoolParent, finish_removal, keep_pools};
 pub use site_state::SiteAnswer;
 pub use submit::{SCRIPT, SUBMISSION, Submitter, describe, excluded_nodes, trial};
+pub use variables::{pool_variables, service_variables};

@@ -215,6 +215,7 @@ impl RulesFile {
                 weights: { self.weights.iter() }
                     .map(|(project, weight)| (project.clone(), weight.0))
                     .collect(),
+                projects: None,
                 people: ServedPeople {
                     served: self.people.clone(),
                     banned: self.banned_people.clone(),

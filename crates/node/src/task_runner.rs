@@ -7,6 +7,8 @@
 mod free_numbers;
 mod gpus;
 mod left_results;
+mod parallel_programs;
+mod protected_tasks;
 mod slot;
 mod translate;
 
@@ -26,10 +28,11 @@ use muster_transfer::store_handle::blocking;
 use muster_transport::tasks::Tasks;
 
 use free_numbers::FreeNumbers;
-use gpus::GpuPool;
 pub use gpus::Gpus;
 pub(crate) use left_results::RESULTS_DIR;
 pub use left_results::read_left_results;
+pub use muster_executor::file_access;
+pub use protected_tasks::TaskProtection;
 pub use translate::{BaseEnv, EnvSource};
 
 /// Requests that may wait in a slot: for each queued run its start, its recall and its cancellation, and twice as
@@ -44,7 +47,8 @@ const SHARED_MAX: usize = 16;
 pub struct TaskRunner {
     fork_server: Arc<ForkServer>,
     base_env: BaseEnv,
-    gpus: GpuPool,
+    protection: Option<TaskProtection>,
+    gpus: Gpus,
     /// Processors that no run has; none at all if runs may use any.
     processors: FreeNumbers,
     /// What the runs of recent templates have in common.
@@ -95,7 +99,8 @@ impl TaskRunner {
         Self {
             fork_server: Arc::new(fork_server),
             base_env,
-            gpus: GpuPool::new(gpus),
+            protection: None,
+            gpus,
             processors: FreeNumbers::new(processors),
             shared: VecDeque::new(),
             tasks,
@@ -108,12 +113,17 @@ impl TaskRunner {
         }
     }
 
+    /// Limits the files that tasks can reach.
+    #[must_use]
+    pub fn with_protection(self, protection: Option<TaskProtection>) -> Self {
+        Self { protection, ..self }
+    }
+
     fn start(&mut self, start: &StartRun) {
         while let Ok(run) = self.freed.try_recv() {
             if let Some(slot) = self.busy.remove(&run) {
                 self.slots[slot].runs -= 1;
                 if self.slots[slot].runs == 0 {
-                    self.gpus.free.give_back(&self.slots[slot].gpus);
                     self.processors.give_back(&self.slots[slot].processors);
                     self.idle.push(slot);
                 }
@@ -122,18 +132,28 @@ impl TaskRunner {
         // If the run ahead has finished meanwhile, its slot is empty and any idle slot is as good.
         let ahead = start.after.and_then(|ahead| self.busy.get(&ahead).copied());
         let slot = ahead
-            .or_else(|| self.idle.pop())
+            .or_else(|| self.take_idle_slot(&start.gpus))
             .unwrap_or_else(|| self.add_slot());
         let handle = &mut self.slots[slot];
         if handle.runs == 0 {
-            handle.gpus = self.gpus.free.take(start.resources.gpus, &handle.gpus);
+            handle.gpus.clone_from(&start.gpus);
             let cores = start.resources.cores_milli.div_ceil(1_000);
             handle.processors = self.processors.take(cores, &handle.processors);
         }
         handle.runs += 1;
         self.busy.insert(start.run, slot);
-        let run = translate::run_spec(start, self.shared_spec(start, slot));
+        let run = translate::run_spec(start, self.shared_spec(start, slot), &self.base_env);
         self.send_to_slot(slot, ToSupervisor::Run(Box::new(run)));
+    }
+
+    /// Takes an idle slot, preferably one whose last run had these GPUs: its server can stay.
+    fn take_idle_slot(&mut self, gpus: &[u32]) -> Option<usize> {
+        let last = self.idle.len().checked_sub(1)?;
+        let same = self
+            .idle
+            .iter()
+            .rposition(|slot| self.slots[*slot].gpus == gpus);
+        Some(self.idle.remove(same.unwrap_or(last)))
     }
 
     /// Reads what a run has written, outside the event loop, because the disk may be slow.
@@ -178,6 +198,10 @@ impl TaskRunner {
         let shared = translate::shared_spec(start, &self.base_env, variables);
         let shared = Arc::new(SharedSpec {
             processors: processors.clone(),
+            file_access: self
+                .protection
+                .as_ref()
+                .and_then(|it| it.of(&start.template)),
             ..shared
         });
         if self.shared.len() == SHARED_MAX {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::features::{LIBRARY, PROCESSOR};
+use muster_proto::counted::Counted;
 use serde::{Deserialize, Serialize};
 
 /// A pool as its user has defined it.
@@ -17,9 +17,18 @@ pub struct Definition {
     /// The person whose tasks they run, if not those of all.
     #[serde(default)]
     pub person: Option<String>,
+    /// The options of `muster worker` that limit the files which tasks can reach.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub protection: Vec<String>,
     /// What tasks may need of its workers besides resources.
     #[serde(default)]
     pub features: Vec<String>,
+    /// The counted resources of each worker.
+    #[serde(default, skip_serializing_if = "Counted::is_empty")]
+    pub counted: Counted,
+    /// The nodes of each job, if a job starts a worker on each of its nodes.
+    #[serde(default)]
+    pub nodes: Option<u32>,
     /// Workers at least, whether tasks wait or not.
     pub min_workers: u32,
     /// Workers at most, jobs that wait and jobs of which nothing is known included.
@@ -30,6 +39,9 @@ pub struct Definition {
     pub queue_time_ms: u64,
     /// The time limit of a job.
     pub time_limit_ms: Option<u64>,
+    /// Whether a job without that limit always asks for the time of its task, and not only when the default is too short.
+    #[serde(default)]
+    pub asks_for_time: bool,
     /// The time without a task after which a worker leaves.
     pub idle_ms: u64,
     /// Cores of a worker, in thousandths. By default as many as a waiting task needs, or those of the host.
@@ -38,10 +50,16 @@ pub struct Definition {
     pub memory_bytes: Option<u64>,
     /// Graphics processors of a worker. By default as many as a waiting task needs.
     pub gpus: Option<u32>,
+    /// Disk of a worker.
+    #[serde(default)]
+    pub disk_bytes: Option<u64>,
     /// Whether the batch system is never asked for memory.
     pub no_memory: bool,
     /// A shell command before the worker starts.
     pub prolog: Option<String>,
+    /// Whether a failure of the prolog ends the job. Pools of wire version 8 only warn.
+    #[serde(default)]
+    pub checks_prolog: bool,
     /// A shell command after the worker has ended.
     pub epilog: Option<String>,
     /// A command that runs the worker, such as one of a container.
@@ -70,6 +88,10 @@ pub enum BatchSystem {
     GridEngine,
     /// HTCondor.
     HtCondor,
+    /// OpenPBS or PBS Professional.
+    Pbs,
+    /// Instances of Amazon EC2.
+    Ec2(Ec2Settings),
     /// Hosts that are reached by ssh.
     Ssh {
         /// The hosts, as `ssh` knows them.
@@ -88,6 +110,19 @@ pub enum BatchSystem {
     },
 }
 
+/// What instances of EC2 are started with, besides the options for `aws ec2 run-instances`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ec2Settings {
+    /// The URL from which they fetch the program.
+    pub program_url: String,
+    /// Its SHA-256 hash, in hexadecimal.
+    pub program_sha256: String,
+    /// Whether they are spot instances.
+    pub is_spot: bool,
+    /// Tags of the instances and their volumes, besides those of the pool.
+    pub tags: BTreeMap<String, String>,
+}
+
 /// What the user wants of a pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -103,12 +138,55 @@ pub enum Desired {
 }
 
 impl Definition {
-    /// Whether its workers may have all these features. What a worker finds out about its host is not known before.
-    pub fn may_have(&self, features: &str) -> bool {
-        let is_of_host =
-            |feature: &str| feature.starts_with(PROCESSOR) || feature.starts_with(LIBRARY);
-        { features.split_ascii_whitespace() }
-            .all(|feature| is_of_host(feature) || self.features.iter().any(|own| own == feature))
+    /// Returns a pool with the defaults of `muster pool add`.
+    pub fn new(name: &str, id: &str, system: BatchSystem) -> Definition {
+        Definition {
+            name: name.to_owned(),
+            id: id.to_owned(),
+            system,
+            person: None,
+            protection: Vec::new(),
+            features: Vec::new(),
+            counted: Counted::NONE,
+            nodes: None,
+            min_workers: 0,
+            max_workers: MAX_WORKERS,
+            backlog: 2,
+            queue_time_ms: 86_400_000,
+            time_limit_ms: None,
+            asks_for_time: false,
+            idle_ms: 300_000,
+            cores_milli: None,
+            memory_bytes: None,
+            gpus: None,
+            disk_bytes: None,
+            no_memory: false,
+            prolog: None,
+            checks_prolog: true,
+            epilog: None,
+            wrap: None,
+            options: Vec::new(),
+            environment: BTreeMap::new(),
+            job_dir: None,
+            parent: None,
+            desired: Desired::Running,
+            resumed: 0,
+        }
+    }
+
+    /// Returns the number of workers in each job.
+    pub fn workers_per_job(&self) -> u32 {
+        self.nodes.unwrap_or(1).max(1)
+    }
+
+    /// Whether its jobs ask for whole nodes, whatever these have.
+    pub(crate) fn has_whole_nodes(&self) -> bool {
+        self.nodes.is_some() && self.cores_milli.is_none()
+    }
+
+    /// Returns the time without a foreman after which an instance ends, even if it runs tasks.
+    pub(crate) fn parent_timeout_ms(&self) -> u64 {
+        self.idle_ms.saturating_mul(3).max(PARENT_TIMEOUT_MIN_MS)
     }
 
     /// What the names of its jobs begin with.
@@ -134,6 +212,8 @@ impl BatchSystem {
             BatchSystem::Slurm => "slurm",
             BatchSystem::GridEngine => "gridengine",
             BatchSystem::HtCondor => "htcondor",
+            BatchSystem::Pbs => "pbs",
+            BatchSystem::Ec2(_) => "ec2",
             BatchSystem::Ssh { .. } => "ssh",
             BatchSystem::Local => "local",
             BatchSystem::Command { .. } => "command",
@@ -148,6 +228,8 @@ impl BatchSystem {
             BatchSystem::Slurm
             | BatchSystem::GridEngine
             | BatchSystem::HtCondor
+            | BatchSystem::Pbs
+            | BatchSystem::Ec2(_)
             | BatchSystem::Command { .. } => None,
         }
     }
@@ -156,8 +238,17 @@ impl BatchSystem {
     pub(crate) fn list_interval_ms(&self) -> u64 {
         match self {
             BatchSystem::Local | BatchSystem::Ssh { .. } => 3_000,
-            BatchSystem::Slurm | BatchSystem::GridEngine | BatchSystem::HtCondor => 15_000,
+            BatchSystem::Slurm
+            | BatchSystem::GridEngine
+            | BatchSystem::HtCondor
+            | BatchSystem::Pbs
+            | BatchSystem::Ec2(_) => 15_000,
             BatchSystem::Command { .. } => 30_000,
         }
     }
 }
+
+/// Workers at most if the user says nothing: few enough to be no trouble on a shared cluster.
+const MAX_WORKERS: u32 = 10;
+/// Longer than the restart of a foreman.
+const PARENT_TIMEOUT_MIN_MS: u64 = 30_000;

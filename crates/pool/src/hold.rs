@@ -7,7 +7,7 @@ use crate::WallMs;
 /// The reason why a pool submits no jobs at present.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
-    /// Refusals without a job between them that was taken.
+    /// Refusals since a worker last connected.
     refusals: u32,
     /// The time at which the next job may be submitted.
     pub until_ms: WallMs,
@@ -30,7 +30,7 @@ impl Hold {
         self.refusals += 1;
     }
 
-    /// Notes that a job was taken, or that its worker has connected.
+    /// Notes that a worker has connected.
     pub fn succeed(&mut self) {
         let resumed = self.resumed;
         *self = Hold {
@@ -39,12 +39,18 @@ impl Hold {
         };
     }
 
-    /// Ends it if the user has resumed the pool since.
-    pub fn follow_user(&mut self, resumed: u32) {
-        if self.resumed != resumed {
-            self.resumed = resumed;
+    /// Ends it if the user has resumed the pool since. Returns whether that is so.
+    pub fn follow_user(&mut self, resumed: u32) -> bool {
+        let is_resumed = std::mem::replace(&mut self.resumed, resumed) != resumed;
+        if is_resumed {
             self.succeed();
         }
+        is_resumed
+    }
+
+    /// Whether no worker has connected since the last refusal. One job at a time is tried then.
+    pub(crate) fn is_probing(&self) -> bool {
+        self.refusals > 0
     }
 
     /// Whether no job may be submitted now.

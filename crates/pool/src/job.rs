@@ -1,19 +1,28 @@
-//! A job of a pool, in which one worker runs.
+//! A job of a pool, in which one worker runs on each node.
 
 use muster_proto::Resources;
 use serde::{Deserialize, Serialize};
 
-use crate::WallMs;
+use crate::{JobRequest, WallMs};
 
 /// A job that may exist.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Job {
     /// Its number in the batch system, once that is known.
     pub id: Option<String>,
+    /// The cluster of Slurm that has given that number, if it is not the local one.
+    #[serde(default)]
+    pub cluster: Option<String>,
+    /// The name under which it was last listed. The batch system may have changed it.
+    #[serde(default)]
+    pub listed_name: Option<String>,
     /// The host on which it was started, if the pool chooses hosts.
     pub host: Option<String>,
     /// The resources that it has asked for; what is 0 it did not ask for.
     pub shape: Resources,
+    /// The time limit that it has asked for, if its pool has none.
+    #[serde(default)]
+    pub time_limit_ms: Option<u64>,
     /// Its state.
     pub state: JobState,
     /// What the batch system says about it.
@@ -24,6 +33,9 @@ pub struct Job {
     pub connected_ms: Option<WallMs>,
     /// Whether its worker was connected at any time.
     pub has_connected: bool,
+    /// Whether its worker may have come and gone while the foreman did not answer.
+    #[serde(default)]
+    pub was_unobserved: bool,
     /// The number of lists in a row that lacked it.
     pub missing: u32,
     /// The time since which no waiting task needs it.
@@ -36,6 +48,30 @@ pub struct Job {
     /// Whether its worker stays without tasks. So many jobs are such as the pool has workers at least.
     #[serde(default)]
     pub is_lasting: bool,
+    /// The number of its connected workers.
+    #[serde(default)]
+    pub workers: u32,
+    /// Why it cannot start its worker; empty if nothing is known of that.
+    #[serde(default)]
+    pub failure: String,
+    /// Whether the pool has yet to learn the limits of its worker.
+    #[serde(default)]
+    pub(crate) needs_sample: bool,
+    #[serde(skip)]
+    pub(crate) live: LiveJob,
+}
+
+/// What holds only while one process watches the job. After a restart it is learned again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LiveJob {
+    /// Whether this process has got the number. An older one may belong to another job by now.
+    pub has_fresh_number: bool,
+    /// Whether the last list had the job.
+    pub is_listed: bool,
+    /// Its connected workers without a task.
+    pub idle_workers: u32,
+    /// The time since which it runs without a task.
+    pub idle_since_ms: Option<WallMs>,
 }
 
 /// How far a job has come.
@@ -98,22 +134,43 @@ impl JobTime {
 
 impl Job {
     /// A job that is about to be submitted.
-    pub fn new(now: WallMs, shape: Resources, host: Option<String>) -> Job {
+    pub fn new(now: WallMs, request: JobRequest, host: Option<String>) -> Job {
         Job {
             id: None,
             host,
-            shape,
+            cluster: None,
+            listed_name: None,
+            shape: request.shape,
+            time_limit_ms: request.time_limit_ms,
             state: JobState::Submitting,
             reason: String::new(),
             submitted_ms: now,
             connected_ms: None,
             has_connected: false,
+            was_unobserved: false,
             missing: 0,
             unneeded_ms: None,
             cancelled_ms: None,
             time: JobTime::default(),
             is_lasting: false,
+            workers: 0,
+            failure: String::new(),
+            needs_sample: false,
+            live: LiveJob::default(),
         }
+    }
+
+    /// Returns what it has asked for.
+    pub fn request(&self) -> JobRequest {
+        JobRequest {
+            shape: self.shape,
+            time_limit_ms: self.time_limit_ms,
+        }
+    }
+
+    /// Returns the number of its connected workers. Earlier releases have not stored it.
+    pub fn connected_workers(&self) -> u32 {
+        self.connected_ms.map_or(0, |_| self.workers.max(1))
     }
 
     /// Whether it does not run, as far as is known.

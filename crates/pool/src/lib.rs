@@ -12,23 +12,31 @@
 //! ```
 //!
 //! Answers may be late, wrong or missing. A job is ended only if it is missing in several lists and its worker is not connected, and a
-//! job that is listed again is known again.
+//! job that is listed again is known again. A job is cancelled only after a list has shown that its number is still its own.
 
 mod definition;
 mod event;
+mod expected_worker;
 mod hold;
 mod job;
+mod job_request;
+mod listing;
 mod plan;
 mod pool;
+mod prolog;
+mod refusal;
 mod script;
 pub mod systems;
 
-pub use definition::{BatchSystem, Definition, Desired};
+pub use definition::{BatchSystem, Definition, Desired, Ec2Settings};
 pub use event::{JobChange, JobEvent};
 pub use hold::Hold;
 pub use job::{EndedJob, Job, JobState, JobTime};
+pub use job_request::JobRequest;
+pub use listing::{ListedJob, ListedState, Listing};
 pub use plan::Plan;
-pub use pool::{JobNumber, ListedJob, ListedState, Listing, Pool, WorkerUse};
+pub use pool::{JobId, JobNumber, Pool, WorkerUse};
+pub use prolog::prolog_failure;
 pub use script::{JobFiles, job_script};
 
 /// Milliseconds since 1970. A pool outlives processes and hosts.

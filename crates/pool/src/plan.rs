@@ -1,9 +1,12 @@
 //! Decides which jobs to submit and to cancel.
 
-use muster_proto::Resources;
+use muster_proto::counted::Counted;
+use muster_proto::fit::{WHOLE_GPU, WorkerLimits};
 use muster_proto::wire::WaitingTasks;
+use muster_proto::{Resources, Span};
 
-use crate::{BatchSystem, Definition, Desired, Job, JobChange, JobState, Pool, WallMs};
+use crate::refusal::Proposal;
+use crate::{BatchSystem, Definition, Desired, Job, JobChange, JobRequest, JobState, Pool, WallMs};
 
 /// What is to be done about a pool's jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,7 +24,12 @@ pub struct Plan {
 impl Pool {
     /// Decides what to do now. `waiting` are the tasks for which no other pool has workers on their way.
     pub fn plan(&mut self, now: WallMs, definition: &Definition, waiting: &[WaitingTasks]) -> Plan {
-        self.hold.follow_user(definition.resumed);
+        self.follow_user(definition.resumed);
+        let mut misfits = waiting
+            .iter()
+            .filter(|tasks| tasks.count > 0)
+            .filter_map(|tasks| self.propose(now, definition, tasks).err());
+        self.misfit = misfits.next().unwrap_or_default();
         let mut waiting = waiting.to_vec();
         let unneeded = self.cover(now, definition, &mut waiting);
         let mut plan = Plan::default();
@@ -48,13 +56,20 @@ impl Pool {
             let is_coming = job
                 .connected_ms
                 .is_none_or(|since| now.saturating_sub(since) < SETTLE_MS);
+            // If an idle worker that fits the tasks gets none, a new one would get none either.
+            let counts_idle = !job.is_lasting && self.drained_hosts.is_empty();
+            let workers = if is_coming {
+                definition.workers_per_job()
+            } else {
+                job.live.idle_workers * u32::from(counts_idle)
+            };
             let is_late = job
                 .waits_ms(now)
                 .is_some_and(|waits| waits > definition.queue_time_ms);
-            if !is_coming || is_late || job.cancelled_ms.is_some() {
+            if workers == 0 || is_late || job.cancelled_ms.is_some() {
                 continue;
             }
-            let taken = take(waiting, self.room_of(definition, &job.shape), definition);
+            let taken = self.take(now, definition, job, workers, waiting);
             if taken == 0 && job.is_queued() {
                 unneeded.push(*number);
             }
@@ -69,10 +84,7 @@ impl Pool {
         unneeded: &[u64],
         plan: &mut Plan,
     ) {
-        let mut spare = self
-            .jobs
-            .len()
-            .saturating_sub(definition.min_workers as usize);
+        let mut spare = self.jobs.len().saturating_sub(definition.min_jobs());
         // If others have started, the fault is that of a job and not of the batch system.
         let has_workers = self.jobs.values().any(|job| job.connected_ms.is_some());
         let mut late = None;
@@ -89,11 +101,24 @@ impl Pool {
                 Desired::Removed => true,
                 Desired::RemovedWithoutJobs => false,
                 Desired::Paused => job.is_queued(),
-                Desired::Running => is_late || is_unneeded && spare > 0 && !job.is_lasting,
+                Desired::Running => {
+                    is_late
+                        || job.is_useless(now, definition)
+                        || is_unneeded && spare > 0 && !job.is_lasting
+                }
             };
-            // Of a job without a number it is not known whether it was taken.
-            if !is_over || job.id.is_none() {
+            // Only a list shows that a number belongs to this job. On hosts, the command checks that.
+            let is_own = job.live.is_listed || job.host.is_some() && job.id.is_some();
+            if !is_over || !is_own {
                 continue;
+            }
+            if job.cancelled_ms.is_none()
+                && definition.desired == Desired::Running
+                && !job.is_queued()
+                && !job.has_connected
+                && job.failure.is_empty()
+            {
+                "its worker did not connect in time".clone_into(&mut job.failure);
             }
             match job.cancelled_ms {
                 None => plan.cancel.push(*number),
@@ -124,107 +149,123 @@ impl Pool {
         if !has_hosts && self.jobs.values().any(|job| job.id.is_none()) {
             return;
         }
-        let backlog = self.backlog(definition) as usize;
-        loop {
-            let queued = self.jobs.values().filter(|job| job.is_queued()).count();
-            if self.jobs.len() >= definition.max_workers as usize || queued >= backlog {
-                return;
+        for at in 0..waiting.len() {
+            while waiting[at].count > 0
+                && self.has_room(definition)
+                && let Some(job) = self.job_for(now, definition, &waiting[at])
+                && self.take(
+                    now,
+                    definition,
+                    &job,
+                    definition.workers_per_job(),
+                    &mut waiting[at..],
+                ) > 0
+            {
+                plan.submit.push(self.add_job(now, definition, job));
             }
-            let lasting = self.jobs.values().filter(|job| job.is_lasting).count();
-            let is_missing = lasting < definition.min_workers as usize;
-            let shape = match waiting.iter().find(|tasks| tasks.count > 0) {
-                Some(tasks) => self.shape_for(definition, tasks),
-                None if is_missing => self.shape_for(definition, &ONE_CORE),
-                None => return,
-            };
-            let room = self.room_of(definition, &shape);
-            if take(&mut waiting, room, definition) == 0 && !is_missing {
-                // No worker of this pool could run them.
-                if let Some(tasks) = waiting.iter_mut().find(|tasks| tasks.count > 0) {
-                    tasks.count = 0;
-                }
-                continue;
-            }
-            let Ok(host) = self.choose_host(now, definition) else {
-                return;
-            };
-            self.last += 1;
-            let mut job = Job::new(now, shape, host);
-            job.is_lasting = is_missing;
-            self.jobs.insert(self.last, job);
-            self.note(now, self.last, JobChange::Submitted);
-            plan.submit.push(self.last);
         }
+        let smallest = Proposal {
+            request: JobRequest::smallest(definition),
+            hosts: definition.system.hosts(),
+            is_guess: false,
+        };
+        while self.lacks_lasting_job(definition)
+            && self.has_room(definition)
+            && let Some(job) = self.place(now, definition, &smallest)
+        {
+            plan.submit.push(self.add_job(now, definition, job));
+        }
+    }
+
+    /// Whether one more job may be submitted.
+    fn has_room(&self, definition: &Definition) -> bool {
+        let queued = self.jobs.values().filter(|job| job.is_queued()).count();
+        let is_probe = |job: &Job| {
+            self.hold.is_probing() && !job.has_connected && job.submitted_ms >= self.hold.until_ms
+        };
+        self.jobs.len() < definition.max_jobs()
+            && queued < self.backlog(definition) as usize
+            && !self.jobs.values().any(is_probe)
+    }
+
+    fn lacks_lasting_job(&self, definition: &Definition) -> bool {
+        self.jobs.values().filter(|job| job.is_lasting).count() < definition.min_jobs()
+    }
+
+    /// Returns a job whose worker takes these tasks. While that is a guess, there is one at a time.
+    fn job_for(&self, now: WallMs, definition: &Definition, tasks: &WaitingTasks) -> Option<Job> {
+        let proposal = self.propose(now, definition, tasks).ok()?;
+        let is_awaited = |job: &Job| {
+            let is_new = job.connected_ms.map_or(!job.has_connected, |since| {
+                job.needs_sample && now.saturating_sub(since) < SETTLE_MS
+            });
+            is_new && job.request() == proposal.request
+        };
+        if proposal.is_guess && self.jobs.values().any(is_awaited) {
+            return None;
+        }
+        self.place(now, definition, &proposal)
+    }
+
+    fn add_job(&mut self, now: WallMs, definition: &Definition, mut job: Job) -> u64 {
+        (job.is_lasting, job.needs_sample) = (self.lacks_lasting_job(definition), true);
+        self.last += 1;
+        self.jobs.insert(self.last, job);
+        self.note(now, self.last, JobChange::Submitted);
+        self.last
+    }
+
+    /// Takes the tasks that so many idle workers of a job can run out of `waiting`, and returns their number.
+    fn take(
+        &self,
+        now: WallMs,
+        definition: &Definition,
+        job: &Job,
+        workers: u32,
+        waiting: &mut [WaitingTasks],
+    ) -> u64 {
+        let age = Span::millis(
+            job.connected_ms
+                .map_or(0, |since| now.saturating_sub(since)),
+        );
+        let mut fitting = Vec::new();
+        for tasks in waiting
+            .iter_mut()
+            .filter(|tasks| tasks.count > 0 && definition.serves(tasks))
+        {
+            let worker = self
+                .expect(definition, &job.request(), job.host.as_deref(), tasks)
+                .limits;
+            fitting.extend(
+                tasks
+                    .misfit(&worker, age)
+                    .is_none()
+                    .then_some((tasks, worker)),
+            );
+        }
+        let each = (0..workers).map(|_| fill_worker(&mut fitting));
+        each.take_while(|taken| *taken > 0).sum()
     }
 
     /// The number of jobs that may wait in the queue: in a slow one as many as are needed to replace workers in time.
     fn backlog(&self, definition: &Definition) -> u32 {
         let life = definition.time_limit_ms.unwrap_or(USUAL_LIFE_MS).max(1);
-        let needed = u64::from(definition.max_workers) * self.queue_wait_ms / life;
+        let needed = definition.max_jobs() as u64 * self.queue_wait_ms / life;
         let needed = u32::try_from(needed).unwrap_or(u32::MAX);
-        let backlog = match definition.system {
-            // There is no queue.
-            BatchSystem::Local | BatchSystem::Ssh { .. } => definition.max_workers,
-            BatchSystem::Slurm
-            | BatchSystem::GridEngine
-            | BatchSystem::HtCondor
-            | BatchSystem::Command { .. } => definition.backlog.max(1),
+        let has_queue = definition.system.hosts().is_none();
+        let backlog = if has_queue {
+            definition.backlog.max(1)
+        } else {
+            u32::MAX
         };
-        backlog.max(needed).min(definition.max_workers)
+        backlog.max(needed)
     }
 
-    /// The resources that a job for these tasks asks for.
-    fn shape_for(&self, definition: &Definition, tasks: &WaitingTasks) -> Resources {
-        let task = &tasks.resources;
-        if definition.system.hosts().is_some() {
-            // A worker has what its host has, unless the user says otherwise.
-            return Resources {
-                cores_milli: definition.cores_milli.unwrap_or(0),
-                gpus: definition.gpus.unwrap_or(0),
-                memory_bytes: definition.memory_bytes.unwrap_or(0),
-                disk_bytes: 0,
-            };
-        }
-        let needed = task.cores_milli.div_ceil(1_000).max(1);
-        let cores_milli = definition
-            .cores_milli
-            .unwrap_or(needed.saturating_mul(1_000));
-        let side_by_side = match task.cores_milli {
-            0 => 1,
-            cores => u64::from(cores_milli / cores).max(1),
-        };
-        let asked = definition
-            .memory_bytes
-            .unwrap_or(task.memory_bytes.saturating_mul(side_by_side));
-        Resources {
-            cores_milli,
-            gpus: definition.gpus.unwrap_or(task.gpus),
-            memory_bytes: if definition.no_memory { 0 } else { asked },
-            disk_bytes: 0,
-        }
-    }
-
-    /// The resources that a job of this shape is assumed to have.
-    fn room_of(&self, definition: &Definition, shape: &Resources) -> Resources {
-        let or = |asked: u64, usual: u64| if asked == 0 { usual } else { asked };
-        Resources {
-            cores_milli: match shape.cores_milli {
-                0 => self.worker_slots.max(1).saturating_mul(1_000),
-                cores => cores,
-            },
-            gpus: match definition.system.hosts() {
-                Some(_) if definition.gpus.is_none() => u32::MAX,
-                Some(_) | None => shape.gpus,
-            },
-            memory_bytes: or(shape.memory_bytes, u64::MAX),
-            disk_bytes: u64::MAX,
-        }
-    }
-
-    /// Chooses the host with the fewest workers, if the pool starts them itself. An error if there is none at present.
-    fn choose_host(&self, now: WallMs, definition: &Definition) -> Result<Option<String>, NoHost> {
-        let Some(hosts) = definition.system.hosts() else {
-            return Ok(None);
+    /// Returns the job of a proposal. It is on the host with the fewest workers, if the pool starts
+    /// them itself; none if no host is free.
+    fn place(&self, now: WallMs, definition: &Definition, proposal: &Proposal<'_>) -> Option<Job> {
+        let Some(hosts) = &proposal.hosts else {
+            return Some(Job::new(now, proposal.request, None));
         };
         let workers_on = |host: &str| {
             let jobs = self.jobs.values();
@@ -235,21 +276,24 @@ impl Pool {
             None => 1,
             Some(_) => usize::MAX,
         };
-        let hosts = hosts.into_iter().filter(|host| {
+        let hosts = hosts.iter().copied().filter(|host| {
             let avoided = self.avoided_hosts.get(*host);
             let is_drained = self.drained_hosts.contains(*host);
             !is_drained && avoided.is_none_or(|until| *until <= now) && workers_on(host) < most
         });
-        let chosen = hosts.min_by_key(|host| workers_on(host)).ok_or(NoHost)?;
-        Ok(Some(chosen.to_owned()))
+        let chosen = hosts.min_by_key(|host| workers_on(host))?;
+        Some(Job::new(now, proposal.request, Some(chosen.to_owned())))
     }
 
     fn is_list_due(&self, now: WallMs, definition: &Definition) -> bool {
         let usual = definition.system.list_interval_ms();
-        let in_doubt = self
-            .jobs
-            .values()
-            .any(|job| job.id.is_none() || job.missing > 0 || job.cancelled_ms.is_some());
+        let in_doubt = self.jobs.values().any(|job| {
+            // A job is cancelled only after a list has shown it.
+            job.id.is_none()
+                || job.missing > 0
+                || job.cancelled_ms.is_some()
+                || job.is_useless(now, definition)
+        });
         let is_leaving = definition.desired == Desired::Removed;
         let is_waiting = self.jobs.values().any(|job| job.connected_ms.is_none());
         let interval = match (in_doubt || is_leaving, is_waiting) {
@@ -266,20 +310,52 @@ impl Pool {
     }
 }
 
-/// Takes the tasks that fit into `room` out of `waiting`, and returns their number.
-fn take(waiting: &mut [WaitingTasks], mut room: Resources, definition: &Definition) -> u64 {
-    let mut taken = 0;
-    for tasks in waiting {
-        let has_time = definition
-            .time_limit_ms
-            .is_none_or(|limit| tasks.span.0 / 1_000 < limit);
-        if !has_time || !tasks.resources.fits(&room) || !definition.may_have(&tasks.features) {
-            continue;
+impl Definition {
+    fn max_jobs(&self) -> usize {
+        (self.max_workers / self.workers_per_job()) as usize
+    }
+
+    fn min_jobs(&self) -> usize {
+        self.min_workers.div_ceil(self.workers_per_job()) as usize
+    }
+}
+
+impl Job {
+    /// Whether it will run no more tasks, and does not end by itself.
+    fn is_useless(&self, now: WallMs, definition: &Definition) -> bool {
+        let idle_ms = self
+            .live
+            .idle_since_ms
+            .map(|since| now.saturating_sub(since));
+        if self.connected_ms.is_some() {
+            // The workers of a job with several nodes stay until all are idle.
+            return definition.nodes.is_some()
+                && !self.is_lasting
+                && idle_ms >= Some(definition.idle_ms);
         }
-        let fitting = u64::from(tasks.resources.times_in(&room)).min(tasks.count);
-        room = room.minus(&times(&tasks.resources, fitting));
-        tasks.count -= fitting;
-        taken += fitting;
+        let is_instance = matches!(definition.system, BatchSystem::Ec2(_));
+        self.is_queued() && !self.failure.is_empty()
+            || is_instance && idle_ms >= Some(definition.parent_timeout_ms() + INSTANCE_START_MS)
+    }
+}
+
+/// Takes as many tasks as one worker runs at once, and returns their number. Each kind has the
+/// limits that are expected for it.
+fn fill_worker(kinds: &mut [(&mut WaitingTasks, WorkerLimits)]) -> u64 {
+    let (mut used, mut used_counted, mut taken) = (Resources::default(), Counted::NONE, 0);
+    for (tasks, worker) in kinds {
+        let (request, mut counted) = (tasks.request(), worker.counted.clone());
+        counted.subtract(&used_counted, 1);
+        let room = request.times_in(&worker.shape.minus(&used), &counted);
+        let count = room.min(u32::try_from(tasks.count).unwrap_or(u32::MAX));
+        let mut occupied = times(&request.resources, count.into());
+        occupied.gpus = occupied
+            .gpus
+            .div_ceil(WHOLE_GPU / request.milli_of_each_gpu());
+        used = used.plus(&occupied);
+        used_counted.add(&request.counted, count);
+        tasks.count -= u64::from(count);
+        taken += u64::from(count);
     }
     taken
 }
@@ -296,15 +372,8 @@ fn times(one: &Resources, count: u64) -> Resources {
     }
 }
 
-/// Every host has a worker, or is avoided.
-struct NoHost;
-
-const ONE_CORE: WaitingTasks = WaitingTasks {
-    resources: Resources::cores(1),
-    span: muster_proto::Span::ZERO,
-    count: 1,
-    features: String::new(),
-};
+/// The time that an instance of EC2 has to connect its worker.
+pub(crate) const INSTANCE_START_MS: u64 = 30 * 60_000;
 /// The time after which a new worker has its tasks. Until then they count as waiting, and the worker as coming.
 const SETTLE_MS: u64 = 5_000;
 /// The time for which a queued job stays although no task needs it.

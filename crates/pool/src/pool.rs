@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use muster_proto::Resources;
 use serde::{Deserialize, Serialize};
 
+use crate::expected_worker::Sample;
+use crate::job::LiveJob;
 use crate::{
-    Definition, ENDED_MAX, EndedJob, Hold, Job, JobChange, JobEvent, JobState, JobTime, WallMs,
+    Definition, ENDED_MAX, EndedJob, Hold, Job, JobChange, JobEvent, JobRequest, JobState, JobTime,
+    WallMs,
 };
 
 /// The state of a pool. It is stored as it is.
@@ -27,6 +29,16 @@ pub struct Pool {
     /// The reason why the batch system could not be asked the last time, if so.
     #[serde(alias = "silence")]
     pub list_error: String,
+    /// Why it starts no worker for some waiting tasks; empty if it starts some for all.
+    pub misfit: String,
+    /// Why the last job has failed to start; empty once a worker has connected.
+    pub last_failure: String,
+    /// The failure of a prolog after which the latest worker has started all the same.
+    pub warning: String,
+    /// The back-off of requests that the batch system has refused. Jobs with others are submitted.
+    pub(crate) request_holds: Vec<(JobRequest, Hold)>,
+    /// What workers have offered, oldest first.
+    pub(crate) samples: Vec<Sample>,
     /// The greatest number of a job.
     pub(crate) last: u64,
     /// The usual time in the queue.
@@ -36,7 +48,7 @@ pub struct Pool {
     /// The time at which it last asked for a list; 0 if it is to ask at once.
     pub(crate) asked_ms: WallMs,
     /// Whether the last list had none of its jobs.
-    is_empty: bool,
+    pub(crate) is_empty: bool,
     /// Jobs in a row that ended before their workers connected.
     failed_starts: u32,
     /// Hosts on which a worker did not start, until the time.
@@ -58,45 +70,55 @@ pub struct WorkerUse {
 /// A batch system's number of a job.
 pub type JobNumber = String;
 
-/// An answer of the batch system about all jobs of a pool.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listing {
-    /// The jobs.
-    pub jobs: Vec<ListedJob>,
-    /// Hosts that did not answer. Nothing is known of their jobs.
-    pub silent_hosts: BTreeSet<String>,
-}
-
-/// A job in a list.
+/// The identity of a job in its batch system.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ListedJob {
-    /// Its name.
-    pub name: String,
+pub struct JobId {
     /// Its number.
-    pub id: JobNumber,
-    /// Its state.
-    pub state: ListedState,
-    /// Why it is in that state, in the words of the batch system.
-    pub reason: String,
+    pub number: JobNumber,
+    /// The cluster that has given the number, if the system has named one.
+    pub cluster: Option<String>,
 }
 
-/// The state of a job as the batch system says.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListedState {
-    /// It waits in the queue, or is held.
-    Waiting,
-    /// It has started.
-    Running,
-    /// It has ended.
-    Ended,
-    /// It is there.
-    Present,
+impl From<JobNumber> for JobId {
+    fn from(number: JobNumber) -> JobId {
+        JobId {
+            number,
+            cluster: None,
+        }
+    }
 }
 
 impl Pool {
     /// Notes that the process that keeps it has started: the next answer may have jobs of which it does not know.
     pub fn restart(&mut self) {
         self.asked_ms = 0;
+        self.jobs
+            .values_mut()
+            .for_each(|job| job.live = LiveJob::default());
+    }
+
+    /// Forgets refusals and learned limits if the user has resumed the pool since.
+    pub(crate) fn follow_user(&mut self, resumed: u32) {
+        if self.hold.follow_user(resumed) {
+            self.request_holds.clear();
+            self.samples.clear();
+            self.avoided_hosts.clear();
+            self.last_failure.clear();
+            self.failed_starts = 0;
+        }
+    }
+
+    /// Notes why a job has not started its worker, as its output says.
+    pub fn explain_failure(&mut self, number: u64, failure: &str) {
+        let ended = self
+            .ended
+            .iter_mut()
+            .filter(|ended| ended.number == number)
+            .map(|ended| &mut ended.job);
+        for job in ended.chain(self.jobs.get_mut(&number)) {
+            failure.clone_into(&mut job.failure);
+            failure.clone_into(&mut self.last_failure);
+        }
     }
 
     /// Notes which workers are connected, by their names.
@@ -108,7 +130,7 @@ impl Pool {
     ) {
         let mut changes = Vec::new();
         for (number, job) in &mut self.jobs {
-            let worker = workers.get(&definition.job_name(*number));
+            let worker = job.observe_workers(now, &definition.job_name(*number), workers);
             let busy = worker
                 .map(|worker| u64::from(worker.tasks) * 1_000 / u64::from(worker.slots.max(1)));
             job.account(now, busy);
@@ -124,13 +146,17 @@ impl Pool {
                 self.queue_wait_ms = (3 * self.queue_wait_ms + waited) / 4;
                 self.failed_starts = 0;
                 self.hold.succeed();
+                self.request_holds
+                    .retain(|(request, _)| *request != job.request());
+                self.last_failure.clear();
+                job.failure.clear();
             }
             job.has_connected = true;
             job.connected_ms.get_or_insert(now);
             job.state = JobState::Running;
             job.missing = 0;
             if job.shape.cores_milli == 0 {
-                self.worker_slots = worker.slots;
+                self.worker_slots = worker.slots / job.workers.max(1);
             }
         }
         for (number, change) in changes {
@@ -139,13 +165,14 @@ impl Pool {
     }
 
     /// Notes the answer to a submission: the job's number, or what went wrong. After an error the job may be there all the same.
-    pub fn submitted(&mut self, number: u64, answer: Result<JobNumber, String>) {
+    pub fn submitted(&mut self, number: u64, answer: Result<JobId, String>) {
         let Some(job) = self.jobs.get_mut(&number) else {
             return;
         };
         match answer {
             Ok(id) => {
-                job.id = Some(id);
+                (job.id, job.cluster) = (Some(id.number), id.cluster);
+                job.live.has_fresh_number = true;
                 if job.state == JobState::Submitting {
                     // A host has no queue.
                     job.state = match job.host {
@@ -153,7 +180,6 @@ impl Pool {
                         None => JobState::Waiting,
                     };
                 }
-                self.hold.succeed();
             }
             // It is looked for in the next list.
             Err(text) => job.reason = text,
@@ -161,18 +187,50 @@ impl Pool {
     }
 
     /// Notes that a trial submission was refused: no job is there.
-    pub fn refused(&mut self, now: WallMs, number: u64, reason: &str) {
+    pub fn refused(&mut self, now: WallMs, definition: &Definition, number: u64, reason: &str) {
         let change = JobChange::Refused {
             reason: reason.to_owned(),
         };
         self.note(now, number, change);
-        match self.jobs.remove(&number).and_then(|job| job.host) {
+        let Some(job) = self.jobs.remove(&number) else {
+            return;
+        };
+        if let Some(host) = job.host {
             // Others may do.
-            Some(host) => {
-                self.avoided_hosts.insert(host, now + AVOIDED_MS);
-            }
-            None => self.hold.refuse(now, reason),
+            self.last_failure = format!("{host}: {reason}");
+            self.avoided_hosts.insert(host, now + AVOIDED_MS);
+        } else if !self.hold_request(now, definition, job.request(), reason) {
+            self.hold.refuse(now, reason);
         }
+    }
+
+    /// Backs off from a request that is larger than the smallest, so that it blocks no other tasks.
+    /// Returns `false` if the whole pool has to back off.
+    fn hold_request(
+        &mut self,
+        now: WallMs,
+        definition: &Definition,
+        request: JobRequest,
+        reason: &str,
+    ) -> bool {
+        let is_new = self.request_holds.iter().all(|(held, _)| *held != request);
+        if is_new
+            && self.request_holds.len() < REQUEST_HOLDS_MAX
+            && request != JobRequest::smallest(definition)
+        {
+            self.request_holds.push((request, Hold::default()));
+        }
+        let held = self
+            .request_holds
+            .iter_mut()
+            .find(|(held, _)| *held == request);
+        held.map(|(_, hold)| {
+            // Jobs that were submitted together are refused together.
+            if !hold.is_on(now) {
+                hold.refuse(now, reason);
+            }
+        })
+        .is_some()
     }
 
     /// Whether it is the same as `other` but for what the time of its jobs was used for, which follows from the rest.
@@ -180,114 +238,19 @@ impl Pool {
         let without_time = |pool: &Pool| {
             let mut pool = pool.clone();
             let jobs = pool.jobs.values_mut();
-            jobs.for_each(|job| job.time = JobTime::default());
+            jobs.for_each(|job| (job.time, job.live) = Default::default());
             pool
         };
         without_time(self) == without_time(other)
     }
 
-    /// Notes the answer to a question for all jobs.
-    pub fn listed(
+    pub(crate) fn end(
         &mut self,
         now: WallMs,
         definition: &Definition,
-        answer: Result<Listing, String>,
+        number: u64,
+        reason: String,
     ) {
-        let listing = match answer {
-            Ok(listing) => listing,
-            Err(text) => return self.list_error = text,
-        };
-        self.list_error.clear();
-        let mut present = BTreeSet::new();
-        let mut over = Vec::new();
-        for listed in listing.jobs {
-            let Some(number) = definition.job_number(&listed.name) else {
-                continue;
-            };
-            if listed.state == ListedState::Ended {
-                over.push((number, listed.reason));
-            } else {
-                present.insert(number);
-                self.note_present(now, number, listed);
-            }
-        }
-        for (number, reason) in over {
-            let is_connected = |job: &Job| job.connected_ms.is_some();
-            if !present.contains(&number) && !self.jobs.get(&number).is_none_or(is_connected) {
-                self.end(now, number, reason);
-            }
-        }
-        self.is_empty = present.is_empty();
-        self.note_missing(now, &present, &listing.silent_hosts);
-    }
-
-    fn note_present(&mut self, now: WallMs, number: u64, listed: ListedJob) {
-        if !self.jobs.contains_key(&number) {
-            // It was taken for ended, or its submission for refused.
-            let known = self.ended.iter().position(|ended| ended.number == number);
-            let known = known.and_then(|at| self.ended.remove(at));
-            let job = known.map_or_else(
-                || Job::new(now, Resources::default(), None),
-                |ended| ended.job,
-            );
-            self.note(now, number, JobChange::Found { time: job.time });
-            self.jobs.insert(number, job);
-        }
-        self.last = self.last.max(number);
-        let Some(job) = self.jobs.get_mut(&number) else {
-            return;
-        };
-        job.id = Some(listed.id);
-        job.reason = listed.reason;
-        job.missing = 0;
-        job.state = match listed.state {
-            ListedState::Waiting => JobState::Waiting,
-            ListedState::Running => JobState::Running,
-            ListedState::Present | ListedState::Ended => match job.state {
-                JobState::Submitting => JobState::Waiting,
-                known @ (JobState::Waiting | JobState::Running) => known,
-            },
-        };
-    }
-
-    /// Ends jobs that were missing often enough.
-    fn note_missing(&mut self, now: WallMs, present: &BTreeSet<u64>, silent: &BTreeSet<String>) {
-        let mut gone = Vec::new();
-        for (number, job) in &mut self.jobs {
-            let is_silent = job.host.as_ref().is_some_and(|host| silent.contains(host));
-            if present.contains(number) || job.connected_ms.is_some() {
-                continue;
-            }
-            job.missing += 1;
-            let enough = match (job.state, job.has_connected || job.cancelled_ms.is_some()) {
-                (JobState::Submitting, _) | (_, true) => 2,
-                (JobState::Waiting | JobState::Running, false) => MISSING_MAX,
-            };
-            let enough = match (is_silent, &job.id) {
-                (true, Some(_)) => SILENT_MAX,
-                // Most probably the host was as silent when the job was to start.
-                (true, None) => SILENT_STARTS_MAX,
-                (false, _) => enough,
-            };
-            if job.missing >= enough {
-                gone.push(*number);
-            }
-        }
-        for number in gone {
-            let job = self.jobs.get(&number);
-            let refusal = job.filter(|job| job.state == JobState::Submitting);
-            match refusal.map(|job| job.reason.clone()) {
-                Some(reason) if reason.is_empty() => {
-                    self.jobs.remove(&number);
-                    self.note(now, number, JobChange::Refused { reason });
-                }
-                Some(reason) => self.refused(now, number, &reason),
-                None => self.end(now, number, String::new()),
-            }
-        }
-    }
-
-    fn end(&mut self, now: WallMs, number: u64, reason: String) {
         let Some(mut job) = self.jobs.remove(&number) else {
             return;
         };
@@ -295,18 +258,14 @@ impl Pool {
         if !reason.is_empty() {
             job.reason = reason;
         }
-        if !job.has_connected && job.cancelled_ms.is_none() {
-            self.failed_starts += 1;
-            if let Some(host) = &job.host {
-                self.avoided_hosts.insert(host.clone(), now + AVOIDED_MS);
-            }
-            if self.failed_starts >= FAILED_STARTS_MAX {
-                self.failed_starts = 0;
-                let reason = format!(
-                    "{FAILED_STARTS_MAX} jobs in a row ended before their workers connected; `muster pool log` shows why"
-                );
-                self.hold.refuse(now, &reason);
-            }
+        let has_failed =
+            !job.failure.is_empty() || !job.was_unobserved && job.cancelled_ms.is_none();
+        let is_too_large = job.is_queued() && job.cancelled_ms.is_some();
+        if !job.has_connected
+            && has_failed
+            && !(is_too_large && self.hold_request(now, definition, job.request(), &job.failure))
+        {
+            self.count_failed_start(now, &job);
         }
         let change = JobChange::Ended {
             reason: job.reason.clone(),
@@ -323,6 +282,34 @@ impl Pool {
         }
     }
 
+    /// Backs off after several jobs in a row have ended without a worker, and then after each.
+    fn count_failed_start(&mut self, now: WallMs, job: &Job) {
+        if let Some(host) = &job.host {
+            self.avoided_hosts.insert(host.clone(), now + AVOIDED_MS);
+        }
+        if !job.failure.is_empty() {
+            self.last_failure.clone_from(&job.failure);
+        }
+        self.failed_starts += 1;
+        let is_due = if self.hold.is_probing() {
+            job.submitted_ms >= self.hold.until_ms
+        } else {
+            self.failed_starts >= FAILED_STARTS_MAX
+        };
+        if is_due {
+            let why = if self.last_failure.is_empty() {
+                "`muster pool log` shows why"
+            } else {
+                &self.last_failure
+            };
+            let reason = format!(
+                "{} jobs in a row ended before their workers connected; {why}",
+                self.failed_starts
+            );
+            self.hold.refuse(now, &reason);
+        }
+    }
+
     /// Whether the batch system has said that it has no job of this pool.
     pub fn is_gone(&self) -> bool {
         self.jobs.is_empty() && self.is_empty
@@ -336,12 +323,35 @@ impl Pool {
     }
 }
 
-/// Lists in a row that lack a job until it counts as ended, if its worker has never connected.
-const MISSING_MAX: u32 = 4;
-/// Questions in a row that the host of a job may leave without an answer while its worker is not connected.
-const SILENT_MAX: u32 = 200;
-/// The same for a job that is not known to have started.
-const SILENT_STARTS_MAX: u32 = 5;
+impl Job {
+    /// Counts the connected workers of the job with this name. Returns their sum, if there is any.
+    fn observe_workers(
+        &mut self,
+        now: WallMs,
+        name: &str,
+        workers: &BTreeMap<String, WorkerUse>,
+    ) -> Option<WorkerUse> {
+        // A slash follows the dot in the order of characters.
+        let of_nodes = workers
+            .range(format!("{name}.")..format!("{name}/"))
+            .map(|(_, worker)| worker);
+        let mut sum = WorkerUse { slots: 0, tasks: 0 };
+        (self.workers, self.live.idle_workers) = (0, 0);
+        for worker in of_nodes.chain(workers.get(name)) {
+            self.workers += 1;
+            self.live.idle_workers += u32::from(worker.tasks == 0);
+            sum.slots = sum.slots.saturating_add(worker.slots);
+            sum.tasks = sum.tasks.saturating_add(worker.tasks);
+        }
+        let is_new = self.workers > 0 && self.connected_ms.is_none();
+        let since = self.live.idle_since_ms.filter(|_| !is_new).unwrap_or(now);
+        self.live.idle_since_ms = (sum.tasks == 0 && !self.is_queued()).then_some(since);
+        (self.workers > 0).then_some(sum)
+    }
+}
+
+/// Requests with a back-off of their own. A system that refuses more probably refuses all.
+const REQUEST_HOLDS_MAX: usize = 8;
 /// Jobs in a row that may end before their workers connect.
 const FAILED_STARTS_MAX: u32 = 3;
 /// The time for which a host is avoided on which a worker did not start.

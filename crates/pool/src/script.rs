@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use muster_proto::shell::quote;
 
-use crate::{Definition, Job};
+use crate::prolog::{login_lines, prolog_lines};
+use crate::{BatchSystem, Definition, Job};
 
 /// Names and files of a job, as its host sees them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,55 +22,144 @@ pub struct JobFiles {
     pub program: String,
     /// The identity of the worker.
     pub identity: String,
+    /// The keys and the files of the pool, which the worker hides from tasks.
+    pub hidden: Vec<String>,
 }
 
-/// Returns the script that runs a worker. Signals reach the worker, so that its tasks can save their work.
+/// Returns the script that runs a worker on each node. Signals reach the worker, so that its tasks can save their work.
 pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> String {
-    let mut words = vec![
-        files.program.clone(),
-        "worker".to_owned(),
-        files.parent.clone(),
-        format!("--site={}", files.site),
-        format!("--name={}", files.name),
-        format!("--identity={}", files.identity),
-    ];
-    if !job.is_lasting {
-        let seconds = definition.idle_ms.div_ceil(1_000);
-        words.push(format!("--idle-timeout={seconds}s"));
+    // Without a shared directory, the script is a copy beside the program.
+    let is_copy = !files.program.starts_with('/');
+    let path = if is_copy {
+        "\"$PWD/${0##*/}\"".to_owned()
+    } else {
+        quote(&format!("{}/script", files.directory))
+    };
+    let mut script =
+        "#!/bin/sh\n".to_owned() + &definition.system.script_start(definition, job, files);
+    if definition.prolog.is_some() {
+        script += &login_lines(&path);
     }
-    words.extend(
+    // The worker has the identity in its file and no other.
+    script += "unset MUSTER_KEYS MUSTER_CATALOG\n";
+    if job.shape.gpus > 0
+        && matches!(
+            definition.system,
+            BatchSystem::Local | BatchSystem::Ssh { .. }
+        )
+    {
+        script += &format!("export MUSTER_GPU_GROUP={}\n", quote(&definition.id));
+    }
+    if let Some(prolog) = &definition.prolog {
+        script += "muster_dir=$PWD\n";
+        script += &prolog_lines(definition, prolog);
+        script += if is_copy {
+            "cd \"$muster_dir\" || exit 1\n"
+        } else {
+            ""
+        };
+    }
+    script + &worker_lines(definition, &worker_command(definition, job, files))
+}
+
+/// Returns the command line of the worker, quoted for the shell.
+fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> String {
+    let node = definition
+        .nodes
+        .map(|_| format!(".\"${}\"", definition.system.node_variable()))
+        .unwrap_or_default();
+    let mut words = vec![
+        quote(&files.program),
+        "worker".to_owned(),
+        quote(&files.parent),
+        quote(&format!("--site={}", files.site)),
+        quote(&format!("--name={}", files.name)) + &node,
+        quote(&format!("--identity={}", files.identity)) + &node,
+    ];
+    let mut options = life_options(definition, job);
+    options.extend(
         definition
             .person
             .iter()
             .map(|person| format!("--for={person}")),
     );
-    let features = definition.features.iter();
-    words.extend(features.map(|feature| format!("--feature={feature}")));
+    options.extend(files.hidden.iter().map(|path| format!("--hide={path}")));
+    options.extend_from_slice(&definition.protection);
+    options.extend(
+        definition
+            .features
+            .iter()
+            .map(|feature| format!("--feature={feature}")),
+    );
+    options.extend(
+        definition
+            .counted
+            .iter()
+            .map(|(name, amount)| format!("--resource={name}={amount}")),
+    );
+    options.extend(size_options(definition, job));
+    words.extend(options.iter().map(|option| quote(option)));
+    definition
+        .wrap
+        .iter()
+        .cloned()
+        .chain(words)
+        .collect::<Vec<_>>()
+        .join(" ")
+}
+
+/// Returns the options that say when the worker leaves.
+fn life_options(definition: &Definition, job: &Job) -> Vec<String> {
+    let mut options = Vec::new();
+    if !job.is_lasting {
+        options.push(format!(
+            "--idle-timeout={}s",
+            definition.idle_ms.div_ceil(1_000)
+        ));
+        // The pool ends the job when all its workers are idle.
+        options.extend(
+            definition
+                .nodes
+                .map(|_| "--stay-while-connected".to_owned()),
+        );
+    }
+    if matches!(definition.system, BatchSystem::Ec2(_)) {
+        options.push(format!(
+            "--parent-timeout={}s",
+            definition.parent_timeout_ms().div_ceil(1_000)
+        ));
+        options.push("--token-file=./token".to_owned());
+    }
+    options
+}
+
+/// Returns the options that make the worker offer what its job has asked for. It finds out the rest.
+fn size_options(definition: &Definition, job: &Job) -> Vec<String> {
     let shape = &job.shape;
-    let options = [
+    let time_limit_ms = job.time_limit_ms.or(definition.time_limit_ms);
+    let amounts = [
         ("cores", u64::from(shape.cores_milli / 1_000), ""),
-        ("gpus", u64::from(shape.gpus), ""),
-        ("memory", shape.memory_bytes >> 20, "M"),
+        ("memory", shape.memory_bytes.div_ceil(1 << 20), "M"),
+        ("disk", shape.disk_bytes.div_ceil(1 << 20), "M"),
         (
             "time-limit",
-            definition.time_limit_ms.unwrap_or_default() / 1_000,
+            time_limit_ms.unwrap_or_default().div_ceil(1_000),
             "s",
         ),
     ];
-    let options = options.into_iter().filter(|(_, value, _)| *value > 0);
-    words.extend(options.map(|(name, value, unit)| format!("--{name}={value}{unit}")));
-    let quoted: Vec<String> = words.iter().map(|word| quote(word)).collect();
-    let mut worker = quoted.join(" ");
-    if let Some(wrap) = &definition.wrap {
-        worker = format!("{wrap} {worker}");
-    }
-    let mut script = "#!/bin/sh\n".to_owned();
-    // The worker has the identity in its file and no other.
-    script += "unset MUSTER_KEYS MUSTER_CATALOG\n";
-    if let Some(prolog) = &definition.prolog {
-        script += prolog;
-        script.push('\n');
-    }
+    let amounts = amounts.into_iter().filter(|(_, value, _)| *value > 0);
+    let has_own_gpus = definition.gpus.is_some()
+        || !definition.fixed_limits().gpus && !definition.has_whole_nodes();
+    let gpus = has_own_gpus.then_some(("gpus", u64::from(shape.gpus), ""));
+    amounts
+        .chain(gpus)
+        .map(|(name, value, unit)| format!("--{name}={value}{unit}"))
+        .collect()
+}
+
+/// Returns the lines that run the worker, and then the epilog.
+fn worker_lines(definition: &Definition, worker: &str) -> String {
+    let mut script = String::new();
     if definition.epilog.is_none() && definition.wrap.is_none() {
         script += &format!("exec {worker}\n");
         return script;

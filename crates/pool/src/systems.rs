@@ -1,14 +1,17 @@
 //! How to talk to batch systems: the commands to run, and what their answers mean.
 
+mod ec2;
 mod gridengine;
 mod hosts;
 mod htcondor;
+mod options;
+mod pbs;
 mod slurm;
 mod templates;
 
 use std::collections::BTreeMap;
 
-use crate::{BatchSystem, Definition, Job, JobFiles, JobNumber, ListedJob};
+use crate::{BatchSystem, Definition, Job, JobFiles, JobId, ListedJob};
 
 /// A command to run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +47,27 @@ impl CommandLine {
     }
 }
 
+/// A command that lists jobs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListCommand {
+    /// The command.
+    pub line: CommandLine,
+    /// The host whose processes it lists, if the pool starts workers itself.
+    pub host: Option<String>,
+    /// The cluster that it asks, if that is not the local one.
+    pub cluster: Option<String>,
+}
+
+impl From<CommandLine> for ListCommand {
+    fn from(line: CommandLine) -> ListCommand {
+        ListCommand {
+            line,
+            host: None,
+            cluster: None,
+        }
+    }
+}
+
 /// A job that is to be submitted.
 #[derive(Clone, Copy, Debug)]
 pub struct Submission<'a> {
@@ -55,10 +79,12 @@ pub struct Submission<'a> {
     pub files: &'a JobFiles,
     /// Its script.
     pub script: &'a str,
-    /// The text of the identity of its worker, for systems that have no shared directory.
+    /// The identity of its worker, or the token for it, for systems that have no shared directory.
     pub identity: &'a str,
     /// Hosts on which it is not to start.
     pub excluded: &'a [String],
+    /// The architecture of the program, as `uname -m` prints it.
+    pub machine: &'a str,
 }
 
 impl Submission<'_> {
@@ -68,8 +94,12 @@ impl Submission<'_> {
 
     /// The time limit in minutes, rounded up.
     fn minutes(&self) -> Option<u64> {
-        let limit = self.definition.time_limit_ms;
-        limit.map(|limit| limit.div_ceil(60_000))
+        self.seconds().map(|seconds| seconds.div_ceil(60))
+    }
+
+    fn seconds(&self) -> Option<u64> {
+        let limit = self.job.time_limit_ms.or(self.definition.time_limit_ms);
+        limit.map(|limit| limit.div_ceil(1_000))
     }
 
     fn cores(&self) -> u32 {
@@ -82,17 +112,56 @@ impl Submission<'_> {
 }
 
 impl BatchSystem {
+    /// Whether each worker has a host whose size the pool cannot choose.
+    pub(crate) fn has_whole_hosts(&self) -> bool {
+        matches!(
+            self,
+            BatchSystem::Ssh { .. } | BatchSystem::Local | BatchSystem::Ec2(_)
+        )
+    }
+
     /// Returns how a job's host names the program and the identity, if it does not see the submitting host's files.
     pub fn own_files(&self, version: &str) -> Option<(String, String)> {
         match self {
-            BatchSystem::HtCondor => Some(("./muster".to_owned(), "identity".to_owned())),
+            BatchSystem::HtCondor | BatchSystem::Ec2(_) => {
+                Some(("./muster".to_owned(), "identity".to_owned()))
+            }
             BatchSystem::Ssh { .. } => {
                 Some((format!("../muster-{version}"), "./identity".to_owned()))
             }
             BatchSystem::Slurm
             | BatchSystem::GridEngine
+            | BatchSystem::Pbs
             | BatchSystem::Local
             | BatchSystem::Command { .. } => None,
+        }
+    }
+
+    /// Returns the first lines of a job's script. With several nodes they start it again on each.
+    pub(crate) fn script_start(
+        &self,
+        definition: &Definition,
+        job: &Job,
+        files: &JobFiles,
+    ) -> String {
+        match self {
+            BatchSystem::Slurm => slurm::script_start(definition, job, files),
+            BatchSystem::Pbs => pbs::script_start(definition, files),
+            BatchSystem::GridEngine
+            | BatchSystem::HtCondor
+            | BatchSystem::Ec2(_)
+            | BatchSystem::Ssh { .. }
+            | BatchSystem::Local
+            | BatchSystem::Command { .. } => String::new(),
+        }
+    }
+
+    /// Returns the variable that has the number of a node within its job, counted from 0.
+    pub(crate) fn node_variable(&self) -> &'static str {
+        if *self == BatchSystem::Pbs {
+            "PBS_NODENUM"
+        } else {
+            "SLURM_NODEID"
         }
     }
 
@@ -100,8 +169,12 @@ impl BatchSystem {
     pub fn more_files(&self, submission: &Submission<'_>) -> Vec<(&'static str, String)> {
         match self {
             BatchSystem::HtCondor => vec![("submit", htcondor::description(submission))],
+            BatchSystem::Ec2(settings) => {
+                vec![(ec2::USER_DATA, ec2::user_data(settings, submission))]
+            }
             BatchSystem::Slurm
             | BatchSystem::GridEngine
+            | BatchSystem::Pbs
             | BatchSystem::Ssh { .. }
             | BatchSystem::Local
             | BatchSystem::Command { .. } => Vec::new(),
@@ -114,21 +187,22 @@ impl BatchSystem {
             BatchSystem::Slurm => Some(slurm::submit(submission, &["--test-only"])),
             BatchSystem::GridEngine => Some(gridengine::submit(submission, &["-w", "v"])),
             BatchSystem::HtCondor => Some(htcondor::submit(submission, &["-dry-run", "-"])),
-            BatchSystem::Ssh { .. } => submission.job.host.as_deref().map(hosts::trial),
+            // It has no dry run. The list shows that its server answers.
+            BatchSystem::Pbs => Some(pbs::list(submission.definition)),
+            BatchSystem::Ec2(settings) => Some(ec2::submit(settings, submission, &["--dry-run"])),
+            BatchSystem::Ssh { .. } => hosts::trial(submission),
             BatchSystem::Local | BatchSystem::Command { .. } => None,
         }
     }
 
+    /// Whether a trial that has failed with this message says that the job would be taken.
+    pub fn is_consent(&self, message: &str) -> bool {
+        matches!(self, BatchSystem::Ec2(_)) && message.contains("DryRunOperation")
+    }
+
     /// Returns the command that prints the names of all hosts, if a job may only exclude those.
-    pub fn nodes(&self) -> Option<CommandLine> {
-        match self {
-            BatchSystem::Slurm => Some(slurm::nodes()),
-            BatchSystem::GridEngine
-            | BatchSystem::HtCondor
-            | BatchSystem::Ssh { .. }
-            | BatchSystem::Local
-            | BatchSystem::Command { .. } => None,
-        }
+    pub fn nodes(&self, definition: &Definition) -> Option<CommandLine> {
+        (*self == BatchSystem::Slurm).then(|| slurm::nodes(definition))
     }
 
     /// Returns the commands that submit a job. The last one prints its number.
@@ -137,40 +211,45 @@ impl BatchSystem {
             BatchSystem::Slurm => vec![slurm::submit(submission, &[])],
             BatchSystem::GridEngine => vec![gridengine::submit(submission, &[])],
             BatchSystem::HtCondor => vec![htcondor::submit(submission, &[])],
+            BatchSystem::Pbs => vec![pbs::submit(submission)],
+            BatchSystem::Ec2(settings) => vec![ec2::submit(settings, submission, &[])],
             BatchSystem::Ssh { .. } | BatchSystem::Local => hosts::submit(submission, version),
             BatchSystem::Command { submit, .. } => vec![templates::submit(submit, submission)],
         }
     }
 
     /// Reads the number of a job out of what the last command of [`BatchSystem::submit`] has printed.
-    pub fn job_id(&self, printed: &str) -> Option<JobNumber> {
-        match self {
-            BatchSystem::Command { .. } => templates::job_id(printed),
-            BatchSystem::Slurm
-            | BatchSystem::GridEngine
-            | BatchSystem::HtCondor
-            | BatchSystem::Ssh { .. }
-            | BatchSystem::Local => {
-                // Slurm adds the name of the cluster, HTCondor the last job of the submission.
-                let last = printed
-                    .lines()
-                    .map(str::trim)
-                    .rfind(|line| !line.is_empty());
-                let id = last?.split([';', ' ']).next()?;
-                id.starts_with(|first: char| first.is_ascii_digit())
-                    .then(|| id.to_owned())
+    /// Wrappers may print lines before and after it. If two lines could be it, the list decides.
+    pub fn job_id(&self, printed: &str) -> Option<JobId> {
+        let of_line: fn(&str) -> Option<JobId> = match self {
+            BatchSystem::Command { .. } => return templates::job_id(printed).map(JobId::from),
+            BatchSystem::Ec2(_) => return ec2::job_id(printed).map(JobId::from),
+            BatchSystem::Slurm => slurm::job_id,
+            BatchSystem::HtCondor => htcondor::job_id,
+            BatchSystem::Pbs => pbs::job_id,
+            BatchSystem::GridEngine | BatchSystem::Ssh { .. } | BatchSystem::Local => {
+                |line| is_number(line).then(|| line.to_owned().into())
             }
-        }
+        };
+        let mut ids = printed.lines().map(str::trim).filter_map(of_line);
+        ids.next().filter(|first| ids.all(|other| other == *first))
     }
 
-    /// Returns the commands that list the jobs of a pool, each with the host that it asks, if it asks one.
-    pub fn list(&self, definition: &Definition, user: u32) -> Vec<(Option<String>, CommandLine)> {
+    /// Returns the commands that list the jobs of a pool.
+    pub fn list(
+        &self,
+        definition: &Definition,
+        jobs: &BTreeMap<u64, Job>,
+        user: u32,
+    ) -> Vec<ListCommand> {
         match self {
-            BatchSystem::Slurm => vec![(None, slurm::list(user))],
-            BatchSystem::GridEngine => vec![(None, gridengine::list())],
-            BatchSystem::HtCondor => vec![(None, htcondor::list(definition))],
+            BatchSystem::Slurm => slurm::list(definition, jobs, user),
+            BatchSystem::GridEngine => vec![gridengine::list().into()],
+            BatchSystem::HtCondor => vec![htcondor::list(definition).into()],
+            BatchSystem::Pbs => vec![pbs::list(definition).into()],
+            BatchSystem::Ec2(_) => vec![ec2::list(definition).into()],
             BatchSystem::Ssh { .. } | BatchSystem::Local => hosts::list(definition),
-            BatchSystem::Command { list, .. } => vec![(None, templates::shell(list))],
+            BatchSystem::Command { list, .. } => vec![templates::shell(list).into()],
         }
     }
 
@@ -188,32 +267,47 @@ impl BatchSystem {
             BatchSystem::Slurm => Ok(slurm::listed(printed)),
             BatchSystem::GridEngine => gridengine::listed(printed),
             BatchSystem::HtCondor => Ok(htcondor::listed(printed)),
+            BatchSystem::Pbs => Ok(pbs::listed(printed)),
+            BatchSystem::Ec2(_) => ec2::listed(printed),
             BatchSystem::Ssh { .. } | BatchSystem::Local => hosts::listed(printed),
             BatchSystem::Command { .. } => Ok(templates::listed(definition, jobs, printed)),
         }
     }
 
     /// Returns the command that prints what a job has written, if that is not in the job's directory.
-    pub fn output(&self, name: &str, job: &Job) -> Option<CommandLine> {
-        let is_elsewhere = matches!(self, BatchSystem::Ssh { .. });
-        let host = job.host.as_deref().filter(|_| is_elsewhere)?;
-        Some(hosts::output(host, name))
+    pub fn output(&self, definition: &Definition, name: &str, job: &Job) -> Option<CommandLine> {
+        if let BatchSystem::Ec2(_) = self {
+            return job.id.as_deref().map(|id| ec2::output(definition, id));
+        }
+        let host = job
+            .host
+            .as_deref()
+            .filter(|_| matches!(self, BatchSystem::Ssh { .. }))?;
+        Some(hosts::output(definition, host, name))
     }
 
     /// Returns the commands that end jobs: politely, or at once.
-    pub fn cancel(&self, jobs: &[(String, &Job)], at_once: bool) -> Vec<CommandLine> {
+    pub fn cancel(
+        &self,
+        definition: &Definition,
+        jobs: &[(String, &Job)],
+        at_once: bool,
+    ) -> Vec<CommandLine> {
         let ids = jobs.iter().filter_map(|(_, job)| job.id.clone());
         match self {
             _ if jobs.is_empty() => Vec::new(),
-            BatchSystem::Slurm => slurm::cancel(jobs, at_once),
-            BatchSystem::GridEngine => {
+            BatchSystem::Slurm => jobs
+                .iter()
+                .filter_map(|(_, job)| slurm::cancel(definition, job, at_once))
+                .collect(),
+            BatchSystem::GridEngine | BatchSystem::Pbs => {
                 vec![CommandLine::new(["qdel".to_owned()].into_iter().chain(ids))]
             }
-            BatchSystem::HtCondor => {
-                let command = ["condor_rm".to_owned()];
-                vec![CommandLine::new(command.into_iter().chain(ids))]
+            BatchSystem::HtCondor => vec![htcondor::cancel(definition, ids)],
+            BatchSystem::Ec2(_) => vec![ec2::cancel(definition, ids)],
+            BatchSystem::Ssh { .. } | BatchSystem::Local => {
+                hosts::cancel(definition, jobs, at_once)
             }
-            BatchSystem::Ssh { .. } | BatchSystem::Local => hosts::cancel(jobs, at_once),
             BatchSystem::Command { cancel, .. } => {
                 let cancel = |(name, job): &(String, &Job)| templates::cancel(cancel, name, job);
                 jobs.iter().map(cancel).collect()
@@ -222,11 +316,6 @@ impl BatchSystem {
     }
 }
 
-/// Whether a user's options have one of these.
-fn has_option(options: &[String], names: &[&str]) -> bool {
-    let is_one = |option: &String| {
-        let name = option.split('=').next().unwrap_or_default();
-        names.contains(&name)
-    };
-    options.iter().any(is_one)
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }

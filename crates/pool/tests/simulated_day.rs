@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_pool::{
-    BatchSystem, Definition, Desired, JobEvent, JobTime, ListedJob, ListedState, Listing, Plan,
-    Pool, WorkerUse,
+    BatchSystem, Definition, Desired, JobEvent, JobId, JobTime, ListedJob, ListedState, Listing,
+    Plan, Pool, WorkerUse,
 };
 use muster_proto::rng::Rng;
 use muster_proto::wire::WaitingTasks;
@@ -12,30 +12,10 @@ use muster_proto::{Resources, Span};
 
 fn definition() -> Definition {
     Definition {
-        name: "slurm".to_owned(),
-        id: "0a1b2c".to_owned(),
-        system: BatchSystem::Slurm,
-        min_workers: 0,
         max_workers: 40,
-        backlog: 2,
         queue_time_ms: 3_600_000,
         time_limit_ms: Some(2_400_000),
-        idle_ms: 300_000,
-        cores_milli: None,
-        memory_bytes: None,
-        gpus: None,
-        no_memory: false,
-        prolog: None,
-        features: Vec::new(),
-        epilog: None,
-        wrap: None,
-        options: Vec::new(),
-        environment: BTreeMap::new(),
-        job_dir: None,
-        parent: None,
-        desired: Desired::Running,
-        resumed: 0,
-        person: None,
+        ..Definition::new("slurm", "0a1b2c", BatchSystem::Slurm)
     }
 }
 
@@ -100,6 +80,7 @@ impl Batch {
                 true => ListedState::Waiting,
                 false => ListedState::Running,
             },
+            cluster: None,
             reason: String::new(),
         });
         let mut jobs: Vec<ListedJob> = jobs.collect();
@@ -194,12 +175,12 @@ fn run(seed: u64) -> (Pool, Batch) {
             resources: Resources::cores(1),
             span: Span::secs(120),
             count: batch.waiting,
-            features: String::new(),
+            ..WaitingTasks::default()
         };
         let plan = pool.plan(now, &definition, std::slice::from_ref(&waiting));
         for number in &plan.submit {
             let answer = batch.submit(now, *number);
-            pool.submitted(*number, answer);
+            pool.submitted(*number, answer.map(JobId::from));
         }
         batch.cancel(now, &plan);
         if plan.list {
@@ -260,7 +241,7 @@ fn a_host_that_does_not_answer_is_avoided_and_keeps_no_pool_from_its_end() {
         resources: Resources::cores(1),
         span: Span::ZERO,
         count: 9,
-        features: String::new(),
+        ..WaitingTasks::default()
     };
     let mut submitted = Vec::new();
     let mut now = 1_700_000_000_000;
@@ -276,7 +257,7 @@ fn a_host_that_does_not_answer_is_avoided_and_keeps_no_pool_from_its_end() {
                 "up" => Ok("7".to_owned()),
                 _ => Err("connection refused".to_owned()),
             };
-            pool.submitted(*number, answer);
+            pool.submitted(*number, answer.map(JobId::from));
             submitted.push(host);
         }
         if plan.list {
@@ -286,6 +267,7 @@ fn a_host_that_does_not_answer_is_avoided_and_keeps_no_pool_from_its_end() {
                 name: definition.job_name(*number),
                 id: "7".to_owned(),
                 state: ListedState::Running,
+                cluster: None,
                 reason: String::new(),
             });
             let listing = Listing {
@@ -314,7 +296,7 @@ fn a_worker_on_a_host_has_all_of_it_whatever_the_first_task_needs() {
         },
         span: Span::ZERO,
         count: u64::MAX,
-        features: String::new(),
+        ..WaitingTasks::default()
     };
     let shape = |definition: &Definition| {
         let mut pool = Pool::default();
@@ -339,6 +321,7 @@ fn workers_start_for_tasks_whose_features_they_may_have() {
             span: Span::ZERO,
             count: 1,
             features: features.to_owned(),
+            ..WaitingTasks::default()
         };
         let plan = Pool::default().plan(1, &definition, &[task]);
         !plan.submit.is_empty()

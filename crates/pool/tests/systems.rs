@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use muster_pool::{BatchSystem, Definition, Job, JobFiles, ListedState, job_script};
+use muster_pool::{
+    BatchSystem, Definition, Job, JobFiles, JobId, JobRequest, ListedState, job_script,
+};
 use muster_proto::Resources;
 
 fn definition(system: BatchSystem) -> Definition {
@@ -16,9 +18,16 @@ fn definition(system: BatchSystem) -> Definition {
     }
 }
 
+fn request(cores: u32) -> JobRequest {
+    JobRequest {
+        shape: Resources::cores(cores),
+        time_limit_ms: None,
+    }
+}
+
 fn listed(system: BatchSystem, printed: &str) -> Vec<(String, ListedState, String)> {
     let definition = definition(system);
-    let mut job = Job::new(0, Resources::cores(1), None);
+    let mut job = Job::new(0, request(1), None);
     job.id = Some("12.head".to_owned());
     let jobs = BTreeMap::from([(4, job)]);
     let jobs = definition.system.listed(&definition, &jobs, printed);
@@ -45,7 +54,16 @@ fn slurm_says_which_jobs_wait_run_and_have_ended() {
     ];
     assert_eq!(listed(BatchSystem::Slurm, printed), wanted);
     let id = |printed| BatchSystem::Slurm.job_id(printed);
-    assert_eq!(id("4711;cluster\n"), Some("4711".to_owned()));
+    let elsewhere = JobId {
+        number: "4711".to_owned(),
+        cluster: Some("other".to_owned()),
+    };
+    assert_eq!(id("4711;other\n"), Some(elsewhere));
+    assert_eq!(
+        id("quota: 3 of 9\n4711\nbye\n"),
+        Some("4711".to_owned().into())
+    );
+    assert_eq!(id("2026\n4711\n"), None, "the list decides");
     assert_eq!(id("sbatch: error\n"), None);
 }
 
@@ -59,7 +77,7 @@ fn grid_engine_says_which_jobs_are_in_error() {
     let printed = job_list(1, "r") + &job_list(2, "Eqw") + &job_list(3, "hqw") + "</job_info>";
     let wanted = [
         job("1 muster-p-0a-1", ListedState::Running, "runs (r)"),
-        job("2 muster-p-0a-2", ListedState::Waiting, "error state (Eqw)"),
+        job("2 muster-p-0a-2", ListedState::Stuck, "error state (Eqw)"),
         job("3 muster-p-0a-3", ListedState::Waiting, "held (hqw)"),
     ];
     assert_eq!(listed(BatchSystem::GridEngine, &printed), wanted);
@@ -76,7 +94,7 @@ fn htcondor_says_why_a_job_is_held() {
     let wanted = [
         job(
             "7 muster-p-0a-1",
-            ListedState::Waiting,
+            ListedState::Stuck,
             "held: Cannot open the log file",
         ),
         job("8 muster-p-0a-2", ListedState::Running, "runs"),
@@ -107,11 +125,15 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
     assert_eq!(listed(system.clone(), printed), wanted);
     assert_eq!(
         system.job_id("Job <31> is submitted"),
-        Some("31".to_owned())
+        Some("31".to_owned().into())
     );
-    let mut gone = Job::new(0, Resources::cores(1), None);
+    let mut gone = Job::new(0, request(1), None);
     gone.id = Some("$(reboot)".to_owned());
-    let cancel = system.cancel(&[("n".to_owned(), &gone)], false);
+    let cancel = system.cancel(
+        &definition(system.clone()),
+        &[("n".to_owned(), &gone)],
+        false,
+    );
     assert_eq!(cancel[0].words[2], "qdel '$(reboot)'; echo {x}");
 }
 
@@ -125,19 +147,16 @@ fn a_script_becomes_its_worker_or_passes_signals_on() {
         directory: "/d".to_owned(),
         program: "/my home/muster".to_owned(),
         identity: "/d/identity".to_owned(),
+        hidden: vec!["/keys".to_owned()],
     };
-    let job = Job::new(0, Resources::cores(2), None);
+    let job = Job::new(0, request(2), None);
     let script = job_script(&definition, &job, &files);
     let exec = "exec '/my home/muster' worker head:9124 --site=campus --name=muster-p-0a-1 --identity=/d/identity \
-                --idle-timeout=300s --cores=2 --time-limit=7200s\n";
+                --idle-timeout=300s --hide=/keys --cores=2 --time-limit=7200s --gpus=0\n";
     assert!(script.ends_with(exec), "{script}");
     definition.epilog = Some("echo bye".to_owned());
     let script = job_script(&definition, &job, &files);
-    for line in [
-        "--time-limit=7200s &",
-        "trap 'kill -USR2 ",
-        "echo bye\nexit",
-    ] {
+    for line in ["--gpus=0 &", "trap 'kill -USR2 ", "echo bye\nexit"] {
         assert!(script.contains(line), "{script}");
     }
 }

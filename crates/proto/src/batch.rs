@@ -8,7 +8,8 @@ use crate::limits::{BATCH_MAX, BODY_BYTES_MAX};
 pub fn cut<T>(items: impl IntoIterator<Item = T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
     let mut batches: Vec<Vec<T>> = Vec::new();
     let mut bytes = 0;
-    for item in items {
+    let mut items = items.into_iter();
+    while let Some(item) = items.next() {
         let more = weight(&item);
         match batches.last_mut() {
             Some(batch) if batch.len() < BATCH_MAX && bytes + more <= BODY_BYTES_MAX => {
@@ -16,7 +17,9 @@ pub fn cut<T>(items: impl IntoIterator<Item = T>, weight: impl Fn(&T) -> usize) 
                 bytes += more;
             }
             Some(_) | None => {
-                batches.push(vec![item]);
+                let mut batch = Vec::with_capacity(items.size_hint().0.min(BATCH_MAX - 1) + 1);
+                batch.push(item);
+                batches.push(batch);
                 bytes = more;
             }
         }

@@ -5,7 +5,7 @@ use std::ops::BitOr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::task::{Command, InputFile, OutputFile, OutputNeed, TaskBody, Template};
+use crate::task::{Command, InputFile, OutputFile, OutputNeed, ReturnWhen, TaskBody, Template};
 use crate::{HERE, RelPath, os_text};
 
 /// A set of capabilities. The number of each bit is a part of the wire format.
@@ -38,13 +38,20 @@ capabilities! {
     DEPENDENCIES = 9, "dependencies on other tasks";
     DIRECTORY_PATTERNS = 10, "wildcards in directories of outputs";
     CALL_SETTINGS = 11, "options of programs for calls of functions";
+    SNAPSHOTS = 12, "--checkpoint that keeps all outputs";
+    CHECKPOINT_INTERVAL = 13, "--checkpoint-every";
+    RENAMED_INPUTS = 14, "--input-from under a new name";
+    PACKED_INPUTS = 15, "--input-from of packed outputs";
+    START_REPORTS = 16, "--delay between real starts";
+    COUNTED = 17, "--resource";
 }
 
 impl Capabilities {
     /// The empty set.
     pub const NONE: Capabilities = Capabilities(0);
     /// Those that only a task's master needs.
-    pub const OF_MASTERS: Capabilities = Capabilities(Self::PACING.0 | Self::DEPENDENCIES.0);
+    pub const OF_MASTERS: Capabilities =
+        Capabilities(Self::PACING.0 | Self::DEPENDENCIES.0 | Self::RENAMED_INPUTS.0);
 
     /// Returns those that `other` lacks.
     #[must_use]
@@ -114,7 +121,9 @@ impl Template {
         settings
             | Capabilities::CALL_SETTINGS.when(is_call && settings != Capabilities::NONE)
             | Capabilities::SOFTWARE.when(self.software.is_some())
+            | Capabilities::CHECKPOINT_INTERVAL.when(self.checkpoint_interval.is_some())
             | Capabilities::FEATURES.when(!self.features.is_empty())
+            | Capabilities::COUNTED.when(!self.counted.is_empty())
             | texts.map(needs_of_text).collect()
             | needs_of_files(&self.inputs, &self.outputs)
             | self.body_needs
@@ -124,7 +133,9 @@ impl Template {
 impl TaskBody {
     /// Returns what a release must have to run it correctly, besides what its template needs.
     pub fn needs(&self) -> Capabilities {
+        let is_renamed = |it: &crate::task::Dependency| it.output() != it.input_name();
         Capabilities::SOFTWARE.when(self.software.is_some())
+            | Capabilities::RENAMED_INPUTS.when(self.dependencies.iter().any(is_renamed))
             | Capabilities::DEPENDENCIES.when(!self.dependencies.is_empty())
             | needs_of_text(self.argv.as_str())
             | needs_of_files(&self.inputs, &self.outputs)
@@ -143,7 +154,9 @@ fn needs_of_files(inputs: &[InputFile], outputs: &[OutputFile]) -> Capabilities 
     let of_output = |output: &OutputFile| {
         let (directory, _) = output.name.as_str().rsplit_once('/').unwrap_or_default();
         let is_pattern = output.need != OutputNeed::Required && directory.contains(['*', '?']);
-        of_name(&output.name) | Capabilities::DIRECTORY_PATTERNS.when(is_pattern)
+        of_name(&output.name)
+            | Capabilities::DIRECTORY_PATTERNS.when(is_pattern)
+            | Capabilities::SNAPSHOTS.when(output.when == ReturnWhen::Checkpoint)
     };
     let inputs = inputs.iter().map(|input| of_name(&input.name));
     inputs.chain(outputs.iter().map(of_output)).collect()

@@ -10,7 +10,7 @@ pub mod raft;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::Epoch;
+use crate::ids::{Epoch, MasterId};
 use crate::peer::{Peer, Role};
 use crate::time::Span;
 
@@ -48,11 +48,13 @@ pub enum KeyKind {
     Setting,
     /// A replica of the catalog, by its [`NodeId`] in hexadecimal. Only membership changes write it.
     Member,
+    /// The project that has the name of a [`KeyKind::Project`]. Only [`Command::Claim`] writes it.
+    Claim,
 }
 
 impl KeyKind {
     /// Every kind, in order.
-    pub const ALL: [KeyKind; 8] = [
+    pub const ALL: [KeyKind; 9] = [
         KeyKind::Project,
         KeyKind::Site,
         KeyKind::Foreman,
@@ -61,6 +63,7 @@ impl KeyKind {
         KeyKind::Weight,
         KeyKind::Setting,
         KeyKind::Member,
+        KeyKind::Claim,
     ];
 }
 
@@ -92,6 +95,8 @@ pub enum Value {
     Setting(Vec<u8>),
     /// Of [`KeyKind::Member`].
     Member(Member),
+    /// Of [`KeyKind::Claim`].
+    Claim(ProjectClaim),
 }
 
 impl Value {
@@ -106,6 +111,7 @@ impl Value {
             Value::Weight(_) => KeyKind::Weight,
             Value::Setting(_) => KeyKind::Setting,
             Value::Member(_) => KeyKind::Member,
+            Value::Claim(_) => KeyKind::Claim,
         }
     }
 }
@@ -131,6 +137,15 @@ pub struct Project {
     pub capacity: u32,
     /// Its release.
     pub version: String,
+}
+
+/// The project that uses a name.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProjectClaim {
+    /// Identifies its state, and all copies of that.
+    pub master: MasterId,
+    /// The person who has created it.
+    pub owner: String,
 }
 
 /// The registration of a foreman or its site.
@@ -288,6 +303,36 @@ pub enum Command {
         /// The hash.
         hash: u64,
     },
+    /// Registers or renews the name of a project, unless another project has it. Needs command version 2.
+    Claim {
+        /// The name.
+        key: Key,
+        /// The registered value.
+        value: Value,
+        /// The time that it lasts without a renewal.
+        lease: Span,
+        /// The project.
+        claim: ProjectClaim,
+        /// Whether it takes the name from another project of the same owner.
+        replaces: bool,
+    },
+    /// Removes the name of a project, if that project has it. Needs command version 2.
+    Release {
+        /// The name.
+        key: Key,
+        /// The project.
+        master: MasterId,
+    },
+}
+
+impl Command {
+    /// Returns the command version from which a catalog knows it.
+    pub fn version(&self) -> u16 {
+        1 + u16::from(matches!(
+            self,
+            Command::Claim { .. } | Command::Release { .. }
+        ))
+    }
 }
 
 /// The result of an applied command.
@@ -345,6 +390,8 @@ pub enum Refusal {
     /// The session has a later command already.
     #[serde(rename = "Late")]
     AlreadySuperseded,
+    /// The command needs a later command version than the catalog has.
+    NeedsUpgrade,
 }
 
 /// A pattern for names.

@@ -3,6 +3,8 @@
 //! A process makes its own key and asks for a certificate. The request travels up to a process that can read the
 //! authority's key. Each request is signed, so the processes between need not be trusted.
 
+pub mod life_cycle;
+
 use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
@@ -20,13 +22,18 @@ pub const REASON_BYTES_MAX: usize = 200;
 /// The site of people that were invited.
 pub const PEOPLE: &str = "people";
 
-const HOUR_MS: u64 = 3_600_000;
-/// The life of a certificate. It is renewed long before.
-pub const CERTIFICATE_LIFE_MS: u64 = 30 * 24 * HOUR_MS;
-/// The life of a worker's certificate, if its site asks for it.
-pub const WORKER_LIFE_MS: u64 = 24 * HOUR_MS;
+/// The name in the certificate that the workers of a site share while the authority is not reached.
+/// Each of them states a name of its own.
+pub const SHARED_WORKER: &str = "shared";
+
+/// A day in milliseconds.
+pub const DAY_MS: u64 = 86_400_000;
+/// The life of a certificate. It is renewed every day.
+pub const CERTIFICATE_LIFE_MS: u64 = 30 * DAY_MS;
+/// The life of a worker's certificate, if its site asks for it: three weeks are always left.
+pub const WORKER_LIFE_MS: u64 = 22 * DAY_MS;
 /// The time for which a certificate that has expired may still be renewed.
-pub const RENEWABLE_MS: u64 = 365 * 24 * HOUR_MS;
+pub const RENEWABLE_MS: u64 = 365 * DAY_MS;
 
 /// A request for a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -100,6 +107,57 @@ pub enum CertificateRefusal {
     /// The authority cannot sign, for example because its disk is full.
     #[error("the authority cannot sign at the moment")]
     Failed,
+}
+
+impl CertificateRefusal {
+    /// Returns the refusal of a name that is taken or reserved. Earlier releases can print it.
+    pub fn name_taken(name: &str) -> CertificateRefusal {
+        CertificateRefusal::NotAllowed {
+            holder: JOINING.to_owned(),
+            wanted: format!(
+                "the name {name}, which is taken or reserved: choose another with --name"
+            ),
+        }
+    }
+
+    /// Whether it is one of those.
+    pub fn is_name_taken(&self) -> bool {
+        matches!(self, CertificateRefusal::NotAllowed { holder, .. } if holder == JOINING)
+    }
+}
+
+const JOINING: &str = "a person who joins";
+
+/// Asks a process whether it has another list of trusted and revoked keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrustQuery {
+    /// The sender's certificate. The handshake has shown that it has the key.
+    pub certificate: Vec<u8>,
+    /// The number of its list.
+    pub number: u64,
+    /// The port at which it listens, if it can read the authority's key.
+    pub authority_port: Option<u16>,
+}
+
+/// The reply to a [`TrustQuery`]. If the number is lower, the other's [`Trust`] follows on a second stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrustReply {
+    /// The number of the list here.
+    pub number: u64,
+    /// That list, if it is newer and the query came from a member.
+    pub trust: Option<Trust>,
+}
+
+impl TrustQuery {
+    /// The bytes of the query. They begin with a zero, and those of a request never do.
+    pub fn encode(&self) -> Vec<u8> {
+        postcard::to_stdvec(&(0_u8, self)).unwrap_or_default()
+    }
+
+    /// Decodes a query; `None` for anything malformed or left over.
+    pub fn decode(bytes: &[u8]) -> Option<TrustQuery> {
+        decode(bytes.strip_prefix(&[0])?)
+    }
 }
 
 impl CertificateRequest {
@@ -200,7 +258,8 @@ impl TrustList {
     }
 }
 
-fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Option<T> {
+/// Decodes a message of a connection for certificates; `None` for anything malformed or left over.
+pub fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Option<T> {
     let (value, left) = bounded_decoder::take(bytes).ok()?;
     (left == 0).then_some(value)
 }
@@ -227,8 +286,10 @@ pub fn life_of_derived(holder: &Peer, wanted: &Peer) -> Option<u64> {
         | (Role::Foreman, Role::Foreman)
         | (Role::Catalog, Role::Catalog) => is_same_site.then_some(CERTIFICATE_LIFE_MS),
         // The commands of whoever runs them.
-        (Role::Master, Role::Submitter)
-        | (Role::Master | Role::Foreman | Role::Catalog, Role::Observer) => {
+        (Role::Master, Role::Submitter) => {
+            (is_same_site && holder.name == wanted.name).then_some(CERTIFICATE_LIFE_MS)
+        }
+        (Role::Master | Role::Foreman | Role::Catalog, Role::Observer) => {
             is_same_site.then_some(CERTIFICATE_LIFE_MS)
         }
         (Role::Master, Role::Foreman | Role::Worker | Role::Catalog | Role::User)
@@ -257,4 +318,22 @@ pub fn life_of_derived(holder: &Peer, wanted: &Peer) -> Option<u64> {
             | Role::Observer,
         ) => None,
     }
+}
+
+/// Returns the person whose commands run on a host that has joined as `member`, if they may submit.
+pub fn person_of(member: &Peer) -> Option<&str> {
+    matches!(member.role, Role::User | Role::Submitter | Role::Master).then_some(&member.name)
+}
+
+/// Returns as whom a submitter acts at the master of a project of their own.
+pub fn as_project_owner(peer: &Peer, owner: Option<&str>) -> Option<Peer> {
+    // Earlier releases let people join under the reserved name.
+    let is_owner = peer.role == Role::Submitter
+        && peer.name != crate::served_people::OWNER
+        && owner == Some(&peer.name);
+    is_owner.then(|| Peer {
+        role: Role::User,
+        site: PEOPLE.to_owned(),
+        name: peer.name.clone(),
+    })
 }

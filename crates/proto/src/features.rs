@@ -2,12 +2,60 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
+use crate::Resources;
+use crate::counted::Counted;
+use crate::limits::{OFFERED_FEATURES_BYTES_MAX, SHAPES_MAX};
 use crate::task::Template;
+
+/// A kind of worker with features.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FeaturedWorker {
+    /// Its features.
+    pub features: BTreeSet<String>,
+    /// Its resources.
+    pub shape: Resources,
+    /// Its counted resources.
+    pub counted: Counted,
+}
+
+/// Returns the first workers that fit into an offer.
+pub fn within_offer<'a>(
+    workers: impl IntoIterator<Item = &'a FeaturedWorker>,
+) -> impl Iterator<Item = &'a FeaturedWorker> {
+    let mut bytes = 0;
+    workers
+        .into_iter()
+        .take(SHAPES_MAX)
+        .take_while(move |worker| {
+            bytes += worker
+                .features
+                .iter()
+                .map(|name| name.len() + 3)
+                .chain(worker.counted.iter().map(|(name, _)| name.len() + 7))
+                .sum::<usize>();
+            bytes <= OFFERED_FEATURES_BYTES_MAX
+        })
+}
 
 /// What the names of the features begin with that say the level of the processor. Workers find them out by themselves.
 pub const PROCESSOR: &str = "x86-64-v";
 /// What the names of the features begin with that say the version of the C library. Workers find them out by themselves.
 pub const LIBRARY: &str = "glibc-2.";
+
+/// Whether a feature names the generation of a GPU. Workers find it out by themselves.
+pub fn is_of_gpu(feature: &str) -> bool {
+    let version = feature
+        .strip_prefix("sm_")
+        .or_else(|| feature.strip_prefix("gfx"));
+    version.is_some_and(|version| version.starts_with(|first: char| first.is_ascii_digit()))
+}
+
+/// Whether workers find out by themselves that they have a feature.
+pub fn is_of_host(feature: &str) -> bool {
+    feature.starts_with(PROCESSOR) || feature.starts_with(LIBRARY) || is_of_gpu(feature)
+}
 
 /// Returns the level of a worker's processor, by its features; 0 if it has none or is not known.
 pub fn processor_level(offered: &BTreeSet<String>) -> u8 {

@@ -25,6 +25,8 @@ pub const TEXT_BYTES_MAX: usize = 32 << 10;
 
 /// Input or output files of one task or template.
 pub const FILES_PER_TASK_MAX: usize = 4_096;
+/// Outputs that are returned by themselves. Where there are more, small ones are packed.
+pub const SEPARATE_FILES_MAX: usize = 256;
 /// Environment entries of one template.
 pub const ENVIRONMENT_MAX: usize = 1_024;
 /// Limits of resources that a program in the user's directory inherits; Linux has 16.
@@ -60,8 +62,22 @@ pub const LINK_QUEUE_BYTES_MAX: usize = 64 << 20;
 pub const TEMPLATES_PER_MASTER_MAX: usize = 65_536;
 /// Kinds of worker shape in an offer; more are folded into the nearest smaller one.
 pub const SHAPES_MAX: usize = 256;
+/// The default disk of a worker. It is not reserved.
+pub const WORKER_DISK_BYTES: u64 = 100 << 30;
+/// Counted resources of a task, a worker or a project.
+pub const COUNTED_MAX: usize = 16;
+/// Different workers with counted resources in an offer.
+pub const COUNTED_WORKERS_MAX: usize = 128;
+/// The latest jobs whose workers are described to pools.
+pub const WORKER_SAMPLES_MAX: usize = 32;
+/// Notes of pools in a frame.
+pub const POOL_NOTES_MAX: usize = 32;
+/// Bytes of such a note.
+pub const POOL_NOTE_BYTES_MAX: usize = 1 << 10;
 /// The features that a task needs, for pools to start workers for it.
 pub const FEATURES_BYTES_MAX: usize = 1 << 10;
+/// Bytes of the workers' features in an offer.
+pub const OFFERED_FEATURES_BYTES_MAX: usize = 256 << 10;
 /// Workers of one shape in an offer; fifty times the children of one parent, for foremen of foremen.
 pub const WORKERS_PER_SHAPE_MAX: u32 = 1_000_000;
 /// Children of one parent.
@@ -112,9 +128,12 @@ pub const SITE_OUTPUT_GRACE: Span = Span::secs(24 * 3_600);
 pub const WORKER_GRACE: Span = Span::secs(6);
 /// When a lost foreman's tasks are leased again (F5): its workers go on meanwhile. That is a minute after the last sign of life.
 pub const FOREMAN_GRACE: Span = Span::secs(46);
+/// The longest default wait for a lost foreman. It applies to a task that has run there as long.
+pub const FOREMAN_GRACE_MAX: Span = Span::secs(3_600);
 /// When a restarted foreman calls its inventory complete (F4): its workers are back by then.
 pub const SETTLE: Span = Span::secs(10);
-/// The longest that a task may take to exit when its worker has to leave: the worker itself has ten seconds.
+/// The longest that a task without checkpoints may take to exit when its worker has to leave: the
+/// worker itself has ten seconds.
 pub const LEAVING_GRACE_MAX: Span = Span::secs(6);
 /// Runs of one worker at the same time, whatever they ask for.
 pub const RUNS_MAX: usize = 1_024;
@@ -136,6 +155,15 @@ pub const SESSIONS_MAX: usize = 4_096;
 pub const FAILED_TASKS_MAX: usize = 100_000;
 /// The time that it keeps them, counted anew when it starts.
 pub const FAILED_TASK_AGE_MAX: Span = Span::secs(7 * 24 * 60 * 60);
+/// Disk space for delivered outputs that a master keeps for later tasks, unless it is given another
+/// limit.
+pub const OUTPUT_CACHE_BYTES: u64 = 1 << 30;
+/// Files among these.
+pub const OUTPUT_CACHE_FILES_MAX: usize = 65_536;
+/// The time that it keeps them, counted anew when it starts.
+pub const OUTPUT_CACHE_AGE_MAX: Span = FAILED_TASK_AGE_MAX;
+/// Tasks of which a master remembers that their outputs were computed again with other bytes.
+pub const RECOMPUTED_TASKS_MAX: usize = 65_536;
 /// Ranges of failed or cancelled tasks that a master remembers. It forgets how the tasks before
 /// the oldest range have ended, and none of them counts as succeeded.
 pub const UNSUCCESSFUL_RANGES_MAX: usize = 1_000_000;

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
 use crate::ids::{AttemptNo, TaskId};
-use crate::path::RelPath;
+use crate::path::{HERE, RelPath};
 use crate::submit::OutputDir;
 use crate::tagged_fields;
-use crate::task::{FileRef, OutputLocation};
+use crate::task::{Checkpoint, FileRef, InputFile, InputKind, OutputLocation};
 use crate::time::Span;
 
 /// The report of the end of an attempt, sent from child to parent.
@@ -50,12 +50,23 @@ pub struct RunResult {
     pub stderr: CapturedStream,
     /// The returned outputs.
     pub outputs: Vec<ReturnedFile>,
+    /// What it leaves for the next attempt, if its task has checkpoints and it was interrupted.
+    pub interruption: Option<Box<Interruption>>,
+    /// The worker's site, if its foreman is below another.
+    pub site: Option<Box<str>>,
+}
+
+/// The end of an attempt that was stopped, reached its time limit, or asked to be continued.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interruption {
+    /// The new snapshot; none if the previous one stays.
+    pub checkpoint: Option<Checkpoint>,
 }
 
 tagged_fields!(RunResult {
     fixed: [result, worker, measured, stdout, stderr, outputs],
-    required: [],
-    ignorable: [],
+    required: [interruption],
+    ignorable: [site],
 });
 
 impl RunResult {
@@ -68,7 +79,32 @@ impl RunResult {
             stdout: CapturedStream::default(),
             stderr: CapturedStream::default(),
             outputs: Vec::new(),
+            interruption: None,
+            site: None,
         }
+    }
+
+    /// Returns the snapshot that the attempt has made.
+    #[inline]
+    pub fn checkpoint(&self) -> Option<&Checkpoint> {
+        self.interruption.as_ref()?.checkpoint.as_ref()
+    }
+
+    /// Whether the attempt asks to be continued or was stopped. Only tasks with checkpoints go on.
+    #[inline]
+    pub fn is_interrupted(&self) -> bool {
+        matches!(
+            self.result,
+            Err(Failure::Exit(crate::task::GO_ON) | Failure::Cancelled)
+        )
+    }
+
+    #[inline]
+    fn has_no_files(&self) -> bool {
+        self.outputs.is_empty()
+            && self.interruption.is_none()
+            && self.stdout.file.is_none()
+            && self.stderr.file.is_none()
     }
 
     /// An upper bound of its bytes on the wire, cheap to tell; batches are cut by it.
@@ -82,7 +118,9 @@ impl RunResult {
             Err(
                 Failure::InputMissing(name)
                 | Failure::OutputMissing(name)
-                | Failure::OutputUnchanged(name),
+                | Failure::OutputUnchanged(name)
+                | Failure::NoCheckpoint(name)
+                | Failure::OutputGone(_, name),
             ) => name.as_str().len(),
             Err(Failure::NoInterpreter(name)) => name.len(),
             Ok(()) | Err(_) => 0,
@@ -91,45 +129,51 @@ impl RunResult {
             + self.stdout.tail.len()
             + self.stderr.tail.len()
             + outputs
+            + self.checkpoint().map_or(0, Checkpoint::weight)
             + failure
             + 288
     }
 
-    /// Every file of the run: outputs and long streams.
-    pub fn files(&self) -> impl Iterator<Item = FileRef> {
-        self.outputs_at(OutputLocation::is_kept)
-            .chain(self.streams())
+    /// Every file of the run: outputs, long streams and the checkpoint.
+    #[inline]
+    pub fn files(&self) -> impl Iterator<Item = FileRef> + use<> {
+        self.files_at(OutputLocation::is_kept)
     }
 
     /// The files that a master fetches from a site before the run counts: all but those that stay there.
-    pub fn travelling(&self) -> impl Iterator<Item = FileRef> {
-        self.outputs_at(|location| location.is_kept() && location != OutputLocation::Site)
-            .chain(self.streams())
+    #[inline]
+    pub fn travelling(&self) -> impl Iterator<Item = FileRef> + use<> {
+        self.files_at(|location| location.is_kept() && location != OutputLocation::Site)
     }
 
     /// Outputs that stay at their site.
     pub fn staying(&self) -> impl Iterator<Item = FileRef> {
-        self.outputs_at(|location| location == OutputLocation::Site)
+        let staying = self
+            .outputs
+            .iter()
+            .filter(|it| it.location == OutputLocation::Site);
+        staying.map(|output| output.file)
     }
 
-    fn outputs_at(
-        &self,
-        is_wanted: impl Fn(OutputLocation) -> bool,
-    ) -> impl Iterator<Item = FileRef> {
-        let outputs = self.outputs.iter();
-        outputs
-            .filter(move |output| is_wanted(output.location))
-            .map(|output| output.file)
-    }
-
-    fn streams(&self) -> impl Iterator<Item = FileRef> {
-        let file = |stream: &CapturedStream| {
-            stream.file.map(|digest| FileRef {
+    #[inline]
+    fn files_at(&self, is_wanted: fn(OutputLocation) -> bool) -> std::vec::IntoIter<FileRef> {
+        if self.has_no_files() {
+            return Vec::new().into_iter();
+        }
+        let outputs = self.outputs.iter().filter(|it| is_wanted(it.location));
+        let mut files: Vec<FileRef> = outputs.map(|output| output.file).collect();
+        for CapturedStream { bytes, file, .. } in [&self.stdout, &self.stderr] {
+            files.extend(file.map(|digest| FileRef {
                 digest,
-                bytes: stream.bytes,
-            })
-        };
-        [&self.stdout, &self.stderr].into_iter().filter_map(file)
+                bytes: *bytes,
+            }));
+        }
+        let saved = self
+            .checkpoint()
+            .into_iter()
+            .flat_map(Checkpoint::all_files);
+        files.extend(saved.map(|input| input.file));
+        files.into_iter()
     }
 }
 
@@ -192,6 +236,33 @@ pub struct ReturnedFile {
     pub location: OutputLocation,
 }
 
+impl ReturnedFile {
+    /// Returns it as an input of another attempt; none if its contents are not kept.
+    pub fn to_input(&self) -> Option<InputFile> {
+        let kind = match self.location {
+            OutputLocation::Master | OutputLocation::Site if self.executable => InputKind::Program,
+            OutputLocation::Master | OutputLocation::Site => InputKind::Data,
+            OutputLocation::Attributed(attributes) | OutputLocation::Unchanged(attributes) => {
+                InputKind::File(attributes)
+            }
+            OutputLocation::Packed | OutputLocation::UnchangedPack => InputKind::Archive,
+            OutputLocation::Unnamed | OutputLocation::Special | OutputLocation::LowerLimit => {
+                return None;
+            }
+        };
+        let name = if kind == InputKind::Archive {
+            RelPath::new(HERE).ok()?
+        } else {
+            self.name.clone()
+        };
+        Some(InputFile {
+            name,
+            file: self.file,
+            kind,
+        })
+    }
+}
+
 /// The reason why an attempt that ran did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Failure {
@@ -239,6 +310,10 @@ pub enum Failure {
     Cancelled,
     /// It was to run after this task, which did not do what was needed.
     Dependency(TaskId),
+    /// It asked to be continued again and again, and did not change the files of this pattern.
+    NoCheckpoint(RelPath),
+    /// It needs this output of this task, which the master does not have.
+    OutputGone(TaskId, RelPath),
 }
 
 /// The reason why an archive is not unpacked.
@@ -282,7 +357,8 @@ pub enum Loss {
     NoSpace,
     /// An input did not arrive.
     NotStaged,
-    /// The worker or site does not run such tasks: it does not see their directory, or does not serve who submitted them.
+    /// The worker or site does not run such tasks: it does not see their directory, does not serve who submitted them,
+    /// cannot run their server, is drained, or ends before they would.
     #[serde(rename = "NoDirectory")]
     NotServed,
     /// The worker's host could not run any task.
@@ -354,7 +430,7 @@ impl fmt::Display for Loss {
             Loss::WorkerFault => "worker's fault",
             Loss::NoSpace => "worker's disk full",
             Loss::NotStaged => "input did not arrive",
-            Loss::NotServed => "directory, submitter or features not served there",
+            Loss::NotServed => "not served there",
             Loss::HostFault => "host cannot run tasks",
             Loss::DiskFull => "worker's disk full",
         })
@@ -374,12 +450,36 @@ pub struct Outcome {
     pub site: Arc<str>,
     /// The directory for its outputs, if its submit has named one.
     pub output_dir: Option<Arc<OutputDir>>,
+    /// An input of which other tasks have read other bytes.
+    pub mixed_input: Option<Box<MixedInput>>,
+}
+
+/// Outputs that were lost and computed again with other bytes, after a task had read them (M10).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MixedInput {
+    /// The task that made them.
+    pub producer: TaskId,
+    /// The first task that has read the earlier bytes.
+    pub earlier_reader: TaskId,
+}
+
+impl fmt::Display for MixedInput {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let MixedInput {
+            producer,
+            earlier_reader,
+        } = self;
+        write!(
+            f,
+            "an output of {producer} was lost and computed again with other bytes; {earlier_reader} has read the earlier bytes"
+        )
+    }
 }
 
 tagged_fields!(Outcome {
     fixed: [task, kind as "verdict", attempts, site],
     required: [],
-    ignorable: [output_dir],
+    ignorable: [output_dir, mixed_input],
 });
 
 /// The result of a task.
@@ -416,7 +516,7 @@ impl Outcome {
             OutcomeKind::Ran { ran, .. } => ran.weight(),
             OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => crate::limits::PATH_BYTES_MAX,
         };
-        kind + self.site.len() + self.output_dir.as_ref().map_or(0, |dir| dir.weight()) + 64
+        kind + self.site.len() + self.output_dir.as_ref().map_or(0, |dir| dir.weight()) + 96
     }
 
     /// Whether a user cancelled the task, before it ran or meanwhile.

@@ -119,6 +119,19 @@ impl RelPath {
         &self.0
     }
 
+    /// Returns what follows `top` in this path: nothing if they are equal, or else a text that
+    /// begins with a slash. `None` if it is not at or below `top`.
+    pub fn below(&self, top: &RelPath) -> Option<&str> {
+        let rest = self.0.strip_prefix(top.as_str())?;
+        (rest.is_empty() || rest.starts_with('/')).then_some(rest)
+    }
+
+    /// Returns its name after `from` was renamed to `to`; `None` if it is not at or below `from`,
+    /// or would be too long.
+    pub fn moved(&self, from: &RelPath, to: &RelPath) -> Option<RelPath> {
+        RelPath::new(&format!("{}{}", to.as_str(), self.below(from)?)).ok()
+    }
+
     /// Its components, outermost first; at least one.
     pub fn parts(&self) -> impl Iterator<Item = &str> {
         self.0.split('/')

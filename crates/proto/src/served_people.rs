@@ -17,7 +17,11 @@ pub struct ServedPeople {
 impl ServedPeople {
     /// Whether tasks of a template are run.
     pub fn allow(&self, template: &Template) -> bool {
-        let submitter = template.submitter.as_deref();
+        self.allow_person(template.submitter.as_deref())
+    }
+
+    /// Whether the tasks of an invited person are run, or without one those of the owner.
+    pub fn allow_person(&self, submitter: Option<&str>) -> bool {
         let names = |name: &String| match submitter {
             Some(submitter) => submitter == name,
             None => name == OWNER,

@@ -26,6 +26,9 @@ pub struct SiteTask {
     pub command: Vec<String>,
     /// Whether it succeeded.
     pub is_done: bool,
+    /// Whether it goes on from a checkpoint. Only its times count then.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_interrupted: bool,
     /// The time that it ran.
     pub wall: Span,
     /// Its processor time.

@@ -86,6 +86,7 @@ macro_rules! tagged_fields {
                     f.write_str(stringify!($name))
                 }
 
+                #[inline]
                 fn visit_seq<A: SeqAccess<'de>>(self, mut parts: A) -> Result<$name, A::Error> {
                     let cut = || A::Error::invalid_length(0, &self);
                     let mut value = $name {
@@ -106,6 +107,7 @@ macro_rules! tagged_fields {
             }
 
             impl<'de> serde::Deserialize<'de> for $name {
+                #[inline]
                 fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                     deserializer.deserialize_tuple(LENGTH, Reader)
                 }
@@ -152,8 +154,34 @@ pub fn read<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, DecodeError
 /// # Panics
 /// If it cannot be serialized, which plain data always can.
 pub fn append<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) {
-    let appended = postcard::to_extend(value, std::mem::take(bytes));
-    *bytes = appended.expect("plain data always serializes");
+    postcard::serialize_with_flavor(value, Appender(bytes)).expect("plain data always serializes");
+}
+
+/// Appends to a vector. `postcard::to_extend` makes an iterator for each byte.
+struct Appender<'a>(&'a mut Vec<u8>);
+
+impl postcard::ser_flavors::Flavor for Appender<'_> {
+    type Output = ();
+
+    #[inline]
+    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+        self.0.push(byte);
+        Ok(())
+    }
+
+    #[inline]
+    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+        // Most numbers take one byte, for which a call of `memcpy` costs more than the rest.
+        match bytes {
+            [byte] => self.0.push(*byte),
+            _ => self.0.extend_from_slice(bytes),
+        }
+        Ok(())
+    }
+
+    fn finalize(self) -> postcard::Result<()> {
+        Ok(())
+    }
 }
 
 /// The tagged fields behind a type that has none in this release.
@@ -190,6 +218,7 @@ impl Fields {
 }
 
 impl Serialize for Fields {
+    #[inline]
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.0.serialize(serializer)
     }

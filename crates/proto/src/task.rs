@@ -1,13 +1,18 @@
 //! Tasks: each has a template that it shares with others, and a part of its own.
 
+mod progress;
 pub mod variables;
 
 use std::sync::Arc;
 
+use arcstr::ArcStr;
 use serde::{Deserialize, Deserializer, Serialize};
 pub use thin_vec::ThinVec;
 
+pub use progress::{Checkpoint, MadeInput, TaskProgress};
+
 use crate::allocation::AllocationMode;
+use crate::counted::Counted;
 use crate::digest::Digest;
 use crate::ids::TaskId;
 use crate::limits::WORDS_BYTES_MAX;
@@ -47,6 +52,8 @@ pub struct Template {
     pub start_interval: Option<Span>,
     /// Whether an interrupted task continues with the files that it has saved.
     pub checkpoint: bool,
+    /// The run time after which a task with a checkpoint is stopped and continued.
+    pub checkpoint_interval: Option<Span>,
     /// The packed environment or image in which the programs run. It is not placed in the sandbox.
     pub software: Option<Box<InputFile>>,
     /// The features that a worker must have.
@@ -69,6 +76,11 @@ pub struct Template {
     pub submit: Option<SubmitKey>,
     /// What the own parts of its tasks need of a worker's release. The master sets it.
     pub body_needs: Capabilities,
+    /// The counted resources that each task occupies. A master removes those of its project.
+    pub counted: Counted,
+    /// The thousandths of its one GPU that each task uses; 0 if it has its GPUs to itself. Earlier
+    /// releases give it the whole device.
+    pub gpu_share_milli: u32,
 }
 
 tagged_fields!(Template {
@@ -88,13 +100,22 @@ tagged_fields!(Template {
         running_max,
         start_interval,
         checkpoint,
+        checkpoint_interval,
         software,
         features,
         submitter,
         batch_job,
         body_needs,
+        counted,
     ],
-    ignorable: [allocation, speculation, keep_failed, output_dir, submit],
+    ignorable: [
+        allocation,
+        speculation,
+        keep_failed,
+        output_dir,
+        submit,
+        gpu_share_milli
+    ],
     json: legacy::task::Template,
 });
 
@@ -115,11 +136,13 @@ pub struct TaskBody {
     pub software: Option<Box<InputFile>>,
     /// The directory for its outputs, instead of the template's.
     pub output_dir: Option<Arc<OutputDir>>,
+    /// What it has gained since its submit. The master sets it.
+    pub progress: Option<Box<TaskProgress>>,
 }
 
 tagged_fields!(TaskBody {
     fixed: [argv, inputs, outputs],
-    required: [dependencies, software],
+    required: [dependencies, software, progress],
     ignorable: [output_dir],
     json: legacy::task::TaskBody,
 });
@@ -167,7 +190,26 @@ pub const SLOT_MARK: char = '\u{ee00}';
 /// The time that a program may take by default to exit after SIGTERM.
 pub const GRACE_DEFAULT: Span = Span::secs(10);
 
+/// Ends the explanation of a call that no connected worker accepts. Clients look for it.
+pub const SERVER_REFUSED: &str =
+    "or none can run its server, for example for lack of the right Python";
+
+/// Listings show the words of a call before this one.
+const UNLISTED: &str = "--data";
+
 impl Command {
+    /// Returns what listings show as the command line of a task with the arguments `own`.
+    pub fn listed(&self, own: &Argv) -> Argv {
+        if own.is_empty() {
+            return self.argv().cloned().unwrap_or_default();
+        }
+        if !matches!(self, Command::Call(_)) {
+            return own.clone();
+        }
+        let words = Vec::from_iter(own.iter().take_while(|word| *word != UNLISTED));
+        Argv::new(&words).unwrap_or_default()
+    }
+
     /// The program and its arguments, if there is one.
     pub fn argv(&self) -> Option<&Argv> {
         match self {
@@ -182,7 +224,7 @@ impl Command {
 /// Words hold no NUL themselves (no program could receive it), so one allocation serves any number, and all tasks that run them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(transparent)]
-pub struct Argv(Arc<str>);
+pub struct Argv(ArcStr);
 
 /// The reason why words cannot be a command line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -290,15 +332,49 @@ pub enum DependencyKind {
     Ended,
     /// They succeed, and the last has an output of this name. It becomes an input.
     Output(RelPath),
+    /// The same, and the input has another name.
+    RenamedOutput {
+        /// The name at the task that makes it.
+        output: RelPath,
+        /// The name at the task that waits.
+        name: RelPath,
+    },
+}
+
+impl DependencyKind {
+    /// Returns the dependency on an output that becomes the input `name`.
+    pub fn of_output(output: RelPath, name: RelPath) -> DependencyKind {
+        if output == name {
+            DependencyKind::Output(name)
+        } else {
+            DependencyKind::RenamedOutput { output, name }
+        }
+    }
 }
 
 impl Dependency {
     /// Returns the name of the output that it waits for, if it does.
     pub fn output(&self) -> Option<&RelPath> {
         match &self.kind {
-            DependencyKind::Output(name) => Some(name),
+            DependencyKind::Output(output) | DependencyKind::RenamedOutput { output, .. } => {
+                Some(output)
+            }
             DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => None,
         }
+    }
+
+    /// Returns the name that this output gets as an input.
+    pub fn input_name(&self) -> Option<&RelPath> {
+        match &self.kind {
+            DependencyKind::Output(name) | DependencyKind::RenamedOutput { name, .. } => Some(name),
+            DependencyKind::Succeeded | DependencyKind::Failed | DependencyKind::Ended => None,
+        }
+    }
+
+    /// An upper bound of its bytes on the wire.
+    fn weight(&self) -> usize {
+        let names = self.output().into_iter().chain(self.input_name());
+        names.map(|name| name.as_str().len()).sum::<usize>() + 64
     }
 }
 
@@ -360,6 +436,16 @@ pub struct OutputFile {
     pub location: OutputLocation,
 }
 
+impl OutputFile {
+    /// Whether a task may return something at, below or above `name` for this declaration.
+    pub fn overlaps(&self, name: &RelPath) -> bool {
+        let pairs = self.name.parts().zip(name.parts());
+        let mut pairs = pairs.take_while(|(pattern, _)| *pattern != "**");
+        pairs
+            .all(|(pattern, part)| pattern == part || crate::glob::matches_file_name(pattern, part))
+    }
+}
+
 /// The place of an output when its task has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OutputLocation {
@@ -380,6 +466,11 @@ pub enum OutputLocation {
     /// No file, but a limit of the worker that is lower than the user's: its name and value. Only of results of runs in the
     /// user's directory.
     LowerLimit,
+    /// An input below an output directory that the task has left alone. The user has it; the master
+    /// keeps it for tasks that read the directory. Only of results.
+    Unchanged(FileAttributes),
+    /// An archive of such inputs. Only of results.
+    UnchangedPack,
 }
 
 impl OutputLocation {
@@ -389,9 +480,29 @@ impl OutputLocation {
             OutputLocation::Master
             | OutputLocation::Site
             | OutputLocation::Attributed(_)
-            | OutputLocation::Packed => true,
+            | OutputLocation::Packed
+            | OutputLocation::Unchanged(_)
+            | OutputLocation::UnchangedPack => true,
             OutputLocation::Unnamed | OutputLocation::Special | OutputLocation::LowerLimit => false,
         }
+    }
+
+    /// Whether it is kept only for other tasks, and is no result for the user.
+    pub fn is_unchanged(self) -> bool {
+        matches!(
+            self,
+            OutputLocation::Unchanged(_) | OutputLocation::UnchangedPack
+        )
+    }
+
+    /// Whether it is an archive of files.
+    pub fn is_pack(self) -> bool {
+        matches!(self, OutputLocation::Packed | OutputLocation::UnchangedPack)
+    }
+
+    /// Whether it is one file that the task has written, and is kept.
+    pub fn is_written_file(self) -> bool {
+        self.is_kept() && !self.is_unchanged() && !self.is_pack()
     }
 }
 
@@ -416,6 +527,8 @@ pub enum ReturnWhen {
     Success,
     /// After any other.
     Failure,
+    /// As [`ReturnWhen::Failure`]. It also holds the state from which the task continues.
+    Checkpoint,
 }
 
 /// The scheduling policy of tasks; each process that schedules them has all of it.
@@ -478,26 +591,77 @@ impl Algorithm {
 }
 
 impl TaskBody {
-    /// Returns its inputs and its software: the files that a worker needs, besides the template's.
+    /// Returns the files that a worker needs besides the template's: inputs, software, checkpoint.
+    #[inline]
     pub fn files(&self) -> impl Iterator<Item = &InputFile> + Clone {
+        self.submitted_files().chain(ProgressFiles {
+            progress: self.progress.as_deref(),
+            rest: Vec::new(),
+        })
+    }
+
+    /// Returns the inputs and the software of its submit.
+    #[inline]
+    pub fn submitted_files(&self) -> impl Iterator<Item = &InputFile> + Clone {
         self.inputs.iter().chain(self.software.as_deref())
     }
 
+    /// Returns the outputs of other tasks that it has received.
+    pub fn made_inputs(&self) -> &[MadeInput] {
+        self.progress.as_ref().map_or(&[], |it| &it.made_inputs)
+    }
+
+    /// Returns the checkpoint from which its next attempt continues.
+    #[inline]
+    pub fn checkpoint(&self) -> Option<&Checkpoint> {
+        self.progress.as_ref()?.checkpoint.as_ref()
+    }
+
+    /// Returns the run time that its checkpoint holds.
+    #[inline]
+    pub fn saved_time(&self) -> Span {
+        self.checkpoint().map_or(Span::ZERO, |it| it.run_time)
+    }
+
     /// An upper bound of its bytes on the wire, cheap to tell; batches are cut by it.
+    #[inline]
     pub fn weight(&self) -> usize {
-        let dependencies = self.dependencies.iter();
-        let dependencies =
-            dependencies.map(|it| it.output().map_or(0, |name| name.as_str().len()) + 64);
         self.argv.0.len()
-            + files_weight(self.files(), &self.outputs)
-            + dependencies.sum::<usize>()
+            + files_weight(self.submitted_files(), &self.outputs)
+            + self
+                .dependencies
+                .iter()
+                .map(Dependency::weight)
+                .sum::<usize>()
+            + self.progress.as_ref().map_or(0, |it| it.weight())
             + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
             + 16
     }
 }
 
+/// The files of a task's progress. Most tasks have none, and a small iterator costs them less than
+/// nested chains.
+#[derive(Clone)]
+struct ProgressFiles<'a> {
+    progress: Option<&'a TaskProgress>,
+    rest: Vec<&'a InputFile>,
+}
+
+impl<'a> Iterator for ProgressFiles<'a> {
+    type Item = &'a InputFile;
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a InputFile> {
+        if let Some(progress) = self.progress.take() {
+            self.rest = progress.files().collect();
+        }
+        self.rest.pop()
+    }
+}
+
 impl Template {
     /// Returns its inputs and its software: the files that a worker needs for each task.
+    #[inline]
     pub fn files(&self) -> impl Iterator<Item = &InputFile> + Clone {
         self.inputs.iter().chain(self.software.as_deref())
     }
@@ -524,6 +688,11 @@ impl Template {
             .chain([&self.category]);
         self.command.argv().map_or(0, |argv| argv.0.len())
             + in_place
+            + self
+                .counted
+                .iter()
+                .map(|(name, _)| name.len() + 8)
+                .sum::<usize>()
             + texts.map(|text| text.len() + 5).sum::<usize>()
             + files_weight(self.files(), &self.outputs)
             + self.output_dir.as_ref().map_or(0, |dir| dir.weight())
@@ -536,4 +705,11 @@ fn files_weight<'a>(inputs: impl Iterator<Item = &'a InputFile>, outputs: &[Outp
     let inputs = inputs.map(|input| input.name.as_str().len() + 64);
     let outputs = outputs.iter().map(|output| output.name.as_str().len() + 16);
     inputs.chain(outputs).sum()
+}
+
+/// Adds inputs in the place of those with their names. Archives are unpacked beside each other.
+pub fn replace_inputs(inputs: &mut Vec<InputFile>, new: &[InputFile]) {
+    let names: std::collections::BTreeSet<&RelPath> = new.iter().map(|input| &input.name).collect();
+    inputs.retain(|input| input.kind == InputKind::Archive || !names.contains(&input.name));
+    inputs.extend_from_slice(new);
 }

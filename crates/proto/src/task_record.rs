@@ -54,6 +54,9 @@ pub struct TaskRecord {
     /// The number under which it runs again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_as: Option<TaskId>,
+    /// An input of which other tasks have read other bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mixed_input: Option<crate::outcome::MixedInput>,
     /// The number of attempts that were made.
     #[serde(default)]
     pub attempts: u32,
@@ -75,6 +78,12 @@ pub struct TaskRecord {
     /// Whether its command and category are unknown, because the event log has dropped them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
+    /// Whether it is open, and its attempts continue each other.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_checkpoints: bool,
+    /// The invited person who has submitted it, while it is open.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub submitter: Option<String>,
 }
 
 /// The state of a task.
@@ -134,6 +143,7 @@ impl TaskRecord {
             submitted_ms: None,
             ended_ms: None,
             retried_as: None,
+            mixed_input: None,
             wall: Span::ZERO,
             cpu: Span::ZERO,
             memory_bytes: 0,
@@ -148,6 +158,8 @@ impl TaskRecord {
             category: String::new(),
             inputs: Vec::new(),
             is_partial: false,
+            has_checkpoints: false,
+            submitter: None,
         }
     }
 
@@ -163,6 +175,7 @@ impl TaskRecord {
             site: outcome.site.to_string(),
             ended_ms,
             attempts: outcome.attempts,
+            mixed_input: outcome.mixed_input.as_deref().copied(),
             ..TaskRecord::waiting(outcome.task, argv)
         };
         match &outcome.kind {

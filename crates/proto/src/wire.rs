@@ -16,9 +16,12 @@ mod codec;
 mod demand;
 mod drains;
 mod frames;
+mod interruptions;
 mod live_output;
 mod pools;
+mod project;
 mod site_data;
+mod status;
 mod submits;
 mod take_over;
 mod task_states;
@@ -30,15 +33,19 @@ pub use codec::{HEADER_BYTES, Header, WireError};
 pub use demand::{Demand, PoolCapacity, WaitingTasks};
 pub use drains::{DrainChange, DrainWindow, Drains};
 pub use frames::{
-    Ack, Assign, Assigned, CacheStatus, Cancel, CancelTasks, CancelWaiting, Cancelled, Delivered,
-    Explain, ExplainReply, ExplainSubject, FileUse, Frame, FrameKind, HeldAttempt, Hello,
-    Inventory, LinkStatus, MasterProcess, Offer, Outcomes, Recall, Reports, RetainFiles, Retention,
-    RetireTemplates, Retried, RetryTasks, SiteStatus, Started, Status, StatusReply, Stop,
-    StopTasks, Submit, SubmitRefusal, Submitted, TaskCounts, TimeLeft, Watch,
+    Ack, Assign, Assigned, Cancel, CancelTasks, CancelWaiting, Cancelled, Delivered, Explain,
+    ExplainReply, ExplainSubject, Frame, FrameKind, HeldAttempt, Hello, Inventory, MasterProcess,
+    Offer, Outcomes, Recall, Reports, RetainFiles, Retention, RetireTemplates, Retried, RetryTasks,
+    Started, Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Watch,
 };
-pub use live_output::{OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply};
-pub use pools::{PoolSize, PoolSummary, PoolTime, Pools, pool_of_worker};
+pub use interruptions::{Speculate, Vacate};
+pub use live_output::{
+    Follow, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,
+};
+pub use pools::{PoolNote, PoolSize, PoolSummary, PoolTime, Pools, job_of_worker, pool_of_worker};
+pub use project::ProjectInfo;
 pub use site_data::{DataUnavailable, FindData, FoundData};
+pub use status::{CacheStatus, FileUse, LinkStatus, SiteStatus, Status, StatusReply, TaskCounts};
 pub use submits::{QuerySubmit, SubmitInfo, SubmitRecord};
 pub use take_over::{CopyStarted, RaiseEpoch};
 pub use task_states::{
@@ -101,12 +108,16 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::RetireTemplates
         | FrameKind::RetainFiles
         | FrameKind::MasterProcess
+        | FrameKind::ProjectInfo
+        | FrameKind::Vacate
+        | FrameKind::Speculate
         | FrameKind::Recall => parent,
         FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => child,
         FrameKind::RaiseEpoch => child,
-        FrameKind::DescribeQueue | FrameKind::QueryStates | FrameKind::QuerySubmit => {
-            role.is_person()
-        }
+        FrameKind::DescribeQueue
+        | FrameKind::QueryStates
+        | FrameKind::QuerySubmit
+        | FrameKind::Follow => role.is_person(),
         FrameKind::CopyStarted
         | FrameKind::QueueInfo
         | FrameKind::TaskStates

@@ -12,6 +12,7 @@ use muster_client::queue::{
 };
 use muster_client::{program, status_json};
 use muster_proto::TaskId;
+use muster_proto::task::SERVER_REFUSED;
 use muster_proto::wire::OutputSource;
 use pyo3::prelude::*;
 
@@ -198,6 +199,12 @@ impl Core {
     /// Returns the history of a task, oldest event first.
     fn explain(&self, py: Python<'_>, number: u64) -> PyResult<Vec<String>> {
         self.request(py, |reply| QueueRequest::Explain(number, reply))
+    }
+
+    /// Returns whether a call waits, and no connected worker accepts it.
+    fn is_refused(&self, py: Python<'_>, number: u64) -> PyResult<bool> {
+        let lines = self.explain(py, number)?;
+        Ok(lines.iter().any(|line| line.ends_with(SERVER_REFUSED)))
     }
 
     /// Returns those of these tasks that a worker or foreman has.

@@ -42,7 +42,10 @@ pub type Input = (Source, String, String);
 /// Its kind is unknown.
 pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
     let (source, kind) = match source {
-        Source::Bytes(bytes) => (InputSource::Bytes(bytes.to_vec()), parse_kind(&kind)?),
+        Source::Bytes(bytes) => (
+            InputSource::Bytes(bytes::Bytes::from_owner(bytes)),
+            parse_kind(&kind)?,
+        ),
         Source::Path(path) if kind == "software" => {
             (InputSource::Software(path), Some(InputKind::Data))
         }
@@ -52,19 +55,22 @@ pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
 }
 
 /// A task that another waits for: its number, whether that is the master's id instead of the
-/// queue's number, the option that names it, and for `input_from` the name of its output.
-pub type Awaited = (u64, bool, String, String);
+/// queue's number, the option that names it, and for `input_from` the names of its output there and here.
+pub type Awaited = (u64, bool, String, (String, String));
 
 /// Converts a dependency.
 ///
 /// # Errors
 /// The option is unknown, or the name is invalid.
-pub fn parse_dependency((number, is_id, option, name): Awaited) -> PyResult<Dependency> {
+pub fn parse_dependency((number, is_id, option, (output, name)): Awaited) -> PyResult<Dependency> {
     let kind = match option.as_str() {
         "after" => DependencyKind::Succeeded,
         "after_end" => DependencyKind::Ended,
         "after_failure" => DependencyKind::Failed,
-        "input_from" => DependencyKind::Output(parse_name(&name).map_err(to_python)?),
+        "input_from" => DependencyKind::of_output(
+            parse_name(&output).map_err(to_python)?,
+            parse_name(&name).map_err(to_python)?,
+        ),
         _ => return Err(value_error(format!("{option:?} is no dependency"))),
     };
     let (first, last) = (TaskId(if is_id { 0 } else { number }), TaskId(number));

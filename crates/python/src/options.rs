@@ -72,6 +72,7 @@ fn collect(settings: &[Setting<'_>]) -> PyResult<TaskOptions> {
             InvalidOption::Type { .. } => wrong_type(error.to_string()),
             InvalidOption::Unknown(_)
             | InvalidOption::Value { .. }
+            | InvalidOption::Needs(..)
             | InvalidOption::Conflict(..) => value_error(error.to_string()),
         })?;
     }

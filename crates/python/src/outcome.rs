@@ -171,6 +171,12 @@ impl Outcome {
         self.0.downloaded.missing.clone()
     }
 
+    /// What a user must know although it may have succeeded.
+    #[getter]
+    fn warning(&self) -> Option<String> {
+        self.0.warning.clone()
+    }
+
     /// Patterns of outputs that match nothing that was returned.
     #[getter]
     fn unmatched(&self) -> Vec<String> {

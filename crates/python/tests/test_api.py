@@ -300,7 +300,6 @@ def test_what_has_no_effect_says_so_once(queue: wq.WorkQueue) -> None:
         lambda: queue.tune("keepalive-interval", 1),
         lambda: queue.specify_category_mode("c", wq.WORK_QUEUE_ALLOCATION_MODE_GREEDY_BUCKETING),
         lambda: task.specify_input_file("i", flags=wq.WORK_QUEUE_SYMLINK),
-        lambda: setattr(wq.Factory(manager_name="x"), "wrapper", "w"),
         lambda: wq.Factory(manager_name="x", factory_binary="b"),
         lambda: wq.WorkQueue(0, catalog=True).delete(),
         lambda: wq.WorkQueue(0, ssl=("key", "cert")).delete(),

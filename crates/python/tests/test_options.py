@@ -176,3 +176,44 @@ def test_a_late_consumer_gets_no_file_of_a_failed_or_of_another_task(federation:
     federation.wait_for(federation.submit("echo second > made", output="made"))
     with pytest.raises(ValueError, match="another task has replaced"):
         federation.submit("cat made", input_from=(first, "made"))
+
+
+@pytest.mark.parametrize("is_waited_for", [False, True])
+def test_an_output_of_another_task_gets_a_new_name(federation: Federation, is_waited_for: bool) -> None:
+    makers = [federation.submit(f"echo {n} > r", output="r", output_dir=n) for n in "12"]
+    if is_waited_for:
+        assert all(federation.wait_for(maker, 60) for maker in makers)
+    assert run(federation, "cat r1 r2", input_from=[(makers[0], "r", "r1"), (makers[1], "r", "r2")]).check().stdout == "1\n2\n"
+    assert run(federation, "cat b", input={"b": makers[1].output("r")}).check().stdout == "2\n"
+
+
+def test_a_task_in_place_reads_what_another_has_written_there_or_is_refused(federation: Federation) -> None:
+    Path("r").write_text("stale")
+    away = federation.submit("sleep 0.2; echo away > r", output="r", output_dir="other")
+    with pytest.raises(ValueError, match="in_place copies no files"):
+        federation.submit("cat r", in_place=True, input_from=(away, "r"))
+    here = federation.submit("sleep 0.2; echo here > r", output="r", in_place=True)
+    assert run(federation, "cat r", in_place=True, input_from=(here, "r")).check().stdout == "here\n"
+
+
+def test_a_task_is_stopped_saved_and_continued_at_intervals(federation: Federation) -> None:
+    script = "[ -e state ] && exec cat state; trap 'echo saved > state; exit 0' TERM; while :; do sleep 0.05; done"
+    assert run(federation, script, checkpoint="state", checkpoint_every="1s").check().stdout == "saved\n"
+    with pytest.raises(ValueError, match="checkpoint"):
+        federation.submit("true", checkpoint_every="1s")
+
+
+def test_jobs_holds_for_tasks_with_other_tasks_between_them() -> None:
+    with Federation.local(sites=0, workers=1, cores=4) as federation:
+        limited = []
+        for n in range(4):
+            limited.append(federation.submit(f"{TIMED} # {n}", jobs=1))
+            federation.submit("true", priority=n)
+        results = [federation.wait_for(task, 60) for task in limited]
+        times = sorted([float(time) for time in result.stdout.split()] for result in results if result)
+        assert len(times) == 4 and all(before[1] <= after[0] for before, after in zip(times, times[1:]))
+
+
+def test_map_warns_when_braces_make_an_option_a_parameter(federation: Federation) -> None:
+    with pytest.warns(UserWarning, match="jobs= is a parameter here"):
+        federation.map("echo {}", n=[1], jobs=1).check()

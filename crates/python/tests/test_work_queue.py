@@ -780,3 +780,20 @@ def test_subclasses_may_use_names_with_an_underscore(home: Path) -> None:
             job = ran(manager, Job("echo done"))
         assert job.output == "done\n" and job._result == job._outcome == job._id == "mine"
         assert {manager._executor, manager._name, manager._queue, manager._inbox, manager._ended} == {"mine"}
+
+
+def test_an_input_that_was_still_being_written_is_warned_of(working: WorkQueue, tmp_path: Path, capfd) -> None:
+    def submit(name: str) -> None:
+        task = Task("cat input")
+        task.specify_input_file(str(tmp_path / name), "input")
+        working.submit(task)
+
+    (tmp_path / "reused").write_text("first")
+    submit("reused")
+    with open(tmp_path / "late", "w") as late:
+        late.write("t=300")
+        submit("late")
+    measured = [working.wait(60).resources_measured for _ in range(2)]
+    assert (measured[0].command, measured[0].category) == ("cat input", "default")
+    said = capfd.readouterr().err
+    assert said.count("changed after submit") == 1 and "late changed" in said

@@ -49,6 +49,15 @@ pub fn describe_failure(failure: &Failure) -> String {
         Failure::Dependency(task) => {
             format!("did not run, because {task} ended otherwise than it needs")
         }
+        Failure::OutputGone(task, name) => format!(
+            "did not run: the master does not have the output {} of {task} any more, or {task} has not returned it; \
+             if you have the file, send it with --input",
+            escape_control(&os_text::display(name.as_str()))
+        ),
+        Failure::NoCheckpoint(name) => format!(
+            "ended with code 85 again and again without changing its checkpoint {}; --checkpoint must name the files that it saves",
+            escape_control(&os_text::display(name.as_str()))
+        ),
         Failure::OutputMissing(name) => {
             let name = os_text::display(name.as_str());
             format!("did not leave its output {}", escape_control(&name))

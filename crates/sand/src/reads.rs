@@ -12,7 +12,7 @@ use std::io::{self, BufRead, Read as _, Write};
 pub struct Read {
     /// Its name.
     pub name: Vec<u8>,
-    /// Its bases: 0 for C, 1 for A, 2 for T, 3 for G and all others.
+    /// Its bases: 0 for C, 1 for A, 2 for T and U, 3 for G and for unknown ones.
     pub bases: Vec<u8>,
     /// The rest of its first line.
     pub metadata: Vec<u8>,
@@ -30,6 +30,9 @@ pub enum ReadsError {
     /// A packed read is not whole.
     #[error("the read {0} is damaged, or not packed: `muster sand compress` packs reads")]
     Damaged(String),
+    /// A read has a letter that stands for no base.
+    #[error("the read {0} has `{1}`, which is no base of DNA or RNA")]
+    Letter(String, String),
 }
 
 /// The letters of the numbers that stand for bases.
@@ -47,8 +50,23 @@ pub fn read_fasta(input: &mut impl BufRead) -> Result<Option<Read>, ReadsError> 
     while input.fill_buf()?.first().is_some_and(|next| *next != b'>') {
         line.clear();
         input.read_until(b'\n', &mut line)?;
-        let letters = line.iter().filter(|letter| !letter.is_ascii_whitespace());
-        bases.extend(letters.map(|letter| code(*letter)));
+        // GenBank numbers its lines, and alignments have gaps.
+        let is_filler = |letter: &u8| {
+            letter.is_ascii_whitespace() || letter.is_ascii_digit() || b"-*".contains(letter)
+        };
+        for letter in line
+            .iter()
+            .take_while(|letter| **letter != b';')
+            .filter(|letter| !is_filler(letter))
+        {
+            let unknown = || {
+                ReadsError::Letter(
+                    name.escape_ascii().to_string(),
+                    letter.escape_ascii().to_string(),
+                )
+            };
+            bases.push(code(*letter).ok_or_else(unknown)?);
+        }
     }
     Ok(Some(Read {
         name,
@@ -140,10 +158,14 @@ fn read_first_line(input: &mut impl BufRead) -> Result<Option<FirstLine>, ReadsE
         while line.last().is_some_and(u8::is_ascii_whitespace) {
             line.pop();
         }
+        if line.starts_with(b";") {
+            line.clear();
+        }
     }
     match line.strip_prefix(b">") {
         Some([b'>', ..]) => Ok(None),
         Some(text) => {
+            let text = text.trim_ascii_start();
             let end = text.iter().position(u8::is_ascii_whitespace);
             let (name, rest) = text.split_at(end.unwrap_or(text.len()));
             Ok(Some((name.to_vec(), rest.trim_ascii_start().to_vec())))
@@ -156,12 +178,12 @@ fn read_first_line(input: &mut impl BufRead) -> Result<Option<FirstLine>, ReadsE
     }
 }
 
-fn code(letter: u8) -> u8 {
+fn code(letter: u8) -> Option<u8> {
     match letter.to_ascii_uppercase() {
-        b'C' => 0,
-        b'A' => 1,
-        b'T' => 2,
-        _ => 3,
+        b'C' => Some(0),
+        b'A' => Some(1),
+        b'T' | b'U' => Some(2),
+        other => b"GNRYSWKMBDHVX.".contains(&other).then_some(3),
     }
 }
 
@@ -211,6 +233,9 @@ mod tests {
         assert_eq!(reads[0].metadata, b"one two");
         assert_eq!(reads[0].bases, [0, 1, 2, 3, 3, 3]);
         assert_eq!(reads[1].bases, [0, 0]);
+        let rna = fasta("; a comment\n> r x\n1 cau-g 60\n").unwrap().remove(0);
+        assert_eq!((&*rna.name, &*rna.bases), (&b"r"[..], &[0, 1, 2, 3][..]));
+        assert!(matches!(fasta(">p\nMKVL"), Err(ReadsError::Letter(_, letter)) if letter == "L"));
         assert!(matches!(fasta("@a\nACGT"), Err(ReadsError::Start(start)) if start == "@a"));
     }
 

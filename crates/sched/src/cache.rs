@@ -30,6 +30,8 @@ pub struct Cache {
     files: BTreeMap<Digest, CachedFile>,
     /// Stored files that are neither pinned nor retained, least recently used first.
     idle: BTreeSet<(u64, Digest)>,
+    /// The number of masters that retain each file. That holds also while the file is missing.
+    retentions: BTreeMap<Digest, u32>,
     stored: StoredSize,
     /// Bytes of pinned files, stored or not.
     bytes_needed: u64,
@@ -63,8 +65,6 @@ impl StoredSize {
 struct CachedFile {
     bytes: u64,
     pins: u32,
-    /// The number of masters that retain the file, whether or not a task needs it.
-    retentions: u32,
     last_used: u64,
     state: FileState,
     /// The number of times that a task needed it since it came into the index.
@@ -73,6 +73,8 @@ struct CachedFile {
     fetches: u32,
     /// The greatest urgency of the tasks that need it; none if no task has stated any.
     urgency: Option<Urgency>,
+    /// Whether it came into the store in another way while it was to be fetched.
+    has_arrived: bool,
 }
 
 impl CachedFile {
@@ -81,12 +83,12 @@ impl CachedFile {
         Self {
             bytes,
             pins: 0,
-            retentions: 0,
             last_used: 0,
             state: FileState::Stored,
             wanted: 0,
             fetches: 0,
             urgency: None,
+            has_arrived: false,
         }
     }
 }
@@ -151,6 +153,7 @@ impl Cache {
         let mut cache = Self {
             files: BTreeMap::new(),
             idle: BTreeSet::new(),
+            retentions: BTreeMap::new(),
             stored: StoredSize::default(),
             bytes_needed: 0,
             bytes_max,
@@ -295,7 +298,7 @@ impl Cache {
                 fetch.stop_streaming();
                 let tasks = std::mem::take(fetch).waiting.into_iter().collect();
                 if entry.pins == 0 {
-                    self.files.remove(&digest);
+                    self.abandon_fetch(digest);
                 }
                 FetchCompletion::Failed(tasks)
             }
@@ -305,18 +308,32 @@ impl Cache {
     /// Stops the fetches from a lost link; the files wait for [`Cache::reconnect`]. Returns the tasks that went on while
     /// a file streamed, once for each file; they wait again.
     pub fn disconnect(&mut self, link: LinkId) -> Vec<TaskKey> {
-        let mut waiting_again = Vec::new();
-        self.files.retain(|_, entry| {
+        let (mut waiting_again, mut unneeded) = (Vec::new(), Vec::new());
+        for (digest, entry) in &mut self.files {
             if let FileState::Fetching(fetch) = &mut entry.state
                 && fetch.link == Some(link)
             {
                 fetch.link = None;
                 waiting_again.extend(fetch.stop_streaming());
-                return entry.pins > 0;
+                unneeded.extend((entry.pins == 0).then_some(*digest));
             }
-            true
-        });
+        }
+        for digest in unneeded {
+            self.abandon_fetch(digest);
+        }
         waiting_again
+    }
+
+    /// Ends the wait for a file that nothing needs. If it is in the store, it is evicted in time.
+    fn abandon_fetch(&mut self, digest: Digest) {
+        match self.files.get_mut(&digest) {
+            Some(entry) if entry.has_arrived => {
+                entry.state = FileState::Stored;
+                self.stored.add(entry.bytes);
+                self.mark_idle(digest);
+            }
+            Some(_) | None => drop(self.files.remove(&digest)),
+        }
     }
 
     /// Assigns to `link` the files without a source for which one of its tasks waits; returns them, to be fetched.
@@ -345,6 +362,7 @@ impl Cache {
     /// Adds a file that came into the store without a request, such as an output, and pins it once.
     pub fn insert_pinned(&mut self, file: FileRef) {
         let entry = self.entry(file);
+        entry.has_arrived = true;
         entry.pins += 1;
         if entry.pins == 1 {
             let (bytes, last_used) = (entry.bytes, entry.last_used);
@@ -356,17 +374,20 @@ impl Cache {
     /// Keeps a file until [`Cache::end_retention`], whether or not a task needs it. It does not count as needed when
     /// space for inputs is planned.
     pub fn begin_retention(&mut self, file: FileRef) {
-        let entry = self.entry(file);
-        entry.retentions += 1;
-        let last_used = entry.last_used;
+        *self.retentions.entry(file.digest).or_default() += 1;
+        let last_used = self.entry(file).last_used;
         self.idle.remove(&(last_used, file.digest));
     }
 
     /// Takes back one call of [`Cache::begin_retention`].
     pub fn end_retention(&mut self, digest: Digest) {
-        if let Some(entry) = self.files.get_mut(&digest) {
-            entry.retentions = entry.retentions.saturating_sub(1);
-            if entry.pins == 0 && matches!(entry.state, FileState::Stored) {
+        let Some(count) = self.retentions.get_mut(&digest) else {
+            return;
+        };
+        *count -= 1;
+        if *count == 0 {
+            self.retentions.remove(&digest);
+            if self.is_stored(digest) && !self.is_pinned(digest) {
                 self.mark_idle(digest);
             }
         }
@@ -388,6 +409,7 @@ impl Cache {
             return None;
         }
         self.stored.remove(entry.bytes);
+        entry.has_arrived = false;
         self.counts.spoiled += 1;
         self.idle.remove(&(entry.last_used, digest));
         if entry.pins == 0 {
@@ -419,9 +441,7 @@ impl Cache {
         entry.urgency = None;
         match &entry.state {
             FileState::Stored => self.mark_idle(digest),
-            FileState::Fetching(PendingFetch { link: None, .. }) => {
-                self.files.remove(&digest);
-            }
+            FileState::Fetching(PendingFetch { link: None, .. }) => self.abandon_fetch(digest),
             // It arrives all the same, and is idle then.
             FileState::Fetching(PendingFetch { link: Some(_), .. }) => {}
         }
@@ -524,7 +544,7 @@ impl Cache {
             FileState::Fetching(fetch) if fetch.link.is_some() => "on its way",
             FileState::Fetching(_) => "missing; no connected process has it",
         };
-        let stays = if entry.retentions > 0 {
+        let stays = if self.retentions.contains_key(&digest) {
             ", to stay"
         } else {
             ""
@@ -557,7 +577,7 @@ impl Cache {
         );
         for (digest, entry) in &self.files {
             let is_idle = self.idle.contains(&(entry.last_used, *digest));
-            let is_needed = entry.pins > 0 || entry.retentions > 0;
+            let is_needed = entry.pins > 0 || self.retentions.contains_key(digest);
             let should = !is_needed && matches!(entry.state, FileState::Stored);
             assert_eq!(
                 is_idle, should,
@@ -574,7 +594,7 @@ impl Cache {
     fn mark_idle(&mut self, digest: Digest) {
         self.clock += 1;
         if let Some(entry) = self.files.get_mut(&digest)
-            && entry.retentions == 0
+            && !self.retentions.contains_key(&digest)
         {
             entry.last_used = self.clock;
             self.idle.insert((entry.last_used, digest));

@@ -15,13 +15,16 @@
 //! registry the links.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
 
-use muster_proto::limits::{FOREMAN_GRACE, WORKER_GRACE};
+use muster_proto::features::FeaturedWorker;
+use muster_proto::limits::WORKER_GRACE;
 use muster_proto::machine::Deadline;
+use muster_proto::protection::{Protection, ProtectionCounts};
 use muster_proto::wire::Offer;
-use muster_proto::{LinkId, MasterId, Peer, Role, Span, TaskKey, TemplateId, Time};
+use muster_proto::{Capabilities, LinkId, MasterId, Peer, Role, Span, TaskKey, TemplateId, Time};
 
-use crate::{ChildId, ChildKind, Scheduler, SeqMap};
+use crate::{ChildId, ChildKind, Scheduler, SeqMap, SiteGrace};
 
 /// The children.
 #[derive(Debug, Default)]
@@ -33,15 +36,23 @@ pub struct ChildRegistry {
     inventories: BTreeMap<ChildId, InventoryProgress>,
     /// Disconnected children, by the end of their grace.
     disconnected: BTreeSet<(Time, ChildId)>,
+    site_grace: SiteGrace,
     last_id: u32,
 }
 
 #[derive(Debug)]
 struct KnownChild {
     peer: Peer,
+    /// The name of its site, which all its outcomes share.
+    site: Arc<str>,
     link: LinkState,
     /// The highest level of its processors; 0 if it is not known.
     processor_level: u8,
+    /// Its workers that have features.
+    featured: Vec<FeaturedWorker>,
+    /// The sites below it.
+    sites: Vec<String>,
+    protection: ProtectionCounts,
     /// Results whose files are being fetched from it: no leases any more, and not stored yet.
     arriving: BTreeSet<TaskKey>,
 }
@@ -49,8 +60,10 @@ struct KnownChild {
 #[derive(Debug)]
 enum LinkState {
     Disconnected {
-        /// The end of the grace.
+        /// The next end of a grace.
         until: Time,
+        /// Leases with a longer grace than the others, and its end.
+        long: BTreeMap<TaskKey, Time>,
     },
     Connected {
         link: LinkId,
@@ -70,15 +83,17 @@ struct InventoryProgress {
     has_come: bool,
 }
 
-/// A child whose grace is over.
+/// A child whose grace is over, for some of its tasks or for all.
 #[derive(Debug)]
 pub struct ExpiredChild {
     /// Its id, which is not used again.
     pub child: ChildId,
     /// Its identity.
     pub peer: Peer,
-    /// The tasks it held: leases and arriving results.
+    /// The tasks that are given up: leases and arriving results.
     pub held: Vec<TaskKey>,
+    /// Whether it has no task left, and is forgotten.
+    pub is_removed: bool,
 }
 
 impl ChildRegistry {
@@ -98,7 +113,7 @@ impl ChildRegistry {
         sched.pause(child);
         let known = self.children.remove(&child);
         if let Some(KnownChild {
-            link: LinkState::Disconnected { until },
+            link: LinkState::Disconnected { until, .. },
             ..
         }) = &known
         {
@@ -113,9 +128,13 @@ impl ChildRegistry {
         self.children.insert(
             child,
             KnownChild {
+                site: peer.site.as_str().into(),
                 peer,
                 link: state,
                 processor_level: 0,
+                featured: Vec::new(),
+                sites: Vec::new(),
+                protection: Vec::new(),
                 arriving: known.map(|known| known.arriving).unwrap_or_default(),
             },
         );
@@ -123,24 +142,43 @@ impl ChildRegistry {
         child
     }
 
+    /// Sets the grace times of sites.
+    pub fn set_site_grace(&mut self, grace: SiteGrace) {
+        self.site_grace = grace;
+    }
+
+    /// Returns the shortest grace time of a site's tasks.
+    pub fn site_grace(&self, site: &str) -> Span {
+        self.site_grace.of(site, Span::ZERO)
+    }
+
     /// Removes a lost link. If it was a child's, begins the grace of that child and returns it.
+    /// `at_stake` returns the run time that a running task would lose.
     pub fn disconnect(
         &mut self,
         now: Time,
         link: LinkId,
         sched: &mut Scheduler,
+        at_stake: impl Fn(TaskKey) -> Span,
     ) -> Option<ChildId> {
         let child = self.by_link.remove(&link)?;
         self.inventories.remove(&child);
         let known = self.children.get_mut(&child)?;
-        let grace = if known.peer.role == Role::Foreman {
-            FOREMAN_GRACE
-        } else {
-            WORKER_GRACE
-        };
-        let holds_nothing = sched.lease_count(child) == 0 && known.arriving.is_empty();
-        let until = if holds_nothing { now } else { now + grace };
-        known.link = LinkState::Disconnected { until };
+        let (mut until, mut long) = (now + WORKER_GRACE, BTreeMap::new());
+        if known.peer.role == Role::Foreman {
+            let end = |at_stake| now + self.site_grace.of(&known.peer.site, at_stake);
+            until = end(Span::ZERO);
+            let running = sched.running_at(child).into_iter();
+            long.extend(
+                running
+                    .map(|key| (key, end(at_stake(key))))
+                    .filter(|(_, end)| *end > until),
+            );
+        }
+        if sched.lease_count(child) == 0 && known.arriving.is_empty() {
+            until = now;
+        }
+        known.link = LinkState::Disconnected { until, long };
         self.disconnected.insert((until, child));
         sched.pause(child);
         sched.end_speculative_runs_at(child);
@@ -160,11 +198,60 @@ impl ChildRegistry {
                 sched.resume(*child);
             }
             sched.set_capabilities(*child, offer.capabilities);
+            sched.set_sites_below(*child, &offer.sites);
+            sched.set_counted_workers(*child, &offer.counted);
             sched.set_offer(*child, &offer.shapes);
             if let Some(known) = self.children.get_mut(child) {
                 known.processor_level = offer.processor_level;
+                known.featured.clone_from(&offer.featured);
+                known.sites.clone_from(&offer.sites);
+                let is_earlier_worker =
+                    known.peer.role == Role::Worker && offer.capabilities != Capabilities::ALL;
+                known.protection = if is_earlier_worker {
+                    vec![(Protection::None, 1)]
+                } else {
+                    offer.protection.clone()
+                };
             }
         }
+    }
+
+    /// Returns the workers with features that the children have offered last.
+    pub fn featured_workers(&self) -> impl Iterator<Item = &FeaturedWorker> {
+        self.children.values().flat_map(|child| &child.featured)
+    }
+
+    /// Returns how the workers of connected children protect keys.
+    pub fn protection(&self) -> ProtectionCounts {
+        Protection::sum(self.linked().flat_map(|(_, child)| &child.protection))
+    }
+
+    /// Returns the sites of connected foremen and of those below them, each with the link that leads
+    /// there. The nearest come first.
+    pub fn sites(&self) -> impl Iterator<Item = (&String, LinkId)> {
+        let foremen = || {
+            self.linked()
+                .filter(|(_, child)| child.peer.role == Role::Foreman)
+        };
+        let below =
+            foremen().flat_map(|(link, child)| child.sites.iter().map(move |site| (site, link)));
+        foremen()
+            .map(|(link, child)| (&child.peer.site, link))
+            .chain(below)
+    }
+
+    /// Returns the link that leads to a foreman of `site`.
+    pub fn link_to_site(&self, site: &str) -> Option<LinkId> {
+        self.sites()
+            .find(|(known, _)| *known == site)
+            .map(|(_, link)| link)
+    }
+
+    fn linked(&self) -> impl Iterator<Item = (LinkId, &KnownChild)> {
+        self.children.values().filter_map(|child| match child.link {
+            LinkState::Connected { link, .. } => Some((link, child)),
+            LinkState::Disconnected { .. } => None,
+        })
     }
 
     /// Returns the highest level of a connected child's processors.
@@ -244,6 +331,10 @@ impl ChildRegistry {
             .filter(|(until, _)| *until <= now)
         {
             self.disconnected.remove(&(until, child));
+            if let Some(partly) = self.expire_short(now, child, sched) {
+                expired.push(partly);
+                continue;
+            }
             let mut held = sched.remove_child(child);
             if let Some(known) = self.children.remove(&child) {
                 self.by_peer.remove(&known.peer);
@@ -252,10 +343,40 @@ impl ChildRegistry {
                     child,
                     peer: known.peer,
                     held,
+                    is_removed: true,
                 });
             }
         }
         expired
+    }
+
+    /// Gives up the tasks of a child whose grace is over, if others have more time. The caller
+    /// ends their leases.
+    fn expire_short(
+        &mut self,
+        now: Time,
+        child: ChildId,
+        sched: &Scheduler,
+    ) -> Option<ExpiredChild> {
+        let known = self.children.get_mut(&child)?;
+        let LinkState::Disconnected { until, long } = &mut known.link else {
+            return None;
+        };
+        long.retain(|key, end| *end > now && sched.child_of(*key) == Some(child));
+        // A site with thousands of tasks is looked at once a second at most.
+        *until = (*long.values().min()?).max(now + Span::secs(1));
+        self.disconnected.insert((*until, child));
+        let mut held: Vec<TaskKey> = sched
+            .leases_of(child)
+            .filter(|key| !long.contains_key(key))
+            .collect();
+        held.extend(std::mem::take(&mut known.arriving));
+        Some(ExpiredChild {
+            child,
+            peer: known.peer.clone(),
+            held,
+            is_removed: false,
+        })
     }
 
     /// Returns the time at which the first grace ends.
@@ -293,6 +414,13 @@ impl ChildRegistry {
     /// The identity of a child.
     pub fn peer_of(&self, child: ChildId) -> Option<&Peer> {
         self.children.get(&child).map(|known| &known.peer)
+    }
+
+    /// The site of a child; empty if the child is not known.
+    pub fn site_of(&self, child: ChildId) -> Arc<str> {
+        self.children
+            .get(&child)
+            .map_or_else(Arc::default, |known| Arc::clone(&known.site))
     }
 
     /// Notes that a task with this template goes to `child`. Returns whether its present link has not carried the template,

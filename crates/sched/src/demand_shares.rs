@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use muster_proto::LinkId;
-use muster_proto::limits::SHAPES_MAX;
-use muster_proto::wire::WaitingTasks;
+use muster_proto::limits::{POOL_NOTES_MAX, SHAPES_MAX};
+use muster_proto::wire::{PoolNote, WaitingTasks};
 
-/// The number of workers that the pools behind each link can still start.
+/// The number of workers that the pools behind each link can still start, and what they cannot run.
 #[derive(Debug, Default)]
 pub struct DemandShares {
     rooms: BTreeMap<LinkId, u32>,
+    notes: BTreeMap<LinkId, Vec<PoolNote>>,
 }
 
 impl DemandShares {
@@ -18,8 +19,34 @@ impl DemandShares {
         self.rooms.insert(link, workers);
     }
 
+    /// Replaces the notes of the pools behind a link.
+    pub fn set_notes(&mut self, link: LinkId, notes: Vec<PoolNote>) {
+        if notes.is_empty() {
+            self.notes.remove(&link);
+        } else {
+            self.notes.insert(link, notes);
+        }
+    }
+
+    /// Returns the notes about all tasks, and those about tasks that no pool with room can run.
+    pub fn notes(&self) -> Vec<PoolNote> {
+        let is_final = |note: &&PoolNote| {
+            note.tasks
+                .iter()
+                .all(|tasks| self.rooms_for(tasks).all(|(_, room)| room == 0))
+        };
+        self.notes
+            .values()
+            .flatten()
+            .filter(is_final)
+            .take(POOL_NOTES_MAX)
+            .cloned()
+            .collect()
+    }
+
     /// Removes a lost link. Returns whether it had pools.
     pub fn disconnect(&mut self, link: LinkId) -> bool {
+        self.notes.remove(&link);
         self.rooms.remove(&link).is_some()
     }
 
@@ -29,24 +56,53 @@ impl DemandShares {
         u32::try_from(sum).unwrap_or(u32::MAX)
     }
 
-    /// Returns the part of `waiting` that is for the pools behind a link, in proportion to the workers that they can start. The
-    /// parts of all links together are `waiting`.
+    /// Returns the part of `waiting` that is for the pools behind a link, in proportion to the
+    /// workers that they can start. The parts of the links whose pools can run a task make up its
+    /// count. Other links get the whole count, so that they go on saying why they cannot.
+    ///
+    /// Tasks that need features or counted resources are in each part: pools of earlier releases do
+    /// not say that they lack these.
     pub fn share(&self, link: LinkId, waiting: &[WaitingTasks]) -> Vec<WaitingTasks> {
-        let sum = |rooms: &mut dyn Iterator<Item = u32>| rooms.map(u128::from).sum::<u128>();
-        let total = sum(&mut self.rooms.values().copied()).max(1);
-        let before = sum(&mut self.rooms.range(..link).map(|(_, room)| *room));
         let own = self.rooms.get(&link).copied().map_or(0, u128::from);
-        let part = |count: u64| {
-            let up_to = |room: u128| u128::from(count) * room / total;
+        let part = |tasks: &WaitingTasks| {
+            let is_special = !tasks.features.is_empty() || !tasks.counted.is_empty();
+            if own > 0 && (is_special || self.refuses(link, tasks)) {
+                return tasks.count;
+            }
+            let rooms = || {
+                self.rooms_for(tasks)
+                    .map(|(other, room)| (other, u128::from(room)))
+            };
+            let total = rooms().map(|(_, room)| room).sum::<u128>().max(1);
+            let before: u128 = rooms()
+                .filter(|(other, _)| *other < link)
+                .map(|(_, room)| room)
+                .sum();
+            let up_to = |room: u128| u128::from(tasks.count) * room / total;
             // It is at most `count`.
             (up_to(before + own) - up_to(before)) as u64
         };
-        let tasks = waiting.iter().map(|waiting| WaitingTasks {
-            count: part(waiting.count),
-            ..waiting.clone()
+        let tasks = waiting.iter().map(|tasks| WaitingTasks {
+            count: part(tasks),
+            ..tasks.clone()
         });
-        let tasks = tasks.filter(|waiting| waiting.count > 0);
-        tasks.take(SHAPES_MAX).collect()
+        tasks
+            .filter(|tasks| tasks.count > 0)
+            .take(SHAPES_MAX)
+            .collect()
+    }
+
+    /// Returns the rooms of the links whose pools have not refused these tasks.
+    fn rooms_for(&self, tasks: &WaitingTasks) -> impl Iterator<Item = (LinkId, u32)> {
+        self.rooms
+            .iter()
+            .map(|(link, room)| (*link, *room))
+            .filter(|(link, _)| !self.refuses(*link, tasks))
+    }
+
+    fn refuses(&self, link: LinkId, tasks: &WaitingTasks) -> bool {
+        let mut notes = self.notes.get(&link).into_iter().flatten();
+        notes.any(|note| note.tasks.is_some() && note.concerns(tasks))
     }
 }
 
@@ -61,10 +117,48 @@ mod tests {
             resources: Resources::cores(1),
             span: Span::ZERO,
             count,
-            features: String::new(),
+            ..WaitingTasks::default()
         };
         let share = shares.share(LinkId(link), &[waiting]);
         share.iter().map(|tasks| tasks.count).sum()
+    }
+
+    #[test]
+    fn m14_a_task_with_a_feature_is_shown_to_all_pools_that_have_room() {
+        let mut shares = DemandShares::default();
+        for (link, room) in [(1, 1), (2, 50), (3, 0)] {
+            shares.set_room(LinkId(link), room);
+        }
+        let waiting = [WaitingTasks {
+            resources: Resources::cores(1),
+            span: Span::ZERO,
+            count: 1,
+            features: "licence".to_owned(),
+            ..WaitingTasks::default()
+        }];
+        assert_eq!(
+            [1, 2, 3].map(|link| shares.share(LinkId(link), &waiting).len()),
+            [1, 1, 0]
+        );
+    }
+
+    #[test]
+    fn b1_tasks_that_one_site_cannot_run_go_to_the_others() {
+        let mut shares = DemandShares::default();
+        shares.set_room(LinkId(1), 1);
+        shares.set_room(LinkId(2), 50);
+        assert_eq!(counts(&shares, 1, 1), 0);
+        let tasks = WaitingTasks {
+            resources: Resources::cores(1),
+            ..WaitingTasks::default()
+        };
+        let note = PoolNote::new(Some(&tasks), "too small");
+
+        shares.set_notes(LinkId(2), vec![note.clone()]);
+
+        assert_eq!((counts(&shares, 1, 1), shares.notes()), (1, Vec::new()));
+        shares.disconnect(LinkId(1));
+        assert_eq!(shares.notes(), [note]);
     }
 
     #[test]

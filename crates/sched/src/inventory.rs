@@ -81,6 +81,11 @@ impl AwaitedInventories {
         self.peers.remove(peer);
     }
 
+    /// Whether the inventory of this peer is missing.
+    pub fn contains(&self, peer: &Peer) -> bool {
+        self.peers.contains(peer)
+    }
+
     /// The number of inventories that are missing.
     pub fn count(&self) -> usize {
         self.peers.len()

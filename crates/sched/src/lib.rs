@@ -38,12 +38,15 @@ mod outbox;
 mod pool_table;
 mod pool_tracker;
 mod recall_timer;
+mod run_clock;
 mod scheduler;
 mod seq_map;
+mod site_grace;
 mod small_map;
 mod staging;
 mod status;
 mod user_queries;
+mod worker_samples;
 
 pub use admission::Admission;
 pub use arriving::{ArrivingResult, ResultFetchEnd, ResultFetches};
@@ -60,11 +63,13 @@ pub use outbox::{Gates, Outbox, send_after, send_now};
 pub use pool_table::PoolTable;
 pub use pool_tracker::PoolTracker;
 pub use recall_timer::RecallTimer;
+pub use run_clock::RunClock;
 pub use scheduler::{
     ChildId, ChildKind, ClassId, ClassSpec, Counts, LimitGroup, Placement, PlacementProgress,
     Quarantine, QuarantineCause, QueueEnd, Scheduler, Stragglers, TaskInputs, WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
+pub use site_grace::SiteGrace;
 pub use small_map::SmallMap;
 pub use status::parent_link_status;
 pub use user_queries::{SiteReplies, UserAnswer, UserQueries};

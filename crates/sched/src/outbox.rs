@@ -6,7 +6,8 @@ use muster_proto::batch::cut;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::AttemptReport;
 use muster_proto::wire::{
-    Ack, Cancel, Frame, Reports, RetainFiles, Retention, RetireTemplates, Started, Stop,
+    Ack, Cancel, Frame, Reports, RetainFiles, Retention, RetireTemplates, Speculate, Started, Stop,
+    Vacate,
 };
 use muster_proto::{AttemptId, AttemptNo, Digest, LinkId, Lsn, MasterId, TaskId, TemplateId};
 
@@ -36,6 +37,8 @@ pub struct Outbox {
     started: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
     cancels: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
     stops: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
+    vacated: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
+    speculated: BTreeMap<(LinkId, MasterId), Vec<(TaskId, AttemptNo)>>,
     retired: BTreeMap<(LinkId, MasterId), Vec<TemplateId>>,
     retentions: BTreeMap<(LinkId, MasterId), Vec<(Digest, Retention)>>,
 }
@@ -87,6 +90,21 @@ impl Outbox {
             .push((attempt.key.task, attempt.attempt_no));
     }
 
+    /// Tells a child to return an attempt, with a checkpoint if it can make one.
+    pub fn vacate(&mut self, link: LinkId, attempt: AttemptId) {
+        let attempts = self.vacated.entry((link, attempt.key.master)).or_default();
+        attempts.push((attempt.key.task, attempt.attempt_no));
+    }
+
+    /// Asks a parent for a speculative run of an attempt, or permits it to a child.
+    pub fn speculate(&mut self, link: LinkId, attempt: AttemptId) {
+        let attempts = self
+            .speculated
+            .entry((link, attempt.key.master))
+            .or_default();
+        attempts.push((attempt.key.task, attempt.attempt_no));
+    }
+
     /// Tells a child that no more tasks refer to a template.
     pub fn retire_template(&mut self, link: LinkId, master: MasterId, template: TemplateId) {
         self.retired
@@ -114,6 +132,8 @@ impl Outbox {
         self.started.retain(|(to, _), _| *to != link);
         self.cancels.retain(|(to, _), _| *to != link);
         self.stops.retain(|(to, _), _| *to != link);
+        self.vacated.retain(|(to, _), _| *to != link);
+        self.speculated.retain(|(to, _), _| *to != link);
         self.retired.retain(|(to, _), _| *to != link);
         self.retentions.retain(|(to, _), _| *to != link);
     }
@@ -130,6 +150,8 @@ impl Outbox {
             && self.started.is_empty()
             && self.cancels.is_empty()
             && self.stops.is_empty()
+            && self.vacated.is_empty()
+            && self.speculated.is_empty()
             && self.retired.is_empty()
             && self.retentions.is_empty()
     }
@@ -166,6 +188,16 @@ impl Outbox {
         for ((link, master), attempts) in std::mem::take(&mut self.stops) {
             for attempts in cut(attempts, |_| 0) {
                 send(link, Frame::from(Stop { master, attempts }), assigned);
+            }
+        }
+        for ((link, master), attempts) in std::mem::take(&mut self.vacated) {
+            for attempts in cut(attempts, |_| 0) {
+                send(link, Frame::from(Vacate { master, attempts }), assigned);
+            }
+        }
+        for ((link, master), attempts) in std::mem::take(&mut self.speculated) {
+            for attempts in cut(attempts, |_| 0) {
+                send(link, Frame::from(Speculate { master, attempts }), assigned);
             }
         }
         for ((link, master), templates) in std::mem::take(&mut self.retired) {

@@ -140,6 +140,10 @@ mod tests {
             shapes: vec![(Resources::cores(4), 1)],
             processor_level: 0,
             capabilities: muster_proto::Capabilities::ALL,
+            featured: Vec::new(),
+            counted: Vec::new(),
+            sites: Vec::new(),
+            protection: Vec::new(),
         };
         let peers = [
             (Role::Worker, "muster-big-gpu-0a12ff-1"),
@@ -171,7 +175,14 @@ mod tests {
 
         let mut pools = table.summaries().split_off(1);
         pools[0].site = "another".to_owned();
-        table.set_reported(LinkId(4), Pools { pools }, &children);
+        table.set_reported(
+            LinkId(4),
+            Pools {
+                pools,
+                notes: Vec::new(),
+            },
+            &children,
+        );
         table.disconnect(LinkId(1));
         table.disconnect(LinkId(3));
         assert_eq!(sizes(&table), ["a/big-gpu 3 2 12"]);

@@ -1,14 +1,19 @@
 //! What a master or foreman knows of the pools below it.
 
 use muster_proto::LinkId;
-use muster_proto::wire::{Offer, PoolSummary, Pools, WaitingTasks};
+use muster_proto::wire::{Demand, Offer, PoolNote, PoolSummary, Pools, WaitingTasks};
 
-use crate::{ChildRegistry, DemandShares, PoolTable};
+use crate::worker_samples::WorkerSamples;
+use crate::{ChildRegistry, DemandShares, PoolTable, Scheduler};
 
 /// The workers that pools can still start, and the jobs and workers that they have.
 #[derive(Debug, Default)]
 pub struct PoolTracker {
     shares: DemandShares,
+    samples: WorkerSamples,
+    /// The notes of the pools, as far as they hold for all links.
+    notes: Vec<PoolNote>,
+    have_notes_changed: bool,
     /// `None` where it is not read, as in simulations.
     table: Option<Box<PoolTable>>,
 }
@@ -22,6 +27,7 @@ impl PoolTracker {
     /// Notes how many workers the pools behind a link can still start.
     pub fn set_room(&mut self, link: LinkId, workers: u32) {
         self.shares.set_room(link, workers);
+        self.update_notes();
     }
 
     /// Returns how many workers all pools can still start.
@@ -29,9 +35,36 @@ impl PoolTracker {
         self.shares.total()
     }
 
-    /// Returns the part of the waiting tasks for which the pools behind a link start workers.
-    pub fn share(&self, link: LinkId, waiting: &[WaitingTasks]) -> Vec<WaitingTasks> {
-        self.shares.share(link, waiting)
+    /// Returns the part of the waiting tasks for which the pools behind a link start workers. A link
+    /// that is no child's leads to the pools of this process, which also learn of their workers.
+    pub fn demand(
+        &mut self,
+        link: LinkId,
+        waiting: &[WaitingTasks],
+        children: &ChildRegistry,
+        sched: &Scheduler,
+    ) -> Demand {
+        let is_own = children.child_at(link).is_none();
+        Demand {
+            tasks: self.shares.share(link, waiting),
+            drained: sched.drained_names(),
+            samples: if is_own {
+                self.samples.collect(sched)
+            } else {
+                Vec::new()
+            },
+        }
+    }
+
+    /// Keeps the whole offer of a worker for the pool that has started it.
+    pub fn add_sample(
+        &mut self,
+        link: LinkId,
+        offer: &Offer,
+        children: &ChildRegistry,
+        sched: &Scheduler,
+    ) {
+        self.samples.add(link, offer, children, sched);
     }
 
     /// Counts the workers of a child's offer.
@@ -42,7 +75,10 @@ impl PoolTracker {
     }
 
     /// Notes what a peer reports about its pools.
-    pub fn set_reported(&mut self, link: LinkId, frame: Pools, children: &ChildRegistry) {
+    pub fn set_reported(&mut self, link: LinkId, mut frame: Pools, children: &ChildRegistry) {
+        self.shares
+            .set_notes(link, std::mem::take(&mut frame.notes));
+        self.update_notes();
         if let Some(table) = &mut self.table {
             table.set_reported(link, frame, children);
         }
@@ -53,7 +89,22 @@ impl PoolTracker {
         if let Some(table) = &mut self.table {
             table.disconnect(link);
         }
-        self.shares.disconnect(link)
+        let had_pools = self.shares.disconnect(link);
+        if had_pools || !self.notes.is_empty() {
+            self.update_notes();
+        }
+        had_pools
+    }
+
+    /// Returns why pools start no workers.
+    pub fn notes(&self) -> &[PoolNote] {
+        &self.notes
+    }
+
+    fn update_notes(&mut self) {
+        let notes = self.shares.notes();
+        self.have_notes_changed |= notes != self.notes;
+        self.notes = notes;
     }
 
     /// Returns the state of each pool.
@@ -69,10 +120,11 @@ impl PoolTracker {
         self.table.is_some()
     }
 
-    /// Returns whether the summaries have changed since the last call.
+    /// Returns whether the summaries or notes have changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         self.table
             .as_mut()
             .is_some_and(|table| table.take_changed())
+            | std::mem::take(&mut self.have_notes_changed)
     }
 }

@@ -33,10 +33,14 @@ mod demand;
 mod drains;
 mod explain;
 mod file_groups;
+mod interruptions;
+mod limits;
 mod placement;
+mod project_resources;
 mod quarantine;
 mod recall;
 mod reservation;
+mod resource_sum;
 mod run_times;
 mod shares;
 mod speculation;
@@ -54,16 +58,20 @@ pub use stragglers::Stragglers;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::counted::CountedWorker;
 use muster_proto::rng::Rng;
 use muster_proto::task::{Algorithm, FileRef};
-use muster_proto::{Capabilities, MasterId, Resources, Span, TaskKey, TemplateId, Time};
+use muster_proto::{MasterId, Resources, Span, TaskKey, TemplateId, Time};
 
-use self::child::ResourceSum;
 use self::child_table::{ChildRef, ChildTable};
 use self::class::{Class, ClassTable, Rank};
 use self::drains::Drain;
 use self::file_groups::FileGroups;
+use self::interruptions::Affinity;
+use self::limits::Limits;
+use self::project_resources::ProjectResources;
 use self::reservation::Reservation;
+use self::resource_sum::ResourceSum;
 use self::run_times::{Categories, RunTimes};
 use self::stragglers::Aborts;
 use self::task_table::{NO_TASK, SchedulingState, TaskList, TaskTable};
@@ -84,6 +92,9 @@ pub struct Scheduler {
     arrival_front: u64,
     /// The unfinished tasks that were aborted as stragglers.
     aborts: BTreeMap<TaskKey, Aborts>,
+    affinities: BTreeMap<TaskKey, Affinity>,
+    limits: Limits,
+    project: ProjectResources,
     /// The tasks with a speculative run.
     run_twice: BTreeSet<TaskKey>,
     /// Classes with running attempts that may become stragglers.
@@ -146,6 +157,9 @@ impl Scheduler {
             arrival_back: 1 << 63,
             arrival_front: (1 << 63) - 1,
             aborts: BTreeMap::new(),
+            affinities: BTreeMap::new(),
+            limits: Limits::default(),
+            project: ProjectResources::default(),
             run_twice: BTreeSet::new(),
             watched_classes: BTreeSet::new(),
             now: Time(0),
@@ -167,15 +181,14 @@ impl Scheduler {
     /// Returns the class of `spec`, made if there is none. Each call counts a user, until [`Scheduler::release_class`].
     ///
     /// A class exists while it has a user or a task. Its run times outlive it, under the name of its category.
-    pub fn acquire_class(&mut self, mut spec: ClassSpec) -> ClassId {
+    pub fn acquire_class(&mut self, spec: ClassSpec) -> ClassId {
         let needs = spec.needs;
-        if spec.group.is_some() {
-            // Tasks with other needs must not get limits of their own.
-            spec.needs = Capabilities::NONE;
-        }
         let number = self.classes.acquire(&spec).unwrap_or_else(|| {
             let category = self.categories.acquire(&spec.category);
-            self.classes.insert(spec, category)
+            let number = self.classes.insert(spec, category);
+            self.limits
+                .add_class(number, &self.classes.get(number).spec);
+            number
         });
         self.add_needs(number, needs);
         ClassId(number)
@@ -195,6 +208,14 @@ impl Scheduler {
         }
     }
 
+    /// Sets the sites below a foreman. Tasks that prefer one of them prefer the foreman.
+    pub fn set_sites_below(&mut self, child: ChildId, sites: &[String]) {
+        if let Some(number) = self.children.find(child) {
+            self.children
+                .change(number, |child| child.sites_below = sites.to_vec());
+        }
+    }
+
     /// Adds a child, which gets tasks once it has offered shapes. Of a known child, updates kind, site and host.
     pub fn add_child(&mut self, child: ChildId, kind: ChildKind, site: &str, host: &str) {
         let Some(number) = self.children.find(child) else {
@@ -209,6 +230,13 @@ impl Scheduler {
         if known.site != site || known.host != host {
             known.site = site.to_owned();
             known.host = host.to_owned();
+        }
+    }
+
+    /// Sets the workers of a child that have counted resources. They count from its next offer on.
+    pub fn set_counted_workers(&mut self, child: ChildId, workers: &[(CountedWorker, u32)]) {
+        if let Some(number) = self.children.find(child) {
+            self.children.get_mut(number).counted_workers = workers.to_vec();
         }
     }
 
@@ -262,6 +290,7 @@ impl Scheduler {
     pub fn pause(&mut self, child: ChildId) {
         if let Some(number) = self.children.find(child) {
             self.children.change(number, |child| child.is_paused = true);
+            self.limits.forget_starts_at(self.now, number);
         }
     }
 
@@ -312,6 +341,7 @@ impl Scheduler {
             return;
         }
         let avoid = avoid
+            .or_else(|| self.avoided_child(key))
             .and_then(|child| self.children.find(child))
             .map(|number| self.children.get(number).offering_since);
         let old = self.rank(class.0);
@@ -380,10 +410,7 @@ impl Scheduler {
     /// Returns the template that has the class of a task to itself, if one has.
     pub fn template_of(&self, key: TaskKey) -> Option<TemplateId> {
         let task = self.tasks.find(key)?;
-        match self.classes.get(self.tasks.get(task).class).spec.group? {
-            LimitGroup::Template(template) => Some(template),
-            LimitGroup::Submit(_) => None,
-        }
+        self.classes.get(self.tasks.get(task).class).spec.template
     }
 
     /// Leases a task to the child whose inventory lists it, beyond its slots if need be, whether the task was ready,
@@ -419,6 +446,7 @@ impl Scheduler {
     /// Forgets a task that was cancelled or ended elsewhere. Returns the child that holds it.
     pub fn forget(&mut self, key: TaskKey) -> Option<ChildId> {
         self.aborts.remove(&key);
+        self.affinities.remove(&key);
         let child = self.child_of(key);
         self.remove(key);
         child
@@ -429,6 +457,7 @@ impl Scheduler {
         let Some(task) = self.tasks.find(key) else {
             return;
         };
+        self.count_start(now, task);
         let SchedulingState::Leased { child } = self.tasks.get(task).state else {
             return;
         };
@@ -468,25 +497,16 @@ impl Scheduler {
         }
     }
 
+    /// Whether the child of a task has reported its start.
+    pub fn is_running(&self, key: TaskKey) -> bool {
+        let state = self.tasks.find(key).map(|task| self.tasks.get(task).state);
+        matches!(state, Some(SchedulingState::Running { .. }))
+    }
+
     /// The child that holds a task.
     pub fn child_of(&self, key: TaskKey) -> Option<ChildId> {
         let child = self.tasks.get(self.tasks.find(key)?).state.child()?;
         Some(self.children.get(child).id)
-    }
-
-    /// Permits one more lease of a class that needs permits.
-    pub fn permit_one(&mut self, class: ClassId) {
-        self.classes.get_mut(class.0).has_permit = true;
-    }
-
-    /// Whether a permit of a class is unused.
-    pub fn has_permit(&self, class: ClassId) -> bool {
-        self.classes.get(class.0).has_permit
-    }
-
-    /// Returns the number of waiting tasks of a class.
-    pub fn ready_count(&self, class: ClassId) -> u32 {
-        self.classes.get(class.0).queue.length
     }
 
     /// Sets the weight of a master: its part of the children while other masters have tasks, too, in thousandths of the usual
@@ -538,15 +558,20 @@ impl Scheduler {
     /// Leases a task that is on no list to `child`.
     fn begin_lease(&mut self, task: u32, child: u32) {
         self.tasks.get_mut(task).state = SchedulingState::Leased { child };
+        if !self.affinities.is_empty() {
+            self.affinities.remove(&self.tasks.get(task).key);
+        }
+        self.count_run(task, child);
         let number = self.tasks.get(task).class;
         let class = self.classes.get_mut(number);
         class.leased += 1;
+        self.project.occupy(&class.spec.of_project);
         self.counts.leased += 1;
         let mean = self.categories.get(class.category).run_times.recent();
         let holder = self.children.get_mut(child);
         self.tasks.push_back(&mut holder.leases, task);
         self.file_groups.begin_lease(task);
-        if holder.add_lease(number, &class.spec.resources, mean) {
+        if holder.add_lease(number, &class.spec.request, mean) {
             self.classes.change_running(number, 1, 0);
         } else {
             self.classes.change_waiting(number, 1, 0);
@@ -560,6 +585,7 @@ impl Scheduler {
             return;
         };
         self.unwatch(task);
+        self.count_end(task);
         let number = self.tasks.get(task).class;
         let master = self.classes.get(number).master;
         self.classes.shares.note_end(master, self.now);
@@ -570,7 +596,9 @@ impl Scheduler {
         if let Some(group) = self.file_groups.end_lease(task) {
             holder.note_ended_file(group.file);
         }
-        let request = self.classes.get(number).spec.resources;
+        let request = self.classes.get(number).spec.request.clone();
+        self.project
+            .release(&self.classes.get(number).spec.of_project);
         self.prefetched -= holder.prefetched_leases();
         holder.remove_lease(number, &request, &mut self.classes);
         self.prefetched += holder.prefetched_leases();
@@ -608,9 +636,10 @@ impl Scheduler {
 
     /// Removes a class without users and tasks.
     fn remove_unused_class(&mut self, number: u32) {
-        let Some(Class { category, .. }) = self.classes.remove_unused(number) else {
+        let Some(Class { category, spec, .. }) = self.classes.remove_unused(number) else {
             return;
         };
+        self.limits.remove_class(self.now, number, &spec);
         let forgotten = self.categories.release(category);
         self.children.forget_class(number, forgotten);
     }

@@ -270,30 +270,36 @@ impl<K: Numbered, V: PartialEq> PartialEq for SeqMap<K, V> {
 impl<K: Numbered, V: Eq> Eq for SeqMap<K, V> {}
 
 impl Numbered for TaskId {
+    #[inline]
     fn number(self) -> u64 {
         self.0
     }
 
+    #[inline]
     fn of(number: u64) -> Self {
         TaskId(number)
     }
 }
 
 impl Numbered for ChildId {
+    #[inline]
     fn number(self) -> u64 {
         u64::from(self.0)
     }
 
+    #[inline]
     fn of(number: u64) -> Self {
         ChildId(number as u32)
     }
 }
 
 impl Numbered for LinkId {
+    #[inline]
     fn number(self) -> u64 {
         u64::from(self.0)
     }
 
+    #[inline]
     fn of(number: u64) -> Self {
         LinkId(number as u32)
     }

@@ -9,7 +9,7 @@ use muster_proto::wire::{
     Explain, ExplainReply, ExplainSubject, Frame, OutputChunk, OutputUnavailable, ReadOutput,
     ReadOutputReply, SiteStatus, Status, StatusReply,
 };
-use muster_proto::{Digest, LinkId, Time};
+use muster_proto::{Digest, LinkId, Span, Time};
 
 use crate::ChildRegistry;
 use crate::fan_out::{FanOut, Replies};
@@ -32,6 +32,7 @@ pub struct UserQueries {
 enum StatusRow {
     Site(SiteStatus),
     Note(String),
+    CertificatesLeft(Span),
 }
 
 /// The status of the sites below, as far as foremen have replied.
@@ -41,6 +42,8 @@ pub struct SiteReplies {
     pub sites: Vec<SiteStatus>,
     /// Sentences for the user: the foremen's notes, and who has not replied.
     pub notes: Vec<String>,
+    /// The time until their first certificate expires.
+    pub certificates_left: Option<Span>,
 }
 
 /// An answer to a user.
@@ -95,6 +98,7 @@ impl UserQueries {
                 notes.map(|note| StatusRow::Note(ExplainReply::line(format!("{peer}: {note}"))));
             let below = reply.sites.into_iter().map(StatusRow::Site);
             let rows = [StatusRow::Site(own)].into_iter().chain(notes).chain(below);
+            let rows = rows.chain(reply.certificates_left.map(StatusRow::CertificatesLeft));
             self.status.add_reply(link, rows);
         }
     }
@@ -191,6 +195,13 @@ fn summarize_sites(replies: Replies<StatusRow>, children: &ChildRegistry) -> Sit
         match row {
             StatusRow::Site(site) => below.sites.push(site),
             StatusRow::Note(note) => below.notes.push(note),
+            StatusRow::CertificatesLeft(left) => {
+                below.certificates_left = Some(
+                    below
+                        .certificates_left
+                        .map_or(left, |known| known.min(left)),
+                );
+            }
         }
     }
     let more = below.notes.len().saturating_sub(NOTES_MAX);

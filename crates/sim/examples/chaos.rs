@@ -1,8 +1,13 @@
-//! Runs chaos tests: `chaos [FIRST_SEED [END_SEED [PROFILE]]]`. The end is not included.
+//! Runs chaos tests: `chaos [FIRST_SEED [END_SEED [PROFILE [--all-pairs]]]]`. The end is not included.
+//!
+//! With `--all-pairs`, it also fails if an allowed pair of features has met on no task.
 
-use muster_sim::chaos::{Profile, describe_seed, run_seeds};
+use std::process::ExitCode;
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+use muster_sim::chaos::{ChaosReport, Profile, describe_seed, run_seeds};
+use muster_sim::checkers::Scope;
+
+fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let words: Vec<String> = std::env::args().skip(1).collect();
     let number = |at: usize| words.get(at).map(|word| word.parse::<u64>()).transpose();
     let first = number(0)?.unwrap_or(0);
@@ -11,9 +16,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     if end == first + 1 {
         println!("{}", describe_seed(first, &profile));
     }
-    let report = run_seeds(first..end, &profile);
-    for failure in &report.failures {
-        println!("{failure}");
+    let mut report = ChaosReport::default();
+    for seed in first..end {
+        let one = run_seeds(seed..seed + 1, &profile);
+        one.failures
+            .iter()
+            .for_each(|failure| println!("{failure}"));
+        report.merge(one);
     }
     let failed: Vec<u64> = report.failures.iter().map(|failure| failure.seed).collect();
     println!(
@@ -23,5 +32,24 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     if let Some(share) = report.share {
         println!("{share:?}");
     }
-    Ok(())
+    let mut missing = Vec::new();
+    if words.get(3).is_some_and(|word| word == "--all-pairs") {
+        missing.extend(
+            report
+                .coverage
+                .missing(Scope::Task)
+                .iter()
+                .map(ToString::to_string),
+        );
+        println!(
+            "{} pair(s) not reached: {}",
+            missing.len(),
+            missing.join(" ")
+        );
+    }
+    Ok(if failed.is_empty() && missing.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    })
 }

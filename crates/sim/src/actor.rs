@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_foreman::{DataRequest, SiteRules};
 use muster_proto::machine::{Input, Machine, Output};
 use muster_proto::outcome::{Loss, RunResult};
-use muster_proto::task::{Argv, Template};
+use muster_proto::task::{Argv, Checkpoint, FileRef, InputFile, MadeInput, OutputFile, Template};
 use muster_proto::wire::{Frame, OutputChunk};
 use muster_proto::{AttemptId, Digest, Peer, Resources, Span, Time};
 use muster_worker::OutputRead;
@@ -32,11 +33,15 @@ pub trait RoleStateMachine:
     fn rename(_part: &mut Self::Config, _name: &str) {}
 }
 
-/// An effect that only workers request.
+/// An effect that only workers or only foremen request.
 #[derive(Clone, Debug)]
 pub enum LocalEffect {
     /// Start an attempt.
-    StartRun(RunSpec),
+    StartRun(Box<RunSpec>),
+    /// Tell a run to exit, and return what it has saved.
+    StopRun(u64),
+    /// Put a file of the site's data directories into the store.
+    ReadData(DataRequest),
     /// Take a run back unless it has started.
     RecallRun(u64),
     /// Kill the processes of a run. It still ends with a [`LocalInput`].
@@ -47,7 +52,7 @@ pub enum LocalEffect {
     ReadOutput(Box<OutputRead>),
 }
 
-/// An input that only workers receive.
+/// An input that only workers or only foremen receive.
 #[derive(Clone, Debug)]
 pub enum LocalInput {
     /// A run has ended by itself, and its outputs are collected.
@@ -58,6 +63,12 @@ pub enum LocalInput {
     RunKilled(u64),
     /// A run was recalled before it started.
     RunRecalled(u64),
+    /// A file of the site's data directories is in the store.
+    DataRead(DataRequest, FileRef),
+    /// The master of a user was restored from an older copy.
+    MasterRestored,
+    /// The site has new rules.
+    Rules(Box<SiteRules>),
     /// The output of a run so far.
     OutputRead(Box<OutputRead>, OutputChunk),
 }
@@ -77,10 +88,67 @@ pub struct RunSpec {
     pub template: Arc<Template>,
     /// The resources that it occupies.
     pub resources: Resources,
+    /// Its GPUs.
+    pub gpus: Vec<u32>,
     /// The inputs that it reads, which must be in the worker's store.
-    pub inputs: Vec<Digest>,
+    pub inputs: Vec<InputFile>,
+    /// The outputs of other tasks that it reads. Their separate files are among `inputs`.
+    pub made_inputs: Vec<MadeInput>,
+    /// The software in which it runs.
+    pub software: Option<InputFile>,
+    /// Its declared outputs.
+    pub outputs: Vec<OutputFile>,
+    /// The snapshot from which it continues, if its task has checkpoints; empty at first.
+    pub checkpoint: Option<Box<Checkpoint>>,
+    /// The run time after which it is told to exit.
+    pub stop_after: Option<Span>,
+    /// The time that it may take to exit.
+    pub grace: Span,
+    /// The level of its host's processor; 0 if that is not known.
+    pub processor_level: u8,
+    /// The time of its start. The world sets it.
+    pub started: Time,
     /// The time after which it is killed.
     pub time_limit: Option<Span>,
+}
+
+impl RunSpec {
+    /// Returns all files that must be in the worker's store.
+    pub fn files(&self) -> impl Iterator<Item = &InputFile> {
+        let packs = self.made_inputs.iter().filter_map(|it| it.pack.as_ref());
+        let saved = self.checkpoint.iter().flat_map(|it| it.all_files());
+        self.inputs
+            .iter()
+            .chain(&self.software)
+            .chain(packs)
+            .chain(saved)
+    }
+
+    /// Returns the run time that its checkpoint holds.
+    pub fn saved_time(&self) -> Span {
+        self.checkpoint
+            .as_ref()
+            .map_or(Span::ZERO, |it| it.run_time)
+    }
+}
+
+/// What an operator does to a process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OperatorAction {
+    /// It gets SIGTERM.
+    Terminate,
+    /// A foreman gets these rules.
+    SetRules(SiteRules),
+    /// A worker starts again under another name.
+    Rename,
+    /// Its journal is compacted.
+    Compact,
+    /// The durable state of a master is copied.
+    BackUp,
+    /// A master is started on that copy, and takes over.
+    Restore,
+    /// A master is started on a copy of its present state.
+    Move,
 }
 
 /// The number of an actor: a simulated host and the process on it.
@@ -196,6 +264,13 @@ pub enum Observation<'a> {
         attempt: AttemptId,
         /// Why its host could not run it, if it was not killed.
         loss: Option<Loss>,
+    },
+    /// An operator acts.
+    Operated {
+        /// The actor.
+        actor: ActorId,
+        /// The action.
+        action: &'a OperatorAction,
     },
     /// The simulator itself found a broken invariant.
     InvariantBroken {

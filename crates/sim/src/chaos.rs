@@ -9,12 +9,12 @@
 mod fault_injector;
 mod fault_plan;
 mod generate;
+mod operator;
 mod profile;
 mod report;
 mod transcript;
 
 use std::any::Any;
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -27,7 +27,7 @@ pub use report::{ChaosReport, Failure};
 
 use crate::actor::{ActorId, Observation, Observer};
 use crate::catalog;
-use crate::checkers::{Checkers, FairnessChecker, Share, Violation};
+use crate::checkers::{Checkers, Coverage, FairnessChecker, Share, Totals, Violation};
 use crate::event_hash::EventHash;
 use crate::role_machine::RoleMachine;
 use crate::world::World;
@@ -35,6 +35,7 @@ use muster_proto::rng::Rng;
 
 use fault_injector::FaultInjector;
 use generate::{GeneratedWorld, generate_world};
+use operator::Operator;
 use transcript::Transcript;
 
 /// Tests all `seeds` and returns their merged report.
@@ -53,7 +54,10 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
     }
     let end = run_seed(seed, profile, None);
     let failure = end.violation.map(|violation| {
-        let transcript = Transcript::for_tasks(violation.tasks.iter().copied());
+        let transcript = Transcript::for_tasks(
+            &violation.tasks,
+            &generate_world(seed, profile).actors_by_role,
+        );
         Failure {
             seed,
             profile: profile.name,
@@ -72,6 +76,7 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
         tasks: end.tasks,
         runs: end.runs,
         recomputed: end.recomputed,
+        coverage: end.coverage,
     }
 }
 
@@ -90,6 +95,7 @@ struct ChaosOutcome {
     tasks: u64,
     runs: u64,
     recomputed: u64,
+    coverage: Coverage,
     share: Option<Share>,
     description: String,
     transcript: Vec<String>,
@@ -117,8 +123,9 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
         world.set_clock(actor, *clock);
     }
     let faults = FaultInjector::new(rng.fork(3), generated.fault_plan.clone());
+    let operator = (profile.topology == Topology::Random).then(|| Operator::new(rng.fork(4)));
     let driven = catch_unwind(AssertUnwindSafe(|| {
-        run_phases(&mut world, &generated, faults)
+        run_phases(&mut world, &generated, faults, operator)
     }));
     let panicked = driven.err().map(|panic| Violation {
         checker: "panic",
@@ -131,13 +138,18 @@ fn run_seed(seed: u64, profile: &Profile, transcript: Option<Transcript>) -> Cha
         checkers,
         transcript,
     } = world.observer;
-    let (tasks, runs, recomputed) = checkers.ledger.totals();
+    let Totals {
+        tasks,
+        runs,
+        recomputed,
+    } = checkers.totals();
     ChaosOutcome {
-        violation: checkers.violations.into_iter().next().or(panicked),
+        violation: checkers.violations.first().cloned().or(panicked),
         event_hash,
         tasks,
         runs,
         recomputed,
+        coverage: checkers.coverage(),
         share: checkers.fairness.as_ref().and_then(FairnessChecker::share),
         description: generated.to_string(),
         transcript: transcript.map(Transcript::lines).unwrap_or_default(),
@@ -172,23 +184,49 @@ impl Observer for ChaosObserver {
 type ChaosWorld = World<RoleMachine, ChaosObserver>;
 
 /// Injects faults, ends them, waits for recovery, and checks what is left.
-fn run_phases(world: &mut ChaosWorld, generated: &GeneratedWorld, mut faults: FaultInjector) {
+fn run_phases(
+    world: &mut ChaosWorld,
+    generated: &GeneratedWorld,
+    mut faults: FaultInjector,
+    mut operator: Option<Operator>,
+) {
     let end = Time(0) + generated.fault_plan.duration;
+    let mut next_check = Time(0);
     while world.now() < end {
-        let until = faults.next_at().min(end);
+        let until = faults
+            .next_at()
+            .min(operator.as_ref().map_or(end, Operator::next_at))
+            .min(end);
         if !advance(world, until) {
             return;
         }
-        check_actors(world);
+        if next_check <= until {
+            next_check = until + CHECK_INTERVAL;
+            check_actors(world);
+        }
         faults.inject_due(world);
+        if let Some(operator) = &mut operator {
+            operator.act(world);
+        }
     }
     world.heal_all();
+    if let Some(operator) = &mut operator {
+        operator.finish(world);
+    }
     let patience = world.now() + RECOVERY_MAX + generated.total_work;
+    let (mut runs, mut last_run_at) = (0, world.now());
     while !is_finished(world) {
-        if world.now() > patience {
+        let started = world.observer.checkers.totals().runs;
+        if std::mem::replace(&mut runs, started) < started
+            || world.actors().any(|it| world.running(it).next().is_some())
+        {
+            last_run_at = world.now();
+        }
+        if world.now() > patience.min(last_run_at + RECOVERY_MAX) {
             return report_unfinished(world);
         }
-        let until = world.now() + Span::secs(1);
+        check_reasons(world);
+        let until = world.now() + FINISH_POLL_INTERVAL;
         if !advance(world, until) {
             return;
         }
@@ -214,6 +252,7 @@ fn advance(world: &mut ChaosWorld, until: Time) -> bool {
 
 /// Checks that each journal gives the live state, and that caches respect their limits.
 fn check_actors(world: &mut ChaosWorld) {
+    check_reasons(world);
     for actor in world.actors() {
         check_cache_limit(world, actor);
         let records = world.journal(actor).records();
@@ -227,6 +266,23 @@ fn check_actors(world: &mut ChaosWorld) {
     }
 }
 
+/// Checks that each master can say why its tasks wait (M14).
+fn check_reasons(world: &mut ChaosWorld) {
+    let unexplained = |actor| {
+        world
+            .state_machine(actor)?
+            .find_unexplained(world.local_time(actor))
+    };
+    if let Some(key) = world.actors().find_map(unexplained) {
+        add_violation(
+            world,
+            "reasons",
+            format!("{key} waits without a reason"),
+            vec![key],
+        );
+    }
+}
+
 /// Checks that a cache holds no more unneeded bytes than its limit. Deletions that wait for the journal are allowed.
 fn check_cache_limit(world: &mut ChaosWorld, actor: ActorId) {
     let caches = matches!(world.identity(actor).role, Role::Foreman | Role::Worker);
@@ -235,11 +291,13 @@ fn check_cache_limit(world: &mut ChaosWorld, actor: ActorId) {
     }
     let limit = world.role_config(actor).cache_bytes_max();
     let cache = &world.observer.checkers.cache;
-    let unneeded = cache.unneeded_bytes(actor, world.contents(actor));
+    let files = cache.unneeded(actor, world.contents(actor));
+    let unneeded: u64 = files.values().sum();
     if unneeded > limit {
         let name = world.identity(actor).to_string();
-        let what =
-            format!("{name} keeps {unneeded} bytes that nothing needs; {limit} is its limit");
+        let what = format!(
+            "{name} keeps {unneeded} bytes that nothing needs, and {limit} is its limit: {files:?}"
+        );
         add_violation(world, "cache", what, Vec::new());
     }
 }
@@ -247,18 +305,12 @@ fn check_cache_limit(world: &mut ChaosWorld, actor: ActorId) {
 /// Returns whether every user has all outcomes and every process is idle.
 fn is_finished(world: &ChaosWorld) -> bool {
     let idle = |actor| world.state_machine(actor).is_some_and(RoleMachine::is_idle);
-    world.actors().all(idle)
-        && world
-            .observer
-            .checkers
-            .ledger
-            .tasks_without_outcome()
-            .is_empty()
+    world.actors().all(idle) && world.observer.checkers.unfinished().is_empty()
 }
 
 /// Reports the tasks without outcome and the processes that are not idle.
 fn report_unfinished(world: &mut ChaosWorld) {
-    let open = world.observer.checkers.ledger.tasks_without_outcome();
+    let open = world.observer.checkers.unfinished();
     let busy = |actor: &ActorId| {
         !world
             .state_machine(*actor)
@@ -267,7 +319,15 @@ fn report_unfinished(world: &mut ChaosWorld) {
     let busy: Vec<String> = world
         .actors()
         .filter(busy)
-        .map(|actor| world.identity(actor).to_string())
+        .map(|actor| {
+            let name = world.identity(actor);
+            let awaited = if let Some(RoleMachine::User(user)) = world.state_machine(actor) {
+                user.awaited()
+            } else {
+                None
+            };
+            awaited.map_or_else(|| name.to_string(), |it| format!("{name} (waits for {it})"))
+        })
         .collect();
     let (checker, what) = if open.is_empty() {
         (
@@ -278,20 +338,42 @@ fn report_unfinished(world: &mut ChaosWorld) {
         (
             "liveness",
             format!(
-                "{} task(s) have no outcome; busy: {}",
+                "{} task(s) have no outcome; busy: {}; {}",
                 open.len(),
-                busy.join(", ")
+                busy.join(", "),
+                explain(world, &open)
             ),
         )
     };
-    add_violation(world, checker, what, open.into_iter().take(3).collect());
+    let held = world
+        .actors()
+        .flat_map(|actor| match world.state_machine(actor) {
+            Some(RoleMachine::Foreman(foreman)) if open.is_empty() => foreman.held_tasks(),
+            _ => Vec::new(),
+        });
+    let tasks = open.iter().copied().chain(held).take(3).collect();
+    add_violation(world, checker, what, tasks);
+}
+
+/// Returns what the masters say about the first of these tasks.
+fn explain(world: &ChaosWorld, tasks: &[TaskKey]) -> String {
+    let state = |key: &TaskKey| {
+        world.actors().find_map(|actor| {
+            let RoleMachine::Master(master) = world.state_machine(actor)? else {
+                return None;
+            };
+            (master.state().master == key.master)
+                .then(|| master.describe_state(world.local_time(actor), key.task))
+        })
+    };
+    Vec::from_iter(tasks.iter().filter_map(state).take(20)).join("; ")
 }
 
 /// Reports files of results that are still kept by processes that were never killed.
 fn check_leftover_results(world: &mut ChaosWorld) {
-    let results: BTreeSet<_> = world.observer.checkers.ledger.result_files();
+    let results = world.observer.checkers.unneeded_results();
     let never_killed = |actor: &ActorId| {
-        world.identity(*actor).role != Role::User && world.incarnation(*actor) == 1
+        !world.identity(*actor).role.is_person() && world.incarnation(*actor) == 1
     };
     let keepers: Vec<ActorId> = world.actors().filter(never_killed).collect();
     for actor in keepers {
@@ -329,9 +411,14 @@ fn add_violation(
     });
 }
 
-/// Time to recover after all faults have ended, beyond the work itself: ten times the longest grace.
+/// Time to recover after all faults have ended, beyond the work itself. It is also the longest
+/// that no task may run while something is unfinished.
 pub const RECOVERY_MAX: Span = Span::secs(600);
 
+/// The time between two looks for the end. Users ask at whole seconds, and must not be in step.
+const FINISH_POLL_INTERVAL: Span = Span::millis(4_321);
+/// The least time between two replays of all journals, which cost more than all else.
+const CHECK_INTERVAL: Span = Span::secs(30);
 /// Time after recovery until the last records are durable and the last files deleted.
 const SETTLE_TIME: Span = Span(UNNEEDED_GRACE.0 + Span::secs(10).0);
 

@@ -1,30 +1,106 @@
-//! The tasks of chaos tests: their run time, failures and outputs are encoded in their arguments.
+//! The tasks of chaos tests: their behaviour is encoded in their arguments.
+//!
+//! `contents` computes what they write, and `runner` how a run of them ends.
 
-use muster_proto::outcome::{
-    CapturedStream, Failure, Resource, ResourceUsage, ReturnedFile, RunResult,
+mod contents;
+mod runner;
+
+use muster_proto::rng::Rng;
+use muster_proto::task::{Argv, InvalidArgv};
+use muster_proto::{Digest, RelPath};
+
+pub use contents::{
+    CORRECTION, DIRECTORY, Invocation, PACK, SITE_DATA, STATE, Written, path, site_data,
 };
-use muster_proto::task::{Argv, FileRef, InvalidArgv, OutputLocation};
-use muster_proto::{AttemptId, Digest, RelPath, Span};
-
-use crate::actor::RunSpec;
-use muster_proto::rng::{Rng, mix};
+pub(crate) use runner::run_result;
 
 /// The behaviour of a task in a chaos test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChaosTask {
-    /// Its number for the checkers, unique in the world.
+    /// Its number for the checkers, unique in the world. A retry or a recomputation has the same.
     pub task_uid: u64,
-    /// Its run time in microseconds. One run in [`STRAGGLER_ONE_IN`] takes ten times as long.
+    /// Its run time in microseconds. Some runs are stragglers, and take ten times as long.
     pub run_time_us: u64,
     /// Runs that fail, per thousand.
     pub failure_permille: u64,
-    /// The number of files that it writes.
-    pub outputs: u64,
     /// The memory that it takes. A run with a lower limit fails.
     pub memory_bytes: u64,
+    /// The equal parts of its work. It can save its state after each.
+    pub steps: u64,
+    /// The steps after which it saves and exits with 85.
+    pub steps_per_run: u64,
+    /// Runs that exit with 85 and have saved nothing, per thousand.
+    pub stall_permille: u64,
+    /// What it does when it is told to exit.
+    pub on_signal: OnSignal,
+    /// What else is special about it.
+    pub quirk: Quirk,
+    /// Whether its site outputs have other bytes in each run.
+    pub has_other_bytes: bool,
+}
+
+/// The reaction of a program to SIGTERM.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnSignal {
+    /// It exits at once.
+    Exits,
+    /// It saves the steps that it has done, and exits.
+    Saves,
+    /// It goes on until it ends or gets SIGKILL.
+    Ignores,
+}
+
+/// A special property of a program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Quirk {
+    /// It has none.
+    None,
+    /// It fails without the input [`CORRECTION`].
+    NeedsCorrection,
+    /// It gets SIGILL on a processor below [`LATE_PROCESSOR`].
+    NeedsLateProcessor,
+}
+
+/// The feature that some tasks need.
+pub(crate) const LICENCE: &str = "licence";
+/// A counted resource of some workers.
+pub(crate) const CARD: &str = "card";
+/// A counted resource of each project, and its amount.
+pub(crate) const SEATS: (&str, u32) = ("seat", 3);
+/// The processor level that some programs need.
+pub const LATE_PROCESSOR: u8 = 3;
+
+impl OnSignal {
+    /// Every reaction, in the order of their numbers.
+    pub const ALL: [OnSignal; 3] = [OnSignal::Exits, OnSignal::Saves, OnSignal::Ignores];
+}
+
+impl Quirk {
+    /// Every quirk, in the order of their numbers.
+    pub const ALL: [Quirk; 3] = [
+        Quirk::None,
+        Quirk::NeedsCorrection,
+        Quirk::NeedsLateProcessor,
+    ];
 }
 
 impl ChaosTask {
+    /// Returns a task of one step that succeeds.
+    pub fn plain(task_uid: u64, run_time_us: u64) -> ChaosTask {
+        ChaosTask {
+            task_uid,
+            run_time_us,
+            failure_permille: 0,
+            memory_bytes: 1 << 20,
+            steps: 1,
+            steps_per_run: 1,
+            stall_permille: 0,
+            on_signal: OnSignal::Exits,
+            quirk: Quirk::None,
+            has_other_bytes: false,
+        }
+    }
+
     /// Encodes the task as a command line.
     ///
     /// # Errors
@@ -34,8 +110,13 @@ impl ChaosTask {
             self.task_uid,
             self.run_time_us,
             self.failure_permille,
-            self.outputs,
             self.memory_bytes,
+            self.steps,
+            self.steps_per_run,
+            self.stall_permille,
+            self.on_signal as u64,
+            self.quirk as u64,
+            self.has_other_bytes.into(),
         ];
         let words: Vec<String> = std::iter::once("play".to_owned())
             .chain(numbers.map(|n| n.to_string()))
@@ -45,105 +126,20 @@ impl ChaosTask {
 
     /// Decodes a command line. A foreign one is a task that does nothing.
     pub fn from_argv(words: &Argv) -> ChaosTask {
-        let mut numbers = words
-            .iter()
-            .skip(1)
-            .map(|word| word.parse().unwrap_or(0))
-            .chain(std::iter::repeat(0));
+        let mut numbers = words.iter().skip(1).map(|word| word.parse().unwrap_or(0));
         let mut number = || numbers.next().unwrap_or(0);
         ChaosTask {
             task_uid: number(),
             run_time_us: number(),
             failure_permille: number(),
-            outputs: number(),
             memory_bytes: number(),
+            steps: number().max(1),
+            steps_per_run: number().max(1),
+            stall_permille: number(),
+            on_signal: OnSignal::ALL[number() as usize % OnSignal::ALL.len()],
+            quirk: Quirk::ALL[number() as usize % Quirk::ALL.len()],
+            has_other_bytes: number() > 0,
         }
-    }
-
-    fn from_run(run_spec: &RunSpec) -> ChaosTask {
-        ChaosTask::from_argv(&run_spec.argv)
-    }
-}
-
-/// Returns how long a run takes until it ends by itself or by its time limit.
-pub(crate) fn run_time(run_spec: &RunSpec) -> Span {
-    let play = ChaosTask::from_run(run_spec);
-    let strays = attempt_seed(&play, run_spec.attempt).is_multiple_of(STRAGGLER_ONE_IN);
-    let wall = Span(if strays {
-        play.run_time_us * 10
-    } else {
-        play.run_time_us
-    });
-    run_spec.time_limit.map_or(wall, |limit| limit.min(wall))
-}
-
-/// Returns the result of a run.
-pub(crate) fn run_result(run_spec: &RunSpec, worker: &str) -> RunResult {
-    let play = ChaosTask::from_run(run_spec);
-    let attempt = run_spec.attempt;
-    let chance = attempt_seed(&play, attempt);
-    let wall = run_time(run_spec);
-    let limit = run_spec.resources.memory_bytes;
-    let result = if run_spec.time_limit == Some(wall) {
-        Err(Failure::TimeLimit)
-    } else if (1..play.memory_bytes).contains(&limit) {
-        Err(Failure::Exhausted {
-            resource: Resource::Memory,
-            measured: play.memory_bytes,
-            limit,
-        })
-    } else if Rng::new(chance).permille(play.failure_permille) {
-        Err(Failure::Exit(1))
-    } else {
-        Ok(())
-    };
-    let outputs = if result.is_ok() { play.outputs } else { 0 };
-    RunResult {
-        result,
-        worker: worker.to_owned(),
-        measured: ResourceUsage {
-            wall,
-            cpu: wall,
-            rss_bytes_max: play.memory_bytes,
-            ..ResourceUsage::default()
-        },
-        stdout: CapturedStream {
-            bytes: 8,
-            tail: chance.to_le_bytes().to_vec(),
-            file: None,
-        },
-        stderr: CapturedStream::default(),
-        outputs: (0..outputs).map(|n| make_output(attempt, n)).collect(),
-    }
-}
-
-/// Returns the random seed of one attempt.
-fn attempt_seed(play: &ChaosTask, attempt: AttemptId) -> u64 {
-    let attempt_no = u64::from(attempt.attempt_no.epoch.0) << 32 | u64::from(attempt.attempt_no.n);
-    mix(play.task_uid ^ mix(attempt_no))
-}
-
-/// One run in this many is a straggler.
-const STRAGGLER_ONE_IN: u64 = 40;
-
-/// Returns the `n`-th output of an attempt. Each attempt's outputs are unique.
-pub fn make_output(attempt: AttemptId, n: u64) -> ReturnedFile {
-    let attempt_no = u64::from(attempt.attempt_no.epoch.0) << 32 | u64::from(attempt.attempt_no.n);
-    let seed = [attempt.key.master.0, attempt.key.task.0, attempt_no, n]
-        .into_iter()
-        .fold(0, |sum, part| mix(sum ^ part));
-    ReturnedFile {
-        name: output_name(n),
-        file: FileRef {
-            digest: digest_from_seed(seed),
-            bytes: 1_000 + seed % 100_000,
-        },
-        executable: false,
-        location: if n % 2 == 1 {
-            OutputLocation::Site
-        } else {
-            OutputLocation::Master
-        },
     }
 }
 

@@ -12,27 +12,48 @@ mod cache;
 mod cancel;
 mod capacity;
 mod conservation;
+mod coverage;
 mod durable;
+mod failures;
 mod fairness;
-mod given_up;
+mod features;
 mod identity;
 mod leases;
 mod ledger;
+mod limits;
+mod progress;
+mod reference;
+mod rules;
+mod runs;
+mod task_book;
 
-use muster_proto::{MasterId, TaskId, TaskKey, Time};
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_master::MasterEvent;
+use muster_proto::machine::Record;
+use muster_proto::{MasterId, Peer, Span, TaskId, TaskKey, Time};
 
 pub use cache::CacheChecker;
 pub use cancel::CancelChecker;
 pub use capacity::CapacityChecker;
-pub use conservation::TaskCountChecker;
+
+pub use coverage::{Coverage, Feature, Pair, Scope};
 pub use durable::DurabilityChecker;
 pub use fairness::{FairnessChecker, Share};
-pub use given_up::GivenUpChecker;
-pub use identity::IdentityChecker;
+use identity::IdentityChecker;
 pub use leases::LeaseChecker;
-pub use ledger::OutcomeChecker;
+use ledger::OutcomeChecker;
 
+use self::failures::FailureChecker;
+use self::features::FeatureTracker;
+use self::limits::LimitChecker;
+use self::progress::ProgressChecker;
+use self::reference::ReferenceChecker;
+use self::rules::RuleChecker;
+use self::runs::RunLog;
+use self::task_book::{Origin, TaskBook};
 use crate::actor::{ActorId, Observation, Observer};
+use crate::world::Clock;
 
 /// A broken guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +77,20 @@ pub struct ActorsByRole {
     pub foremen: Vec<ActorId>,
     /// The workers with their shapes.
     pub workers: Vec<(ActorId, muster_proto::Resources)>,
+    /// The features of each worker.
+    pub features: BTreeMap<ActorId, BTreeSet<String>>,
+    /// The counted resources of each worker.
+    pub counted: BTreeMap<ActorId, muster_proto::counted::Counted>,
+    /// The invited people with their names.
+    pub submitters: BTreeMap<ActorId, String>,
+    /// The grace times that operators have set, by parent and foreman.
+    pub site_graces: BTreeMap<(ActorId, ActorId), Span>,
+    /// The identity of each actor at its first start.
+    pub peers: Vec<Peer>,
+    /// The parents of each actor.
+    pub parents: Vec<Vec<ActorId>>,
+    /// The clock of each actor.
+    pub clocks: Vec<Clock>,
 }
 
 impl ActorsByRole {
@@ -67,30 +102,66 @@ impl ActorsByRole {
             .map(|(_, queue)| *queue)
     }
 
+    /// Returns the foremen and workers directly below an actor.
+    pub fn children(&self, parent: ActorId) -> impl Iterator<Item = ActorId> {
+        let all = self
+            .foremen
+            .iter()
+            .copied()
+            .chain(self.workers.iter().map(|(worker, _)| *worker));
+        all.filter(move |child| self.parents[child.0].contains(&parent))
+    }
+
     /// Returns the key of a master's task.
     pub fn task_key(&self, actor: ActorId, task: TaskId) -> Option<TaskKey> {
         self.queue_of(actor).map(|master| TaskKey { master, task })
     }
 }
 
+/// The records that several checkers share.
+#[derive(Clone, Copy, Debug)]
+struct Facts<'a> {
+    actors: &'a ActorsByRole,
+    book: &'a TaskBook,
+    /// The runs before the present observation.
+    runs: &'a RunLog,
+}
+
 /// All checkers.
 #[derive(Debug)]
 pub struct Checkers {
-    /// Each task gets exactly one outcome.
-    pub ledger: OutcomeChecker,
+    actors: ActorsByRole,
+    book: TaskBook,
+    runs: RunLog,
+    ledger: OutcomeChecker,
     /// Needed files are kept, others deleted.
     pub cache: CacheChecker,
     cancel: CancelChecker,
     capacity: CapacityChecker,
-    conservation: TaskCountChecker,
     leases: LeaseChecker,
     durable: DurabilityChecker,
-    given_up: GivenUpChecker,
+    failures: FailureChecker,
     identity: IdentityChecker,
+    limits: LimitChecker,
+    progress: ProgressChecker,
+    reference: ReferenceChecker,
+    rules: RuleChecker,
+    features: FeatureTracker,
     /// The shares of masters that contend for a foreman, in worlds where they do.
     pub fairness: Option<FairnessChecker>,
     /// The violations found, oldest first.
     pub violations: Vec<Violation>,
+}
+
+/// How much has happened in a world.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Totals {
+    /// Tasks that masters have accepted.
+    pub tasks: u64,
+    /// Runs that have started.
+    pub runs: u64,
+    /// Tasks that masters ran again because a site had lost their outputs.
+    pub recomputed: u64,
 }
 
 impl Checkers {
@@ -101,20 +172,111 @@ impl Checkers {
             cancel: CancelChecker::new(&actors),
             capacity: CapacityChecker::new(&actors),
             leases: LeaseChecker::new(&actors),
-            durable: DurabilityChecker::new(&actors),
-            given_up: GivenUpChecker::new(&actors),
-            ledger: OutcomeChecker::new(actors),
-            conservation: TaskCountChecker::default(),
+            durable: DurabilityChecker::default(),
+            actors,
+            book: TaskBook::default(),
+            runs: RunLog::default(),
+            ledger: OutcomeChecker::default(),
+            failures: FailureChecker::default(),
             identity: IdentityChecker::default(),
+            limits: LimitChecker::default(),
+            progress: ProgressChecker::default(),
+            reference: ReferenceChecker::default(),
+            rules: RuleChecker::default(),
+            features: FeatureTracker::default(),
             fairness: None,
             violations: Vec::new(),
+        }
+    }
+
+    /// Returns the tasks that have no outcome, or whose user lacks it.
+    pub fn unfinished(&self) -> Vec<TaskKey> {
+        self.actors
+            .masters
+            .iter()
+            .flat_map(|(_, master)| self.ledger.unfinished(&self.book, *master))
+            .collect()
+    }
+
+    /// Returns the files of results that no task may still need. A failed task and the maker of a site
+    /// output keep their inputs, so that they can run again.
+    pub fn unneeded_results(&self) -> BTreeSet<muster_proto::Digest> {
+        self.ledger
+            .result_files()
+            .filter(|it| !self.book.made_inputs.contains(it))
+            .copied()
+            .collect()
+    }
+
+    /// Returns how much has happened.
+    pub fn totals(&self) -> Totals {
+        let tasks = || {
+            self.actors
+                .masters
+                .iter()
+                .flat_map(|(_, master)| self.book.tasks_of(*master))
+        };
+        Totals {
+            tasks: tasks().count() as u64,
+            runs: self.runs.started,
+            recomputed: tasks()
+                .filter(|(_, it)| it.origin == Origin::Recomputation)
+                .count() as u64,
+        }
+    }
+
+    /// Returns the features that have taken effect.
+    pub fn coverage(&self) -> Coverage {
+        self.features.coverage()
+    }
+
+    /// Checks a record that a master has made durable.
+    fn check_record(&mut self, now: Time, (actor, master): (ActorId, MasterId), record: &[u8]) {
+        let findings = &mut Findings {
+            now,
+            violations: &mut self.violations,
+        };
+        let event = match MasterEvent::decode(record) {
+            Ok(event) => event,
+            Err(bad) => {
+                return findings.add(
+                    "journal",
+                    format!("a master wrote a record that is none: {bad}"),
+                    Vec::new(),
+                );
+            }
+        };
+        self.book.record(master, &event, findings);
+        self.rules.record(actor, &event);
+        let facts = Facts {
+            actors: &self.actors,
+            book: &self.book,
+            runs: &self.runs,
+        };
+        self.features.record(facts, master, &event);
+        let MasterEvent::Accounted(outcomes) = &event else {
+            return;
+        };
+        for outcome in outcomes {
+            let key = TaskKey {
+                master,
+                task: outcome.task,
+            };
+            ledger::check_run(facts, key, outcome, findings);
+            self.failures.check(facts, key, outcome, findings);
+            self.reference.check(facts.book, key, outcome, findings);
         }
     }
 }
 
 impl Observer for Checkers {
     fn observe(&mut self, now: Time, observation: &Observation<'_>) {
-        let mut findings = Findings {
+        if let Observation::RecordDurable { actor, record } = observation
+            && let Some(master) = self.actors.queue_of(*actor)
+        {
+            self.check_record(now, (*actor, master), record);
+        }
+        let findings = &mut Findings {
             now,
             violations: &mut self.violations,
         };
@@ -125,19 +287,31 @@ impl Observer for Checkers {
         {
             findings.add(checker, description.clone(), Vec::new());
         }
-        self.ledger.observe(observation, &mut findings);
-        self.identity.observe(observation, &mut findings);
-        self.cache.observe(observation, &mut findings);
-        self.cancel.observe(observation, &mut findings);
-        self.capacity.observe(observation, &mut findings);
-        self.leases.observe(observation, &mut findings);
-        self.durable.observe(observation, &mut findings);
-        self.given_up.observe(observation, &mut findings);
+        self.book.observe(&self.actors, observation);
+        self.failures.observe(&self.actors, observation);
+        let facts = Facts {
+            actors: &self.actors,
+            book: &self.book,
+            runs: &self.runs,
+        };
+        self.durable.observe(facts, observation, findings);
+        self.ledger.observe(facts, observation, findings);
+        self.identity.observe(facts, observation, findings);
+        self.cache.observe(observation, findings);
+        self.cancel.observe(observation, findings);
+        self.capacity.observe(observation, findings);
+        self.leases.observe(observation, findings);
+        self.limits.observe(facts, observation, findings);
+        self.progress
+            .observe((facts, &self.failures), observation, findings);
+        self.rules.observe(facts, observation, findings);
+        self.features
+            .observe(now, (facts, &self.rules), observation);
+        conservation::check(facts, &self.ledger, observation, findings);
         if let Some(fairness) = &mut self.fairness {
-            fairness.observe(now, observation, &mut findings);
+            fairness.observe(now, observation, findings);
         }
-        self.conservation
-            .observe(&self.ledger, observation, &mut findings);
+        self.runs.observe(observation);
     }
 }
 

@@ -3,7 +3,9 @@
 //! A crash keeps all durable records and any prefix of the others, because the kernel may have written more than an
 //! fsync demanded. A reader cuts off a torn record.
 
-use muster_proto::Lsn;
+use std::collections::BTreeMap;
+
+use muster_proto::{Digest, Lsn};
 
 use muster_proto::rng::Rng;
 
@@ -20,7 +22,42 @@ pub struct Journal {
     torn_record: Option<Vec<u8>>,
 }
 
+/// A copy of a disk.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    /// The durable records of its journal.
+    pub records: Vec<Vec<u8>>,
+    /// The contents of its store with their sizes.
+    pub contents: BTreeMap<Digest, u64>,
+}
+
 impl Journal {
+    /// Creates a journal with these durable records.
+    pub fn of(records: Vec<Vec<u8>>) -> Journal {
+        Journal {
+            durable: records.len(),
+            records,
+            ..Journal::default()
+        }
+    }
+
+    /// Returns the durable records.
+    pub fn durable_records(&self) -> &[Vec<u8>] {
+        &self.records[..self.durable]
+    }
+
+    /// Replaces the durable records by fewer. Returns whether they are fewer.
+    pub fn compact(&mut self, records: Vec<Vec<u8>>) -> bool {
+        let Some(saved @ 1..) = self.durable.checked_sub(records.len()) else {
+            return false;
+        };
+        self.records.splice(..self.durable, records);
+        self.discarded += saved as u64;
+        self.durable -= saved;
+        self.fsync_upto = self.fsync_upto.map(|flushing| flushing - saved);
+        true
+    }
+
     /// Appends a record, which is not durable yet.
     pub fn append(&mut self, record: Vec<u8>) {
         self.records.push(record);
@@ -92,9 +129,15 @@ impl Journal {
     /// Returns the records for a starting process. Cuts off a torn record and makes the others durable, as a real
     /// start truncates and syncs.
     pub fn replay(&mut self) -> &[Vec<u8>] {
-        self.torn_record = None;
+        // The new process counts from the first record.
+        (self.torn_record, self.discarded) = (None, 0);
         self.durable = self.records.len();
         &self.records
+    }
+
+    /// Returns all records, for a mutant to change them.
+    pub fn records_mut(&mut self) -> &mut [Vec<u8>] {
+        &mut self.records
     }
 
     /// Returns all records.

@@ -1,19 +1,22 @@
 //! The state machines of all roles behind one type, and simulated users.
 
+mod local;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use muster_foreman::{Foreman, ForemanInput, SiteRules};
-use muster_master::Master;
+use muster_master::{Master, MasterEvent};
+use muster_proto::counted::Counted;
 use muster_proto::machine::{Deadline, Input, Machine, Output, Record, RecordedState};
-use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::served_people::ServedPeople;
 use muster_proto::task::FileRef;
 use muster_proto::wire::QueueSize;
-use muster_proto::{Digest, Lsn, MasterId, Resources, Time, WallStart};
-use muster_worker::{RunId, RunnerCommand, RunnerEvent, Worker};
+use muster_proto::{Digest, Epoch, Lsn, MasterId, Resources, TaskKey, Time, WallStart};
+use muster_sched::SiteGrace;
+use muster_worker::Worker;
 
-use crate::actor::{LocalEffect, LocalInput, RoleStateMachine, RunSpec};
+use self::local::{foreman_effect, foreman_input, worker_effect, worker_input};
+use crate::actor::{LocalEffect, LocalInput, RoleStateMachine};
 use crate::demand_reader::DemandReader;
 use crate::user::{Script, User};
 
@@ -41,11 +44,17 @@ pub enum RoleConfig {
         seed: u64,
         /// The number of its queue, if its journal is new.
         queue: MasterId,
+        /// What its operator has set.
+        settings: MasterSettings,
     },
     /// Of a foreman.
     Foreman {
-        /// The weights of masters by their names, in thousandths.
-        weights: BTreeMap<String, u32>,
+        /// What its site allows.
+        rules: SiteRules,
+        /// The grace times of the sites below it.
+        site_grace: SiteGrace,
+        /// Its site, if it tells that from the sites below it.
+        site: Option<String>,
         /// Its name.
         name: String,
         /// Seed of its scheduler.
@@ -61,6 +70,10 @@ pub enum RoleConfig {
         host: String,
         /// Its resources.
         shape: Resources,
+        /// Its features.
+        features: BTreeSet<String>,
+        /// Its counted resources.
+        counted: Counted,
         /// The size limit of its cache.
         cache_bytes_max: u64,
     },
@@ -68,6 +81,23 @@ pub enum RoleConfig {
     User(Script),
     /// Of a pool's process: the most workers of the pool.
     DemandReader(u32),
+}
+
+/// What the operator of a master has set.
+#[derive(Clone, Debug, Default)]
+pub struct MasterSettings {
+    /// The name of its project, if it tells foremen one.
+    pub project: Option<String>,
+    /// The grace times of sites.
+    pub site_grace: SiteGrace,
+    /// The size limit of the delivered outputs that it keeps.
+    pub output_cache_bytes: u64,
+    /// The counted resources of its project.
+    pub resources: Counted,
+    /// Identifies the directory of its journal. It grows with each restore.
+    pub location: u64,
+    /// If its first start in that directory is a take-over: the last epoch that is known.
+    pub take_over: Option<Epoch>,
 }
 
 impl RoleConfig {
@@ -80,7 +110,8 @@ impl RoleConfig {
             | RoleConfig::Worker {
                 cache_bytes_max, ..
             } => *cache_bytes_max,
-            RoleConfig::Master { .. } | RoleConfig::User(_) | RoleConfig::DemandReader(_) => 0,
+            RoleConfig::Master { settings, .. } => settings.output_cache_bytes,
+            RoleConfig::User(_) | RoleConfig::DemandReader(_) => 0,
         }
     }
 }
@@ -97,6 +128,40 @@ impl RoleMachine {
             RoleMachine::User(user) => user.is_satisfied(),
             RoleMachine::DemandReader(_) => true,
         }
+    }
+
+    /// Returns whether a process that has got SIGTERM may exit.
+    pub fn is_drained(&self) -> bool {
+        match self {
+            RoleMachine::Master(master) => master.is_drained(),
+            RoleMachine::Foreman(foreman) => foreman.is_drained(),
+            RoleMachine::Worker(worker) => worker.is_drained(),
+            RoleMachine::User(_) | RoleMachine::DemandReader(_) => true,
+        }
+    }
+
+    /// Returns the records by which a compaction replaces these; none for a role without a journal.
+    pub fn compact(&self, records: &[Vec<u8>]) -> Option<Vec<Vec<u8>>> {
+        match self {
+            RoleMachine::Master(_) => Some(compact_records::<muster_master::DurableState>(records)),
+            RoleMachine::Foreman(_) => Some(compact_records::<muster_foreman::Spool>(records)),
+            RoleMachine::Worker(_) | RoleMachine::User(_) | RoleMachine::DemandReader(_) => None,
+        }
+    }
+
+    /// Returns a task of a master that waits, and for which `explain` names no reason (M14).
+    pub fn find_unexplained(&self, now: Time) -> Option<TaskKey> {
+        let RoleMachine::Master(master) = self else {
+            return None;
+        };
+        // In the middle of a turn, a task may be on its way to its queue.
+        let is_at_rest = master.deadline().is_none_or(|it| it.at > now);
+        let mut open = master.state().open.keys().filter(|_| is_at_rest);
+        let task = open.find(|task| master.describe_state(now, *task).ends_with("waits"))?;
+        Some(TaskKey {
+            master: master.state().master,
+            task,
+        })
     }
 
     /// Checks that the journal's records give the live state. Describes the difference, if any.
@@ -130,13 +195,27 @@ impl RoleMachine {
 
 /// The state that is read from a compacted journal.
 fn compacted<S: RecordedState>(state: &S) -> S {
-    let mut restored = S::default();
-    for record in state.to_records() {
+    fold(&encode_state(state))
+}
+
+fn compact_records<S: RecordedState>(records: &[Vec<u8>]) -> Vec<Vec<u8>> {
+    encode_state(&fold::<S>(records))
+}
+
+/// Returns the state that these records give.
+pub(crate) fn fold<S: RecordedState>(records: &[Vec<u8>]) -> S {
+    let mut state = S::default();
+    decode_records(records).for_each(|record| state.apply(&record));
+    state
+}
+
+fn encode_state<S: RecordedState>(state: &S) -> Vec<Vec<u8>> {
+    let encode = |record: &S::Record| {
         let mut bytes = Vec::new();
         record.encode(&mut bytes);
-        decode_records(&[bytes]).for_each(|record| restored.apply(&record));
-    }
-    restored
+        bytes
+    };
+    state.to_records().iter().map(encode).collect()
 }
 
 fn describe_difference(replayed: &impl std::fmt::Debug, live: &impl std::fmt::Debug) -> String {
@@ -162,30 +241,21 @@ impl RoleStateMachine for RoleMachine {
             .iter()
             .map(|(&digest, &bytes)| FileRef { digest, bytes });
         match part.clone() {
-            RoleConfig::Master { seed, queue } => {
-                let config = muster_master::MasterConfig {
-                    seed,
-                    new_id: queue,
-                    logged: None,
-                    compacted: Lsn(0),
-                    wall: WallStart::default(),
-                    take_over: None,
-                    location: 0,
-                    // Scenarios have limits of their own.
-                    open_max: QueueSize {
-                        tasks: u64::MAX,
-                        bytes: u64::MAX,
-                    },
-                };
-                RoleMachine::Master(Box::new(Master::new(
-                    now,
-                    config,
-                    files,
-                    decode_records(records),
-                )))
-            }
+            RoleConfig::Master {
+                seed,
+                queue,
+                settings,
+            } => RoleMachine::Master(Box::new(start_master(
+                now,
+                (seed, queue),
+                settings,
+                files,
+                records,
+            ))),
             RoleConfig::Foreman {
-                weights,
+                rules,
+                site_grace,
+                site,
                 name,
                 seed,
                 cache_bytes_max,
@@ -198,11 +268,11 @@ impl RoleStateMachine for RoleMachine {
                     wall: WallStart::default(),
                     has_task_log: false,
                 };
-                let mut foreman = Foreman::new(now, config, files, decode_records(records));
-                let rules = SiteRules {
-                    weights,
-                    ..SiteRules::default()
-                };
+                let mut foreman = Foreman::new(now, config, files, decode_records(records))
+                    .with_site_grace(site_grace);
+                if let Some(site) = site {
+                    foreman = foreman.with_site(site);
+                }
                 let rules = Input::Local(ForemanInput::Rules(rules));
                 foreman.handle(now, rules, &mut Vec::new());
                 RoleMachine::Foreman(Box::new(foreman))
@@ -211,6 +281,8 @@ impl RoleStateMachine for RoleMachine {
                 name,
                 host,
                 shape,
+                features,
+                counted,
                 cache_bytes_max,
             } => {
                 let config = muster_worker::WorkerConfig {
@@ -220,9 +292,9 @@ impl RoleStateMachine for RoleMachine {
                     cache_bytes_max,
                     ends: None,
                     people: ServedPeople::default(),
-                    features: BTreeSet::new(),
+                    features,
                 };
-                RoleMachine::Worker(Box::new(Worker::new(config, files)))
+                RoleMachine::Worker(Box::new(Worker::new(config, files).with_resources(counted)))
             }
             RoleConfig::User(script) => RoleMachine::User(Box::new(User::new(now, &script))),
             RoleConfig::DemandReader(room) => {
@@ -238,6 +310,41 @@ impl RoleStateMachine for RoleMachine {
     }
 }
 
+fn start_master(
+    now: Time,
+    (seed, new_id): (u64, MasterId),
+    settings: MasterSettings,
+    files: impl Iterator<Item = FileRef>,
+    records: &[Vec<u8>],
+) -> Master {
+    let events: Vec<MasterEvent> = decode_records(records).collect();
+    let location = settings.location;
+    let has_started_here =
+        fold::<muster_master::DurableState>(records).location() == Some(location);
+    let config = muster_master::MasterConfig {
+        seed,
+        new_id,
+        logged: None,
+        compacted: Lsn(0),
+        wall: WallStart::default(),
+        take_over: settings.take_over.filter(|_| !has_started_here),
+        location,
+        // Scenarios have limits of their own.
+        open_max: QueueSize {
+            tasks: u64::MAX,
+            bytes: u64::MAX,
+        },
+    };
+    let master = Master::new(now, config, files, events)
+        .with_site_grace(now, settings.site_grace)
+        .with_output_cache(settings.output_cache_bytes)
+        .with_resources(settings.resources.clone());
+    match settings.project {
+        Some(name) => master.with_project(name, muster_proto::served_people::OWNER.to_owned()),
+        None => master,
+    }
+}
+
 impl Machine for RoleMachine {
     type Input = Input<LocalInput>;
     type Output = Output<Vec<u8>, LocalEffect>;
@@ -248,13 +355,17 @@ impl Machine for RoleMachine {
             RoleMachine::Master(master) => {
                 pass_input(&mut **master, now, input, (|_| None, |_| None), out)
             }
-            RoleMachine::Foreman(foreman) => {
-                pass_input(&mut **foreman, now, input, (|_| None, |_| None), out)
-            }
+            RoleMachine::Foreman(foreman) => pass_input(
+                &mut **foreman,
+                now,
+                input,
+                (foreman_input, foreman_effect),
+                out,
+            ),
             RoleMachine::Worker(worker) => {
-                let input_of = |input| Some(convert_local_input(input));
-                let effect_of = |command| Some(convert_local_effect(command));
-                pass_input(&mut **worker, now, input, (input_of, effect_of), out)
+                let level = worker.processor_level();
+                let effect_of = |command| Some(worker_effect(command, level));
+                pass_input(&mut **worker, now, input, (worker_input, effect_of), out)
             }
             RoleMachine::User(user) => user.handle(now, input, out),
             RoleMachine::DemandReader(reader) => reader.handle(now, input, out),
@@ -359,40 +470,4 @@ fn convert_output<E: Record, C>(
         Output::Close { link, code } => Output::Close { link, code },
         Output::Local(own) => Output::Local(convert_local(own)?),
     })
-}
-
-fn convert_local_effect(command: RunnerCommand) -> LocalEffect {
-    match command {
-        RunnerCommand::Kill(RunId(run), _) | RunnerCommand::Stop(RunId(run)) => {
-            LocalEffect::KillRun(run)
-        }
-        RunnerCommand::Recall(RunId(run)) => LocalEffect::RecallRun(run),
-        RunnerCommand::FreeSpace => LocalEffect::FreeCaches,
-        RunnerCommand::ReadOutput(look) => LocalEffect::ReadOutput(look),
-        RunnerCommand::Start(start) => LocalEffect::StartRun(RunSpec {
-            run: start.run.0,
-            after_run: start.after.map(|ahead| ahead.0),
-            attempt: start.attempt,
-            argv: start.argv,
-            template: start.template,
-            resources: start.resources,
-            inputs: start.inputs.iter().map(|input| input.file.digest).collect(),
-            time_limit: start.wall_max,
-        }),
-    }
-}
-
-fn convert_local_input(input: LocalInput) -> RunnerEvent {
-    let (run, end) = match input {
-        LocalInput::RunLost(run, loss) => (run, Some(AttemptEnd::Lost(loss))),
-        LocalInput::RunKilled(run) => (run, Some(AttemptEnd::Lost(Loss::WorkerFault))),
-        LocalInput::RunRecalled(run) => (run, None),
-        LocalInput::OutputRead(look, chunk) => return RunnerEvent::OutputRead(look, Ok(chunk)),
-        LocalInput::RunEnded(run, ran) => (run, Some(AttemptEnd::Ran(Arc::new(*ran)))),
-    };
-    RunnerEvent::Ended {
-        run: RunId(run),
-        end,
-        missing_inputs: Vec::new(),
-    }
 }

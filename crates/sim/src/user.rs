@@ -3,6 +3,8 @@
 //! A user's process is never killed, but its link can be lost. After each loss it submits again what was not
 //! acknowledged and watches again the tasks without outcomes, as the protocol demands.
 
+mod requests;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -10,8 +12,8 @@ use muster_proto::machine::{Deadline, FetchResult, Gate, Input, Machine, Output,
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody, Template};
 use muster_proto::wire::{
-    CancelTasks, Delivered, Frame, Outcomes, OutputSource, ReadOutput, ReadOutputReply, Status,
-    StopTasks, Submit, Submitted, Watch,
+    Delivered, DescribeQueue, Drains, FindData, Frame, Outcomes, OutputSource, ReadOutput,
+    ReadOutputReply, Status, Submit, Watch,
 };
 use muster_proto::{Digest, LinkId, Span, TaskId, Time};
 use muster_sched::SeqMap;
@@ -29,12 +31,14 @@ pub struct Script {
     pub actions: Vec<(Time, UserAction)>,
     /// The time between two status requests.
     pub status_interval: Span,
+    /// Whether the user also fetches outputs that stay at their site.
+    pub fetches_site_outputs: bool,
 }
 
 /// One action.
 #[derive(Clone, Debug)]
 pub enum UserAction {
-    /// Submits these tasks.
+    /// Submits these tasks. Their dependencies count the user's own tasks from 1.
     Submit(Arc<Template>, Vec<TaskBody>),
     /// Submits tasks that are generated when they are submitted.
     SubmitGenerated(Arc<Template>, GeneratedTasks),
@@ -45,6 +49,16 @@ pub enum UserAction {
         /// The remainder.
         remainder: u64,
     },
+    /// Corrects the inputs of some failed tasks, and runs all of them again.
+    Retry,
+    /// Gives failed tasks these files.
+    Amend(Arc<Template>, Vec<(TaskId, TaskBody)>),
+    /// Runs these failed tasks again.
+    RunAgain(Vec<TaskId>),
+    /// Asks for a file of a site until the site has it ready.
+    FindData(FindData),
+    /// Changes the drains.
+    Drain(Drains),
 }
 
 /// Tasks that differ in one input at most.
@@ -110,8 +124,25 @@ pub struct User {
     next_status_at: Time,
     link: Option<LinkId>,
     sequence: u64,
-    unanswered: Option<Submit>,
-    /// The time at which to submit again after a refusal.
+    /// The request that is repeated until it is answered.
+    unanswered: Option<Frame>,
+    /// The tasks of each submit, in order.
+    submits: Vec<(TaskId, TaskId)>,
+    /// The answered submits by their first task, while a retry may follow.
+    retriable: BTreeMap<TaskId, Submit>,
+    /// The numbers of its retries.
+    retries: BTreeSet<TaskId>,
+    /// Failed tasks that were not run again.
+    failed: BTreeSet<TaskId>,
+    /// Whether it watches all tasks of its person, because retries have numbers of their own.
+    watches_all: bool,
+    fetches_site_outputs: bool,
+    has_retries: bool,
+    /// Whether it asks on each new link which tasks the master has.
+    checks_numbers: bool,
+    /// The tasks that a restore has lost.
+    lost: BTreeSet<TaskId>,
+    /// The time at which to repeat it after a refusal.
     resubmit_at: Option<Time>,
     ranges: Vec<(TaskId, TaskId)>,
     delivered: TaskSet,
@@ -136,6 +167,18 @@ impl User {
             link: None,
             sequence: 0,
             unanswered: None,
+            submits: Vec::new(),
+            retriable: BTreeMap::new(),
+            failed: BTreeSet::new(),
+            retries: BTreeSet::new(),
+            watches_all: false,
+            checks_numbers: false,
+            lost: BTreeSet::new(),
+            fetches_site_outputs: script.fetches_site_outputs,
+            has_retries: script
+                .actions
+                .iter()
+                .any(|(_, it)| matches!(it, UserAction::Retry)),
             resubmit_at: None,
             ranges: Vec::new(),
             delivered: TaskSet::default(),
@@ -146,6 +189,20 @@ impl User {
         }
     }
 
+    /// Returns what it still waits for, if anything.
+    pub fn awaited(&self) -> Option<String> {
+        if let Some(request) = &self.unanswered {
+            return Some(format!("the answer to {:?}", request.kind()));
+        }
+        let mut known = self
+            .ranges
+            .iter()
+            .flat_map(|(first, last)| first.0..=last.0)
+            .map(TaskId);
+        let task = known.find(|task| !self.delivered.contains(*task));
+        task.map(|task| format!("the outcome of {task}"))
+    }
+
     /// Returns whether all actions are done and all outcomes received.
     pub fn is_satisfied(&self) -> bool {
         let known: u64 = self
@@ -154,7 +211,11 @@ impl User {
             .map(|(first, last)| last.0 - first.0 + 1)
             .sum();
         let is_told = self.unanswered.is_none() && self.output_requests.is_empty();
-        self.actions.is_empty() && is_told && known == self.delivered.len
+        // The count saves most searches.
+        self.actions.is_empty()
+            && is_told
+            && known <= self.delivered.len
+            && self.awaited().is_none()
     }
 
     fn send(&self, frame: impl Into<Frame>, out: &mut UserOutputs) {
@@ -164,10 +225,16 @@ impl User {
         }
     }
 
+    fn connect(&mut self, link: LinkId, out: &mut UserOutputs) {
+        self.link = Some(link);
+        self.repeat_request(out);
+        self.watch_outcomes(out);
+    }
+
     fn tick(&mut self, now: Time, out: &mut UserOutputs) {
         if self.resubmit_at.is_some_and(|at| at <= now) {
             self.resubmit_at = None;
-            self.resend_submit(out);
+            self.repeat_request(out);
         }
         if self.next_status_at <= now {
             self.next_status_at = now + self.status_interval;
@@ -218,86 +285,30 @@ impl User {
         }
     }
 
-    fn perform(&mut self, action: UserAction, out: &mut UserOutputs) {
-        match action {
-            UserAction::SubmitGenerated(template, many) => {
-                self.perform(UserAction::Submit(template, many.task_bodies()), out);
-            }
-            UserAction::Submit(template, mut tasks) => {
-                self.sequence += 1;
-                tasks
-                    .iter_mut()
-                    .for_each(|task| self.drop_unknown_tasks(task));
-                self.unanswered = Some(Submit {
-                    session: self.session,
-                    sequence: self.sequence,
-                    template,
-                    tasks,
-                    ..Submit::default()
-                });
-                self.resend_submit(out);
-            }
-            UserAction::Cancel { divisor, remainder } => {
-                let known = self
-                    .ranges
-                    .iter()
-                    .flat_map(|(first, last)| first.0..=last.0);
-                let chosen = known.filter(|task| task % divisor == remainder).map(TaskId);
-                let ranges: Vec<_> = chosen.map(|task| (task, task)).collect();
-                match remainder % 2 {
-                    0 => self.send(CancelTasks { ranges }, out),
-                    _ => self.send(StopTasks { ranges }, out),
-                }
-            }
-        }
-    }
-
-    /// Leaves out what a task cannot wait for, because the user knows of no such task.
-    fn drop_unknown_tasks(&self, task: &mut TaskBody) {
-        let last = self.ranges.iter().map(|(_, last)| *last).max();
-        task.dependencies.retain(|it| Some(it.last) <= last);
-    }
-
-    fn resend_submit(&self, out: &mut UserOutputs) {
-        if let Some(submit) = &self.unanswered {
-            self.send(submit.clone(), out);
-        }
-    }
-
     fn watch_outcomes(&self, out: &mut UserOutputs) {
-        if !self.ranges.is_empty() {
+        if self.watches_all {
+            let ranges = vec![(TaskId(1), TaskId(u64::MAX))];
+            self.send(Watch { ranges }, out);
+        } else if !self.ranges.is_empty() {
             let ranges = self.ranges.clone();
             self.send(Watch { ranges }, out);
-        }
-    }
-
-    fn handle_submitted(&mut self, now: Time, answer: Submitted, out: &mut UserOutputs) {
-        if self
-            .unanswered
-            .as_ref()
-            .is_none_or(|submit| submit.sequence != answer.sequence)
-        {
-            return;
-        }
-        match answer.result {
-            Ok((first, count)) => {
-                self.unanswered = None;
-                self.ranges
-                    .push((first, TaskId(first.0 + u64::from(count) - 1)));
-                self.watch_outcomes(out);
-            }
-            Err(_) => self.resubmit_at = Some(now + Span::secs(1)),
         }
     }
 
     fn handle_outcomes(&mut self, outcomes: Vec<Outcome>, out: &mut UserOutputs) {
         let mut tasks = Vec::new();
         for outcome in outcomes {
+            self.note_outcome(&outcome);
             let files: BTreeMap<Digest, u64> = match &outcome.kind {
                 OutcomeKind::Ran { ran, .. } => {
                     self.site_outputs
                         .extend(ran.staying().map(|file| file.digest));
-                    ran.files().map(|file| (file.digest, file.bytes)).collect()
+                    let files = if self.fetches_site_outputs {
+                        Vec::from_iter(ran.files())
+                    } else {
+                        Vec::from_iter(ran.travelling())
+                    };
+                    files.iter().map(|file| (file.digest, file.bytes)).collect()
                 }
                 OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => BTreeMap::new(),
             };
@@ -378,11 +389,11 @@ impl Machine for User {
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
         match input {
             Input::Tick => self.tick(now, out),
-            Input::LinkUp { link, .. } => {
-                self.link = Some(link);
-                self.resend_submit(out);
-                self.watch_outcomes(out);
+            Input::LinkUp { link, .. } if self.checks_numbers => {
+                out.push(muster_sched::send_now(link, DescribeQueue {}))
             }
+            Input::LinkUp { link, .. } => self.connect(link, out),
+            Input::Local(LocalInput::MasterRestored) => self.checks_numbers = true,
             Input::LinkDown { link } => {
                 if self.link == Some(link) {
                     self.link = None;
@@ -390,9 +401,15 @@ impl Machine for User {
                     self.output_requests.clear();
                 }
             }
-            Input::Frame { frame, .. } => match frame {
+            Input::Frame { link, frame } => match frame {
+                Frame::QueueInfo(info) => {
+                    self.forget_lost(&info.numbering);
+                    self.connect(link, out);
+                }
                 Frame::Submitted(answer) => self.handle_submitted(now, answer, out),
                 Frame::Outcomes(Outcomes { outcomes, .. }) => self.handle_outcomes(outcomes, out),
+                Frame::Retried(answer) => self.handle_retried(&answer),
+                Frame::FoundData(found) => self.handle_found(now, &found),
                 Frame::ReadOutputReply(reply) => self.check_output(&reply),
                 _ => {}
             },

@@ -18,6 +18,7 @@ mod mutants;
 mod peer_transfer;
 mod process;
 mod runs;
+mod site_data;
 mod stale_frames;
 mod transfers;
 
@@ -218,6 +219,11 @@ enum ScheduledEvent {
         incarnation: u32,
         request: Box<OutputRead>,
     },
+    DataRead {
+        actor: ActorId,
+        incarnation: u32,
+        request: Box<muster_foreman::DataRequest>,
+    },
     Restart {
         actor: ActorId,
     },
@@ -288,6 +294,7 @@ struct Process<B> {
 
 /// An effect that must wait for a durable record.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all are frames")]
 enum GatedEffect {
     Frame {
         link: LinkId,
@@ -529,6 +536,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 incarnation,
                 request,
             } => self.output_read(actor, incarnation, request),
+            ScheduledEvent::DataRead {
+                actor,
+                incarnation,
+                request,
+            } => self.data_read(actor, incarnation, *request),
             ScheduledEvent::Restart { actor } => self.start_process(actor),
             ScheduledEvent::Resume { actor } => self.resume_process(actor),
             ScheduledEvent::Heal { from, to } => self.heal_direction(from, to),
@@ -547,6 +559,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             | ScheduledEvent::RunLost { actor, .. }
             | ScheduledEvent::KillDone { actor, .. }
             | ScheduledEvent::RecallDone { actor, .. }
+            | ScheduledEvent::DataRead { actor, .. }
             | ScheduledEvent::OutputRead { actor, .. } => Some(actor),
             ScheduledEvent::PacketArrived { conn, from } => self.endpoint_actor(conn, from.other()),
             ScheduledEvent::IdleTimeout { conn, side, .. } => self.endpoint_actor(conn, side),
@@ -719,6 +732,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Returns the configuration of its state machine.
     pub fn role_config(&self, actor: ActorId) -> &B::Config {
         &self.actors[actor.0].details.spec.config
+    }
+
+    /// Returns the configuration of its state machine, to change it for later starts.
+    pub fn role_config_mut(&mut self, actor: ActorId) -> &mut B::Config {
+        &mut self.actors[actor.0].details.spec.config
     }
 
     /// Returns its journal.

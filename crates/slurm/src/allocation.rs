@@ -72,7 +72,8 @@ impl Allocation {
         set("CLUSTER_NAME", &CLUSTER);
         set("JOB_NODELIST NODELIST", &host_name());
         set("JOB_NUM_NODES NNODES", &1);
-        set("NODEID PROCID LOCALID", &0);
+        set("NODEID PROCID LOCALID GTIDS", &0);
+        set("JOB_GID", &rustix::process::getegid().as_raw());
         set("CPUS_ON_NODE JOB_CPUS_PER_NODE", &job.cores());
         set("TASKS_PER_NODE", &job.tasks.unwrap_or(1));
         let asked = [

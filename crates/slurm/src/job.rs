@@ -40,6 +40,9 @@ pub struct Job {
     pub tasks: Option<u32>,
     #[serde(skip_serializing_if = "is_default")]
     pub cpus_per_task: Option<u32>,
+    /// The cores that it has at least.
+    #[serde(skip_serializing_if = "is_default")]
+    pub cores_min: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub gpus: u32,
     /// 0: no limit.
@@ -79,6 +82,7 @@ impl Job {
         self.tasks
             .unwrap_or(1)
             .saturating_mul(self.cpus_per_task.unwrap_or(1))
+            .max(self.cores_min)
     }
 
     /// Returns the value of an option that has no effect; empty if it was not given.

@@ -9,6 +9,7 @@ mod allocation;
 mod batch;
 mod dependencies;
 mod fields;
+mod harmless_options;
 mod host;
 mod job;
 mod json;
@@ -25,6 +26,8 @@ mod sinfo;
 mod spool;
 mod squeue;
 mod srun;
+mod step_cores;
+mod step_input;
 mod table;
 mod values;
 

@@ -7,11 +7,13 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde::Serialize;
 
+use crate::harmless_options::harmless_options;
 use crate::host::{host_name, text_of, user_id, user_name};
 use crate::job::Job;
 use crate::values::{parse_gpus, parse_gres, parse_mebibytes, parse_minutes};
 
 #[derive(Args, Debug)]
+#[command(args = harmless_options())]
 pub struct JobOptions {
     /// Name of the job
     #[arg(short = 'J', long)]
@@ -43,6 +45,15 @@ pub struct JobOptions {
     /// Number of tasks, unless --ntasks says it
     #[arg(long, alias = "tasks-per-node", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub ntasks_per_node: Option<u32>,
+    /// Cores of the job at least
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    pub mincpus: Option<u32>,
+    /// Only sets its variable
+    #[arg(long, hide = true)]
+    ntasks_per_core: Option<u32>,
+    /// Only sets its variable
+    #[arg(long, hide = true)]
+    threads_per_core: Option<u32>,
     /// Tasks for each GPU
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub ntasks_per_gpu: Option<u32>,
@@ -164,6 +175,7 @@ impl JobOptions {
                     .unwrap_or(0)
                     .saturating_mul(tasks.unwrap_or(1)),
             ),
+            cores_min: self.mincpus.unwrap_or(0),
             limit_minutes: self.time.filter(|minutes| *minutes > 0),
             labels: labels
                 .into_iter()
@@ -181,6 +193,23 @@ impl JobOptions {
                 .saturating_mul(job.cores().into()),
         );
         Ok(job)
+    }
+
+    /// Returns the variables that repeat options.
+    pub fn variables(&self) -> impl Iterator<Item = (String, String)> {
+        let given = [
+            ("NTASKS_PER_NODE", self.ntasks_per_node),
+            ("NTASKS_PER_CORE", self.ntasks_per_core),
+            ("NTASKS_PER_GPU", self.ntasks_per_gpu),
+            ("THREADS_PER_CORE", self.threads_per_core),
+            ("CPUS_PER_GPU", self.cpus_per_gpu),
+            ("GPUS_PER_TASK", self.gpus_per_task),
+        ];
+        let given = given
+            .map(|(name, value)| (name, value.map(u64::from)))
+            .into_iter()
+            .chain([("MEM_PER_CPU", self.mem_per_cpu)]);
+        given.filter_map(|(name, value)| Some((format!("SLURM_{name}"), value?.to_string())))
     }
 
     /// Returns the variables that `--export` selects. Those by which programs and the master are found always go along.

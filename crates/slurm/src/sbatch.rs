@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
+use muster_client::arguments::plain_text;
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_client::{Client, OutcomeWatch, TaskRange};
 use muster_proto::limits::BODY_BYTES_MAX;
@@ -230,9 +231,7 @@ fn environment(args: &Args) -> Result<BTreeMap<String, String>> {
     variables.retain(|name, _| !name.starts_with("SLURM") || name == "SLURM_CONF");
     variables.insert("MUSTER_PROJECT".to_owned(), project::name()?);
     variables.insert("SLURM_SUBMIT_DIR".to_owned(), text_of(env::current_dir()?));
-    if let Some(mebibytes) = args.options.mem_per_cpu {
-        variables.insert("SLURM_MEM_PER_CPU".to_owned(), mebibytes.to_string());
-    }
+    variables.extend(args.options.variables());
     let indexes: Vec<u32> = args
         .array
         .iter()
@@ -272,6 +271,13 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
         script.len() as u64 <= SCRIPT_BYTES_MAX,
         "a script has at most {SCRIPT_BYTES_MAX} bytes"
     );
+    // Slurm refuses DOS line breaks by name. What else editors make of a script is read as text.
+    let first_break = script.iter().position(|byte| b"\r\n".contains(byte));
+    if !script.starts_with(b"#!")
+        || first_break.is_some_and(|at| script[at] == b'\r' && script.get(at + 1) != Some(&b'\n'))
+    {
+        script = os_text::decode(&(plain_text(&script) + "\n")).into_owned();
+    }
     ensure!(
         script.starts_with(b"#!"),
         "This does not look like a batch script. Its first line must name an interpreter, such as #!/bin/sh"
@@ -294,11 +300,28 @@ fn directives(script: &str) -> Result<Vec<String>> {
     let mut words = Vec::new();
     for line in head.filter_map(|line| line.strip_prefix("#SBATCH")) {
         words.extend(
-            shlex::split(line)
+            shlex::split(without_comment(line))
                 .with_context(|| format!("a quote is not closed in #SBATCH{line}"))?,
         );
     }
     Ok(words)
+}
+
+/// Returns a directive up to a `#` that is neither quoted nor escaped.
+fn without_comment(line: &str) -> &str {
+    let (mut quote, mut is_escaped) = (None, false);
+    let end = line.find(|letter: char| {
+        let was_escaped = std::mem::replace(&mut is_escaped, false);
+        match letter {
+            _ if was_escaped => {}
+            '\\' => is_escaped = true,
+            '"' | '\'' if quote.is_none() => quote = Some(letter),
+            _ if quote == Some(letter) => quote = None,
+            _ => return letter == '#' && quote.is_none(),
+        }
+        false
+    });
+    &line[..end.unwrap_or(line.len())]
 }
 
 /// Returns the options that variables such as `SBATCH_ACCOUNT` give.

@@ -107,6 +107,11 @@ impl JobFiles {
         }
     }
 
+    /// The directory of this run of the job.
+    pub fn directory(&self) -> &Path {
+        &self.own
+    }
+
     pub fn script(&self) -> PathBuf {
         self.spool.join(SCRIPT)
     }

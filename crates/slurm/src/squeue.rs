@@ -43,6 +43,9 @@ pub struct Args {
     /// No partition is hidden
     #[arg(short = 'a', long = "all")]
     _all: bool,
+    /// Print only the number and the state of each job, unless a format is given
+    #[arg(long)]
+    only_job_state: bool,
     /// A line for each waiting job of an array
     #[arg(short = 'r', long)]
     array: bool,
@@ -74,9 +77,13 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
     let layout = match &args.names {
         Some(names) => Layout::of_names(names, FIELDS)?,
         None => Layout::of_pattern(
-            args.format
-                .as_deref()
-                .unwrap_or(if args.long { LONG } else { USUAL }),
+            args.format.as_deref().unwrap_or(if args.only_job_state {
+                "%.18i %.2t"
+            } else if args.long {
+                LONG
+            } else {
+                USUAL
+            }),
             FIELDS,
         )?,
     };

@@ -1,11 +1,13 @@
-//! `srun`: runs a step at once within its job. Outside of a job it first gets a place by `muster exec`.
+//! `srun`: runs a step at once within its job or task. Otherwise it first gets a place by `muster exec`.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::fs::File;
 use std::future::poll_fn;
 use std::io::{self, BufRead, BufReader, Write};
 use std::os::fd::AsFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::task::Poll;
 use std::thread::{self, JoinHandle};
@@ -18,10 +20,12 @@ use tokio::time::sleep;
 
 use crate::allocation::{self, Allocation, StepTask, open_output};
 use crate::batch::signal_group;
-use crate::host::{now_s, os_string};
+use crate::host::{host_name, now_s, os_string};
 use crate::job::Job;
 use crate::options::JobOptions;
 use crate::spool::Step;
+use crate::step_cores::take_cores;
+use crate::step_input::copy_to_all;
 use crate::{INTERNAL, project};
 
 /// Run a command within the present job, or at a worker of Muster
@@ -39,15 +43,18 @@ struct Args {
     /// Output is never buffered
     #[arg(short = 'u', long = "unbuffered")]
     _unbuffered: bool,
-    /// Steps always share the cores of their job
-    #[arg(long = "overlap", alias = "exact")]
-    _overlap: bool,
+    /// Share the cores of the job with other steps [default]
+    #[arg(long)]
+    overlap: bool,
+    /// Wait for free cores, as with --exclusive
+    #[arg(long)]
+    exact: bool,
     /// Tasks are never bound to cores
-    #[arg(long = "cpu-bind", alias = "cpu_bind", value_parser = ["q", "quiet", "no", "none"])]
+    #[arg(long = "cpu-bind", alias = "cpu_bind")]
     _cpu_bind: Option<String>,
-    /// Tasks are started without MPI
-    #[arg(long = "mpi", value_parser = ["none"])]
-    _mpi: Option<String>,
+    /// Only a step of one task may name another type than none
+    #[arg(long)]
+    mpi: Option<String>,
     #[command(flatten)]
     options: JobOptions,
 }
@@ -55,10 +62,15 @@ struct Args {
 pub async fn srun(words: &[String]) -> Result<u8> {
     let args: Args = crate::parse(words)?;
     let mut step = args.options.job(&args.command[0])?;
-    let Ok(allocation) = env::var(allocation::VARIABLE) else {
-        return run_at_worker(step, words);
+    let mut allocation: Allocation = match env::var(allocation::VARIABLE) {
+        Ok(allocation) => serde_json::from_str(&allocation)?,
+        Err(_) if fits_own_task(&step) => Allocation {
+            number: 0,
+            element: None,
+            job: step.clone().into(),
+        },
+        Err(_) => return run_at_worker(step, words),
     };
-    let mut allocation: Allocation = serde_json::from_str(&allocation)?;
     let job = &allocation.job;
     (step.tasks, step.appends) = (
         step.tasks.or(job.tasks),
@@ -68,6 +80,10 @@ pub async fn srun(words: &[String]) -> Result<u8> {
         step.cores() <= job.cores(),
         "Unable to create step for job {}: More processors requested than permitted",
         allocation.number
+    );
+    ensure!(
+        step.tasks.unwrap_or(1) == 1 || args.mpi.as_deref().is_none_or(|kind| kind == "none"),
+        "--mpi: this srun does not connect the ranks of MPI; use mpirun within the job"
     );
     if let Some(directory) = &args.options.chdir {
         env::set_current_dir(os_string(directory))
@@ -79,9 +95,38 @@ pub async fn srun(words: &[String]) -> Result<u8> {
     run_step(&args, &allocation, &step).await
 }
 
+/// Whether this process is a task of Muster that has the cores and GPUs of a step.
+fn fits_own_task(step: &Job) -> bool {
+    let has = |name, needed: u32| {
+        env::var(name).is_ok_and(|text| text.parse().is_ok_and(|amount: u32| amount >= needed))
+    };
+    env::var_os("MUSTER_TASK_ID").is_some()
+        && has("MUSTER_CORES", step.cores())
+        && (step.gpus == 0 || has("GPUS", step.gpus))
+}
+
 /// Runs the tasks of a step on this host, and records it if the job has files.
 async fn run_step(args: &Args, allocation: &Allocation, step: &Job) -> Result<u8> {
     let files = (!allocation.job.spool.is_empty()).then(|| allocation.files());
+    let is_exclusive = !args.overlap && (args.exact || !step.label("exclusive").is_empty());
+    // A task of Muster has a temporary directory of its own.
+    let dir = files
+        .as_ref()
+        .map_or_else(env::temp_dir, |files| files.directory().to_owned());
+    let _cores = if is_exclusive && (files.is_some() || env::var_os("MUSTER_SANDBOX").is_some()) {
+        let cores = env::var("MUSTER_CORES")
+            .ok()
+            .and_then(|text| text.parse().ok())
+            .filter(|_| files.is_none());
+        take_cores(
+            &dir,
+            cores.unwrap_or(0).max(allocation.job.cores()),
+            step.cores(),
+        )
+        .await?
+    } else {
+        Vec::new()
+    };
     let number = files.as_ref().map_or(Ok(0), |files| files.reserve_step())?;
     let write = |record: &Step| {
         files
@@ -114,7 +159,8 @@ async fn run_step(args: &Args, allocation: &Allocation, step: &Job) -> Result<u8
         ..Step::default()
     };
     let status = match tasks {
-        Ok(tasks) => {
+        Ok(mut tasks) => {
+            copy_to_all(tasks.iter_mut().filter_map(|task| task.stdin.take()));
             record.groups = tasks.iter().map(Child::id).collect();
             write(&record)?;
             wait(tasks, signals, args).await?
@@ -167,28 +213,8 @@ fn task_command(
     task: StepTask,
     labellers: &mut Vec<JoinHandle<()>>,
 ) -> Result<Command> {
-    let mut variables = args.options.environment();
-    if allocation.job.spool.is_empty() {
-        // They are those of the worker's own job.
-        variables.retain(|name, _| !name.starts_with("SLURM"));
-    }
-    variables.extend(allocation.variables()?);
-    let own = [
-        ("STEP_ID STEPID", task.step),
-        ("PROCID LOCALID", task.rank),
-        ("NTASKS NPROCS STEP_NUM_TASKS", step.tasks.unwrap_or(1)),
-    ];
-    for (names, value) in own
-        .into_iter()
-        .chain(step.cpus_per_task.map(|cpus| ("CPUS_PER_TASK", cpus)))
-    {
-        variables.extend(
-            names
-                .split(' ')
-                .map(|name| (format!("SLURM_{name}"), value.to_string())),
-        );
-    }
-    let mut command = Command::new(os_string(&args.command[0]));
+    let variables = task_variables(args, allocation, step, task)?;
+    let mut command = Command::new(find_program(&args.command[0]));
     command
         .args(args.command[1..].iter().map(os_string))
         .process_group(0);
@@ -216,14 +242,75 @@ fn task_command(
         step.error.as_ref().or(step.output.as_ref()),
         &io::stderr(),
     )?);
-    command.stdin(match &step.input {
-        Some(pattern) => File::open(allocation.expand(pattern, Some(task)))
-            .with_context(|| format!("--input {pattern}"))?
-            .into(),
-        None if task.rank == 0 => Stdio::inherit(),
-        None => Stdio::null(),
-    });
+    command.stdin(
+        match step.input.as_deref().filter(|pattern| *pattern != "all") {
+            Some(rank) if rank.parse() == Ok(task.rank) => Stdio::inherit(),
+            Some(rank)
+                if rank
+                    .parse()
+                    .is_ok_and(|rank: u32| rank < step.tasks.unwrap_or(1)) =>
+            {
+                Stdio::null()
+            }
+            Some(pattern) => File::open(allocation.expand(pattern, Some(task)))
+                .with_context(|| format!("--input {pattern}"))?
+                .into(),
+            None if step.tasks.unwrap_or(1) == 1 => Stdio::inherit(),
+            None => Stdio::piped(),
+        },
+    );
     Ok(command)
+}
+
+fn task_variables(
+    args: &Args,
+    allocation: &Allocation,
+    step: &Job,
+    task: StepTask,
+) -> Result<BTreeMap<String, String>> {
+    let mut variables = args.options.environment();
+    if allocation.job.spool.is_empty() {
+        // They are those of the worker's own job.
+        variables.retain(|name, _| !name.starts_with("SLURM"));
+    }
+    variables.extend(allocation.variables()?);
+    let own = [
+        ("STEP_ID STEPID", task.step),
+        ("PROCID LOCALID", task.rank),
+        ("STEP_NUM_NODES", 1),
+        (
+            "NTASKS NPROCS STEP_NUM_TASKS STEP_TASKS_PER_NODE TASKS_PER_NODE",
+            step.tasks.unwrap_or(1),
+        ),
+    ];
+    for (names, value) in own
+        .into_iter()
+        .chain(step.cpus_per_task.map(|cpus| ("CPUS_PER_TASK", cpus)))
+    {
+        variables.extend(
+            names
+                .split(' ')
+                .map(|name| (format!("SLURM_{name}"), value.to_string())),
+        );
+    }
+    let ranks = Vec::from_iter((0..step.tasks.unwrap_or(1)).map(|rank| rank.to_string()));
+    variables.extend([
+        ("SLURM_GTIDS".to_owned(), ranks.join(",")),
+        ("SLURM_STEP_NODELIST".to_owned(), host_name()),
+    ]);
+    Ok(variables)
+}
+
+/// Returns a program of the search path, or else one of the working directory.
+fn find_program(name: &str) -> PathBuf {
+    let name = PathBuf::from(os_string(name));
+    let is_in_path = env::split_paths(&env::var_os("PATH").unwrap_or_default())
+        .any(|dir| dir.join(&name).is_file());
+    if !is_in_path && name.is_file() {
+        Path::new(".").join(name)
+    } else {
+        name
+    }
 }
 
 fn copy_with_label(reader: io::PipeReader, mut file: File, rank: u32) -> io::Result<()> {

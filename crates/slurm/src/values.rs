@@ -65,7 +65,11 @@ pub fn parse_mebibytes(text: &str) -> Result<u64> {
 pub fn parse_array(text: &str) -> Result<ArraySpec> {
     let (list, running_max) = text.split_once('%').unwrap_or((text, "0"));
     let mut indexes = BTreeSet::new();
-    for part in list.trim_matches(['[', ']']).split(',') {
+    for part in list
+        .trim_matches(['[', ']'])
+        .trim_end_matches(',')
+        .split(',')
+    {
         let (range, step) = part.split_once(':').unwrap_or((part, "1"));
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         let (first, last, step): (u32, u32, usize) = (first.parse()?, last.parse()?, step.parse()?);

@@ -493,8 +493,8 @@ impl SourceFile {
         mut each: impl FnMut(&[u8]) -> Result<(), ContentError>,
     ) -> Result<(), ContentError> {
         // The length may be wrong, but most files are small and fit.
-        let bytes = usize::try_from(self.stamp.size).unwrap_or(READ_BYTES);
-        let mut piece = vec![0; bytes.clamp(SMALL_READ_BYTES, READ_BYTES)];
+        let bytes = usize::try_from(self.stamp.size).unwrap_or(BUFFER_BYTES);
+        let mut piece = vec![0; bytes.clamp(SMALL_READ_BYTES, BUFFER_BYTES)];
         loop {
             match self.file.read(&mut piece) {
                 Ok(0) => return Ok(()),
@@ -534,6 +534,9 @@ const PARTIAL_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Bytes of one read of a large file: enough for BLAKE3 to run at full width and for system calls to cost nothing.
 pub const READ_BYTES: usize = 1 << 20;
+/// Bytes of a buffer that is allocated for each file. A larger one would be mapped anew each time,
+/// and its page faults would cost more than the copy.
+pub const BUFFER_BYTES: usize = 64 << 10;
 /// Bytes of one read of a file that should be small.
 const SMALL_READ_BYTES: usize = 4 << 10;
 

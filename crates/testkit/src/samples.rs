@@ -136,6 +136,10 @@ pub fn offer(cores: u32) -> Offer {
         shapes: vec![(Resources::cores(cores), 1)],
         processor_level: 0,
         capabilities: muster_proto::Capabilities::ALL,
+        featured: Vec::new(),
+        counted: Vec::new(),
+        sites: Vec::new(),
+        protection: Vec::new(),
     }
 }
 
@@ -153,6 +157,7 @@ pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
     let held = held.iter().map(|held| HeldAttempt {
         attempt: attempt(*held),
         resources: Resources::cores(1),
+        run_time: muster_proto::Span::ZERO,
     });
     Inventory {
         held: held.collect(),

@@ -82,6 +82,18 @@ impl Drop for Curl {
     }
 }
 
+/// Whether an error of [`Curl::finish`] may pass: the server is busy, or the transfer was cut.
+pub fn is_transient(error: &io::Error) -> bool {
+    let message = error.to_string();
+    let is_cut = ["(18)", "(52)", "(56)"]
+        .iter()
+        .any(|code| message.starts_with(&format!("curl: {code}")));
+    is_cut
+        || ["408", "429", "500", "502", "503", "504"]
+            .iter()
+            .any(|status| message.contains(&format!("returned error: {status}")))
+}
+
 fn config(url: &str, options: &str) -> String {
     let mut quoted = String::new();
     for character in url.chars() {

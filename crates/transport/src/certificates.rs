@@ -1,12 +1,16 @@
 //! Gets certificates of the authority: by an invitation, by the credentials of this host, or in place of an expiring one.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use muster_proto::certificates::life_cycle::Need;
 use muster_proto::certificates::{CertificateRefusal, CertificateReply, CertificateRequest, Trust};
+use muster_proto::wire::CloseCode;
 use muster_proto::{Peer, Role};
+use tokio::time::{sleep, timeout};
 
 use crate::clock::wall_ms;
-use crate::endpoint::certificate_requests::ask;
+use crate::endpoint::certificate_requests::{ask_any, connect};
 use crate::identity::requests::{Applicant, issued_ms, trusted_by_token};
 use crate::identity::{Credentials, IdentityError, Token};
 
@@ -29,6 +33,42 @@ pub async fn join(
     applicant.accept(leaf, trusted)
 }
 
+/// Gets the identity of a pool's worker from its foreman, by a one-time token. It asks again while
+/// nobody answers, for up to `patience`. Returns the text of the identity.
+///
+/// # Errors
+/// Nobody answers, or the token is used, expired or unknown.
+pub async fn redeem_worker_token(
+    token: &Token,
+    addresses: &[SocketAddr],
+    patience: Duration,
+) -> Result<String, IdentityError> {
+    // A repeated request must have the same key.
+    let applicant = Applicant::new(token.federation())?;
+    let (request, anonymous) = (
+        applicant.ask_by_token(token, Some(Role::Worker), "worker")?,
+        applicant.credentials()?,
+    );
+    let mut last_error = String::new();
+    let asked = async {
+        loop {
+            match ask_any(addresses, &anonymous, &request).await {
+                Ok(reply) => return reply,
+                Err(error) => last_error = error,
+            }
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    match timeout(patience, asked).await {
+        Ok(CertificateReply::Reserve(pem, _)) if token.is_for_text(&pem) => Ok(pem),
+        Ok(CertificateReply::Reserve(..) | CertificateReply::Issued(..)) => {
+            Err(IdentityError::OtherAuthority)
+        }
+        Ok(CertificateReply::Refused(refusal)) => Err(IdentityError::Refused(refusal)),
+        Err(_) => Err(IdentityError::Unreachable(last_error)),
+    }
+}
+
 /// Asks for credentials for a process of this host, by those that the host has.
 ///
 /// # Errors
@@ -45,7 +85,7 @@ pub async fn derive(
             host.trusted().learn(&trust);
             applicant.accept(leaf, host.trusted().clone())?
         }
-        Answer::Reserve(credentials) => credentials,
+        Answer::Reserve(shared) => shared_for(host, &shared, wanted)?,
     };
     addresses
         .iter()
@@ -62,15 +102,55 @@ pub async fn renew(
     credentials: &Credentials,
     addresses: &[SocketAddr],
 ) -> Result<(), IdentityError> {
+    renew_by(credentials, credentials, addresses).await
+}
+
+/// Asks for the same by the credentials `signer`. A process may do so for its host.
+pub(crate) async fn renew_by(
+    credentials: &Credentials,
+    signer: &Credentials,
+    addresses: &[SocketAddr],
+) -> Result<(), IdentityError> {
     let applicant = Applicant::of(credentials)?;
-    let request = applicant.ask_by_credentials(credentials, credentials.peer())?;
+    let request = applicant.ask_by_credentials(signer, &credentials.certified_peer())?;
     match ask_all(&applicant, addresses, &request).await? {
         Answer::Issued(leaf, trust) => {
             credentials.trusted().learn(&trust);
-            credentials.replace_by(leaf)
+            credentials.replace(leaf.into())
         }
-        // It is for another peer.
+        // A worker keeps its own certificate while that is better.
+        Answer::Reserve(shared) if is_worse(credentials, &shared) => {
+            credentials.adopt(&shared_for(credentials, &shared, credentials.peer())?)
+        }
         Answer::Reserve(_) => Err(IdentityError::Refused(CertificateRefusal::NoAuthority)),
+    }
+}
+
+fn is_worse(own: &Credentials, shared: &Credentials) -> bool {
+    !own.need().is_usable()
+        || own.need() == Need::UrgentRenewal && own.expires_ms() < shared.expires_ms()
+}
+
+/// Returns the shared credentials that a foreman has sent for the worker `wanted`, if the authority of `own` has issued them.
+fn shared_for(
+    own: &Credentials,
+    shared: &Credentials,
+    wanted: &Peer,
+) -> Result<Credentials, IdentityError> {
+    shared
+        .trusted()
+        .signed()
+        .map(|trust| own.trusted().learn(&trust));
+    let issuer = own.trusted().issuer_of(shared.certificate().leaf());
+    if issuer.is_none() || (wanted.role, &wanted.site) != (shared.peer().role, &shared.peer().site)
+    {
+        return Err(IdentityError::OtherAuthority);
+    }
+    // A foreman of wire version 8 sends credentials that have a name.
+    if shared.is_shared() {
+        shared.named(&wanted.name)
+    } else {
+        Ok(shared.clone())
     }
 }
 
@@ -91,60 +171,43 @@ pub async fn clock_ahead_ms(host: &Credentials, address: SocketAddr) -> Result<i
     }
 }
 
-/// Renews the credentials that a worker was given, if they have expired while its job waited in a queue. While the authority is not
-/// reached, the worker gets others of its site.
-///
-/// # Errors
-/// Nobody answers, or the authority refuses.
-pub async fn refresh(
-    given: Credentials,
-    addresses: &[SocketAddr],
-) -> Result<Credentials, IdentityError> {
-    if given.expires_ms() > wall_ms() {
-        return Ok(given);
-    }
-    let applicant = Applicant::of(&given)?;
-    let request = applicant.ask_by_credentials(&given, given.peer())?;
-    match ask_all(&applicant, addresses, &request).await? {
-        Answer::Issued(leaf, trust) => {
-            given.trusted().learn(&trust);
-            given.replace_by(leaf)?;
-            Ok(given)
-        }
-        Answer::Reserve(credentials) => Ok(credentials),
-    }
-}
-
 /// An answer that helps.
 enum Answer {
     Issued(Vec<u8>, Trust),
     Reserve(Credentials),
 }
 
-/// Asks at each address until one answers otherwise than that it reaches no authority.
+/// Asks at the addresses until one answers otherwise than that it reaches no authority.
 async fn ask_all(
     applicant: &Applicant,
     addresses: &[SocketAddr],
     request: &CertificateRequest,
 ) -> Result<Answer, IdentityError> {
-    let credentials = applicant.credentials()?;
-    let mut last = IdentityError::Unreachable("no address is known".to_owned());
-    for address in addresses {
-        match ask(*address, &credentials, request).await {
-            Ok(CertificateReply::Issued(leaf, trust)) => return Ok(Answer::Issued(leaf, trust)),
-            Ok(CertificateReply::Refused(refusal @ CertificateRefusal::NoAuthority)) => {
-                last = IdentityError::Refused(refusal);
-            }
-            Ok(CertificateReply::Refused(refusal)) => return Err(IdentityError::Refused(refusal)),
-            Ok(CertificateReply::Reserve(pem, trust)) => {
-                let reserved = Credentials::from_pem(&pem).map_err(IdentityError::Unusable)?;
-                trust.iter().for_each(|trust| {
-                    reserved.trusted().learn(trust);
-                });
-                return Ok(Answer::Reserve(reserved));
-            }
-            Err(error) => last = IdentityError::Unreachable(error.to_string()),
+    let reply = ask_any(addresses, &applicant.credentials()?, request).await;
+    match reply.map_err(IdentityError::Unreachable)? {
+        CertificateReply::Issued(leaf, trust) => Ok(Answer::Issued(leaf, trust)),
+        CertificateReply::Refused(refusal) => Err(IdentityError::Refused(refusal)),
+        CertificateReply::Reserve(pem, trust) => {
+            let shared = Credentials::from_pem(&pem).map_err(IdentityError::Unusable)?;
+            trust.map(|trust| shared.trusted().learn(&trust));
+            Ok(Answer::Reserve(shared))
         }
     }
-    Err(last)
+}
+
+/// Returns the process that listens at `address`, as it names itself. Only a link proves that.
+///
+/// # Errors
+/// Nobody of this federation answers.
+pub async fn peer_at(
+    credentials: &Credentials,
+    address: SocketAddr,
+) -> Result<Peer, IdentityError> {
+    let applicant = Applicant::of(credentials)?.credentials()?;
+    let link = connect(address, &applicant)
+        .await
+        .map_err(|error| IdentityError::Unreachable(error.to_string()))?;
+    let peer = link.peer().clone();
+    link.finish(CloseCode::Done).await;
+    Ok(peer)
 }

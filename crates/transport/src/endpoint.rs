@@ -17,11 +17,12 @@ use muster_proto::wire::CloseCode;
 use muster_proto::{Digest, Role};
 use rustls::pki_types::CertificateDer;
 
-use crate::identity::{CertificateError, TrustedKeys, keys_of, peer_of};
+use crate::identity::{CertificateError, TrustedKeys, keys_of, peer_of_chain};
 
 mod accept_tunnels;
 mod arrivals;
 pub(crate) mod certificate_requests;
+mod certificate_service;
 mod congestion;
 mod dial;
 mod link;
@@ -30,6 +31,7 @@ mod proxy;
 mod rate_limiter;
 mod stateless_reset;
 pub mod tls;
+pub mod trust_exchange;
 mod tuning;
 mod tunnel;
 mod unanswered_tries;
@@ -39,7 +41,7 @@ pub use dial::{DialError, answers_by_udp, dial};
 pub(crate) use dial::{Patience, dial_within};
 pub use link::{Carrier, CloseReason, Link, Statistics};
 pub use listen::{Listener, listen};
-pub use proxy::{Proxy, ProxyError};
+pub use proxy::{Proxy, ProxyError, remember_host_name};
 pub use rate_limiter::LinkRate;
 pub use rate_limiter::RateLimiter;
 pub(crate) use unanswered_tries::TCP_DELAY;
@@ -144,6 +146,7 @@ struct Admitted {
     kind: LinkKind,
     /// The digests of its keys; see [`Credentials::keys`](crate::identity::Credentials::keys).
     keys: Vec<Digest>,
+    certificate: CertificateDer<'static>,
     trusted: Arc<TrustedKeys>,
 }
 
@@ -162,9 +165,10 @@ impl PeerPolicy {
 
     fn check(&self, connection: &quinn::Connection) -> Result<Admitted, PeerRejection> {
         let kind = kind_of(connection).ok_or(PeerRejection::NoCertificate)?;
-        let certificate = certificate_of(connection).ok_or(PeerRejection::NoCertificate)?;
-        let peer = peer_of(&certificate, &self.federation)?;
-        let keys = keys_of(&certificate);
+        let chain = chain_of(connection);
+        let (certificate, others) = chain.split_first().ok_or(PeerRejection::NoCertificate)?;
+        let peer = peer_of_chain(certificate, others, &self.federation)?;
+        let keys = keys_of(certificate);
         if let Some(reason) = self.trusted.revocation(&keys) {
             return Err(PeerRejection::Revoked { peer, reason });
         }
@@ -175,16 +179,18 @@ impl PeerPolicy {
             peer,
             kind,
             keys,
+            certificate: certificate.clone(),
             trusted: Arc::clone(&self.trusted),
         })
     }
 }
 
-/// The certificate that a peer has shown.
-fn certificate_of(connection: &quinn::Connection) -> Option<CertificateDer<'static>> {
-    let chain = connection.peer_identity()?;
-    let chain = chain.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    chain.into_iter().next()
+/// The certificates that a peer has shown, its own first.
+fn chain_of(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+    let chain = connection
+        .peer_identity()
+        .and_then(|chain| chain.downcast().ok());
+    chain.map_or_else(Vec::new, |chain| *chain)
 }
 
 fn kind_of(connection: &quinn::Connection) -> Option<LinkKind> {

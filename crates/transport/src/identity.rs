@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_proto::certificates::life_cycle::CLOCK_SLACK_MS;
 use muster_proto::certificates::{CERTIFICATE_LIFE_MS, CertificateRefusal};
 use muster_proto::diagnostic::Diagnostic;
 use muster_proto::peer::is_name;
@@ -24,23 +25,30 @@ use rcgen::{
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
+mod backup;
 mod credentials;
 mod invitations;
 mod key_files;
+pub(crate) mod members;
 mod peer;
 pub(crate) mod requests;
 mod revocations;
 mod signatures;
+mod sources;
 mod trusted_keys;
+pub(crate) mod worker_tokens;
 
+pub use backup::{BackupSummary, restore_backup};
 pub use credentials::{Credentials, PemError};
 pub use invitations::{InvalidToken, Invitation, Token};
+pub use members::Member;
 pub use peer::{CertificateError, peer_of};
-pub(crate) use peer::{is_applicant, keys_of};
-pub use revocations::Member;
+pub(crate) use peer::{is_applicant, keys_of, peer_of_chain};
+pub use sources::RenewalReport;
 pub use trusted_keys::TrustedKeys;
+pub use worker_tokens::issue_worker_token;
 
-use credentials::{Certificate, federation_of, parse_pem, pem_of, spki_of};
+use credentials::{Certificate, federation_of, parse_pem, spki_of};
 use key_files::WriteMode;
 
 /// The DNS name in every certificate. The TLS library verifies no other kind of name; the URI holds the identity.
@@ -70,6 +78,11 @@ impl Authority {
     pub fn open_or_create(dir: &Path) -> Result<Authority, IdentityError> {
         key_files::private_dir(dir)?;
         let key_path = dir.join(KEY_FILE);
+        if dir.join(revocations::NEXT_KEY_FILE).exists() {
+            // A rotation is under way, or was interrupted.
+            let _lock = key_files::lock(dir)?;
+            Authority::finish_replacement(dir)?;
+        }
         // Read first: if the certificate exists, there has been a key.
         let has_certificate = key_files::read(&dir.join(CERTIFICATE_FILE))?.is_some();
         if let Some(text) = key_files::read(&key_path)? {
@@ -155,8 +168,7 @@ impl Authority {
         let leaf = self.certify(&key, who, None, life)?;
         let key =
             PrivateKeyDer::try_from(key.serialize_der()).map_err(|_| IdentityError::NoRandom)?;
-        let pem = pem_of(&leaf, &key, &self.certificate);
-        let certificate = Certificate::new(leaf, key, self.certificate.clone(), pem);
+        let certificate = Certificate::new(leaf, key, self.certificate.clone(), None);
         let certificate = certificate.map_err(IdentityError::Unusable)?;
         let trusted = Arc::clone(&self.trusted);
         let credentials =
@@ -174,13 +186,7 @@ impl Authority {
         who: &Peer,
     ) -> Result<CertificateDer<'static>, IdentityError> {
         let key = SubjectPublicKeyInfo::from_der(&spki_of(leaf)?)?;
-        let holder = keys_of(leaf).get(1).copied();
-        self.certify(
-            &key,
-            who,
-            holder,
-            Duration::from_millis(CERTIFICATE_LIFE_MS),
-        )
+        self.certify(&key, who, None, Duration::from_millis(CERTIFICATE_LIFE_MS))
     }
 
     /// Issues a certificate for a key. `holder` is the key by which it was asked for, if that is another.
@@ -219,7 +225,7 @@ impl Authority {
     }
 
     /// Its directory.
-    fn dir(&self) -> Result<&Path, IdentityError> {
+    pub(crate) fn dir(&self) -> Result<&Path, IdentityError> {
         self.dir.as_deref().ok_or(IdentityError::NoDirectory)
     }
 
@@ -239,6 +245,19 @@ impl Authority {
         let public = dir.join(CERTIFICATE_FILE);
         match key_files::read(&public)? {
             Some(text) if text == authority.certificate_pem => {}
+            // A rotation has overtaken the process that wrote it.
+            Some(_)
+                if authority
+                    .trusted
+                    .signed()
+                    .is_some_and(|it| !it.successors.is_empty()) =>
+            {
+                key_files::write_atomically(
+                    &public,
+                    &authority.certificate_pem,
+                    WriteMode::Replace,
+                )?;
+            }
             Some(_) => return Err(damaged(CERTIFICATE_FILE, PemError::OtherKey)),
             None => key_files::write_atomically(
                 &public,
@@ -390,6 +409,14 @@ pub enum IdentityError {
     /// Another authority answers than the one that has invited.
     #[error("another federation answers there than the one of the token")]
     OtherAuthority,
+    /// The authority's key is from a backup, and a rotation has replaced it since.
+    #[error(
+        "this key was replaced by `muster key rotate`: restore a backup that was made after that"
+    )]
+    Outdated,
+    /// A backup cannot be made or restored.
+    #[error("{0}")]
+    Backup(String),
     /// There is no such key to revoke.
     #[error("{0}")]
     NothingToRevoke(String),
@@ -405,11 +432,19 @@ impl Diagnostic for IdentityError {
 fn applicant_certificate(
     key: &PrivateKeyDer<'_>,
 ) -> Result<CertificateDer<'static>, IdentityError> {
+    self_signed(key, peer::APPLICANT)
+}
+
+/// Makes a certificate that only states `uri`. No peer trusts it.
+fn self_signed(
+    key: &PrivateKeyDer<'_>,
+    uri: &str,
+) -> Result<CertificateDer<'static>, IdentityError> {
     let key = KeyPair::try_from(key)?;
     let mut params = certificate_params("applicant", CLOCK_SLACK);
     params.subject_alt_names = vec![
         SanType::DnsName(SERVER_NAME.try_into()?),
-        SanType::URI(peer::APPLICANT.try_into()?),
+        SanType::URI(uri.try_into()?),
     ];
     Ok(params.self_signed(&key)?.der().clone())
 }
@@ -438,7 +473,7 @@ const ED25519_PREFIX: &[u8] = &[
 const SUBJECT_PREFIX: &str = "muster ";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The greatest difference of clocks that is accepted: a day is enough wherever clocks have been set at all.
-const CLOCK_SLACK: Duration = DAY;
+const CLOCK_SLACK: Duration = Duration::from_millis(CLOCK_SLACK_MS);
 /// Longer than a research project, so that a federation never has to change its authority.
 const AUTHORITY_LIFE: Duration = Duration::from_secs(DAY.as_secs() * 365 * 40);
 /// The life of certificates whose authority ends with the process, so that nobody renews them.

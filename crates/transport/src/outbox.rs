@@ -112,21 +112,33 @@ enum WriterStep {
 }
 
 /// Sends the frames of `outbox` until the link has ended or is to be closed.
-pub async fn run_writer(outbox: &Outbox, mut stream: SendStream, link: Link) {
+pub async fn run_writer(outbox: &Outbox, stream: SendStream, link: Link) {
+    tokio::select! {
+        () = write_frames(outbox, stream, &link) => {}
+        () = link.close_when_revoked() => {}
+    }
+}
+
+async fn write_frames(outbox: &Outbox, mut stream: SendStream, link: &Link) {
     let mut bytes = Vec::new();
     let mut trust_changes = link.trusted().changes();
-    let revoked = link.close_when_revoked();
-    tokio::pin!(revoked);
     loop {
         match outbox.next_step(&mut bytes) {
             WriterStep::Send => {
+                // A new list precedes all frames that were made after it.
+                if trust_changes.has_changed().unwrap_or(false) {
+                    trust_changes.mark_unchanged();
+                    bytes.splice(
+                        ..0,
+                        trust_for(outbox.version, link.trusted()).unwrap_or_default(),
+                    );
+                }
                 if stream.write_all(&bytes).await.is_err() {
                     return;
                 }
             }
             WriterStep::Wait => tokio::select! {
                 () = outbox.wake.notified() => {}
-                () = &mut revoked => return,
                 Ok(()) = trust_changes.changed() => {
                     if let Some(trust) = trust_for(outbox.version, link.trusted())
                         && stream.write_all(&trust).await.is_err()

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use muster_proto::features::{processor_level, suffice};
+use muster_proto::fit::Request;
 use muster_proto::limits::{
     BODY_BYTES_MAX, FILES_PER_TASK_MAX, LEAVING_GRACE_MAX, RESULTS_HELD_MAX,
 };
@@ -12,9 +13,10 @@ use muster_proto::machine::{FetchResult, Output};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
 use muster_proto::task::{Command, FileRef, InputFile, InputKind, TaskBody, Template};
 use muster_proto::{AttemptId, AttemptNo, Digest, RelPath, Resources, Role, Span, TaskKey, Time};
-use muster_sched::Admission;
 use muster_sched::cache::inputs;
+use muster_sched::{Admission, RunClock};
 
+use crate::devices::needs_any;
 use crate::slot_queue::{Backlog, OpenSlot};
 use crate::{Effect, RunId, RunnerCommand, StartRun, Worker};
 
@@ -41,6 +43,19 @@ pub(crate) struct ActiveAttempt {
     pub body: TaskBody,
     arrival: u64,
     pub stage: AttemptStage,
+    /// Its run time, while it runs.
+    pub clock: RunClock,
+    /// Why its run was told to exit.
+    pub stop: Option<StopCause>,
+}
+
+/// The reason why a run was told to exit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StopCause {
+    /// Its user has cancelled it, and gets what it has written.
+    Cancelled,
+    /// It is to go on elsewhere.
+    Vacated,
 }
 
 /// The state of an attempt.
@@ -72,7 +87,9 @@ impl Worker {
             }
             self.drop_attempt(key, out);
         }
-        if !self.config.people.allow(&template) || !suffice(&self.config.features, &template) {
+        let has_all = suffice(&self.config.features, &template)
+            && template.counted.times_in(&self.devices.counted) > 0;
+        if !self.config.people.allow(&template) || !has_all {
             return self.report(attempt, AttemptEnd::Lost(Loss::NotServed));
         }
         self.accepted_count += 1;
@@ -82,6 +99,8 @@ impl Worker {
             body,
             arrival: self.accepted_count,
             stage: AttemptStage::Parked,
+            clock: RunClock::default(),
+            stop: None,
         };
         self.attempts.insert(key, Box::new(active));
         self.stage_or_park(key, out);
@@ -187,32 +206,41 @@ impl Worker {
             let Some(attempt) = self.attempts.get(&position.key) else {
                 continue;
             };
-            let resources = self.resources_of(attempt);
             if room == 0 || skipped == SKIPPED_MAX {
                 break;
             }
-            if resources.fits(&free) {
+            let request = self.request_of(attempt);
+            // GPUs are counted with the devices, because runs may share one.
+            let resources = Resources {
+                gpus: 0,
+                ..request.resources
+            };
+            if resources.fits(&free)
+                && let Some(grant) = self.devices.take(&request)
+            {
                 free = free.minus(&resources);
                 room -= 1;
-                chosen.push((*position, resources));
+                chosen.push((*position, resources, grant));
             } else {
                 skipped += 1;
             }
         }
-        for (position, resources) in chosen {
+        for (position, resources, grant) in chosen {
             self.waiting.remove(&position);
             let run = self.slots.start(now, position.key, resources);
-            self.hand_over(position.key, run, None, out);
+            self.devices.assign(run, grant);
+            self.hand_over(now, position.key, run, None, out);
         }
     }
 
-    /// Queues attempts in slots of just the resources that they ask for, strictly in order. An attempt that is watched for
-    /// being a straggler is not queued, because its start has to be known.
+    /// Queues attempts in slots of just the resources that they ask for, strictly in order. An attempt whose start
+    /// has to be known, or that needs a device, is not queued.
     fn fill_queues(&mut self, now: Time, out: &mut Vec<Effect>) {
         if self.waiting.is_empty() {
             return;
         }
         let (mut slots, queued_max) = self.slots.open_slots(now);
+        slots.retain(|slot| !self.devices.has_grant(slot.running));
         while !slots.is_empty() && self.slots.room() > 0 {
             let Some(key) = self.waiting.first().map(|position| position.key) else {
                 return;
@@ -220,16 +248,20 @@ impl Worker {
             let Some(attempt) = self.attempts.get(&key) else {
                 return;
             };
-            let resources = self.resources_of(attempt);
-            let slot = slots.iter().find(|slot| slot.resources == resources);
-            let (Some(slot), None) = (slot.copied(), attempt.template.policy.fast_abort_percent)
-            else {
+            let request = self.request_of(attempt);
+            let slot = slots
+                .iter()
+                .find(|slot| slot.resources == request.resources);
+            let (Some(slot), false) = (
+                slot.copied(),
+                attempt.is_start_reported() || needs_any(&request),
+            ) else {
                 return;
             };
             slots.remove(&slot);
             self.waiting.pop_first();
             let run = self.slots.enqueue(now, key, slot.running);
-            self.hand_over(key, run, Some(slot.last), out);
+            self.hand_over(now, key, run, Some(slot.last), out);
             let queued = slot.queued + 1;
             if queued < queued_max {
                 slots.insert(OpenSlot {
@@ -242,20 +274,29 @@ impl Worker {
     }
 
     /// Hands an attempt to the task runner.
-    fn hand_over(&mut self, key: TaskKey, run: RunId, after: Option<RunId>, out: &mut Vec<Effect>) {
+    fn hand_over(
+        &mut self,
+        now: Time,
+        key: TaskKey,
+        run: RunId,
+        after: Option<RunId>,
+        out: &mut Vec<Effect>,
+    ) {
         let Some(attempt) = self.attempts.get(&key) else {
             return;
         };
         let spec = StartRun {
-            resources: self.resources_of(attempt),
+            resources: self.request_of(attempt).resources,
+            gpus: self.devices.gpus_of(run),
+            checkpoint: self.checkpoint_run(now, attempt),
             ..attempt.start_run(key, run, after)
         };
-        let is_watched = attempt.template.policy.fast_abort_percent.is_some();
-        if let (true, Some(link)) = (is_watched, self.link()) {
+        if let (true, Some(link)) = (attempt.is_start_reported(), self.link()) {
             self.outbox.report_started(link, spec.attempt);
         }
         if let Some(attempt) = self.attempts.get_mut(&key) {
             attempt.stage = AttemptStage::Running { run };
+            attempt.clock = RunClock::start(now, attempt.body.saved_time());
         }
         out.push(Output::Local(RunnerCommand::Start(Box::new(spec))));
     }
@@ -276,6 +317,7 @@ impl Worker {
         for file in self.abandoned_inputs.remove(&run).into_iter().flatten() {
             self.cache.unpin(file.digest);
         }
+        self.devices.release(run);
         let Some(key) = self.slots.remove(now, run) else {
             if let Some(AttemptEnd::Ran(ran)) = end {
                 // The run ended by itself before it was killed: no attempt needs its files.
@@ -287,11 +329,11 @@ impl Worker {
             return;
         };
         let id = attempt.id(key);
-        let is_interrupted = self.is_draining && attempt.template.checkpoint;
-        let Some(end) = end else {
+        let stop = attempt.stop;
+        let Some(end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
             return self.wait_for_resources(key);
         };
-        if let AttemptEnd::Lost(Loss::NoSpace | Loss::DiskFull) = end {
+        if let (AttemptEnd::Lost(Loss::NoSpace | Loss::DiskFull), None) = (&end, stop) {
             let others = self.slots.running_count();
             if others > 0 {
                 // The disk has space for fewer runs than the resources. This one goes on when another has ended.
@@ -305,13 +347,10 @@ impl Worker {
         }
         self.end_attempt(key);
         match end {
-            AttemptEnd::Ran(mut ran) => {
-                if is_interrupted && ran.result.is_err() {
-                    // However it ended, it was told to, perhaps by a signal to its whole batch job.
-                    Arc::make_mut(&mut ran).result = Err(Failure::Cancelled);
-                }
-                self.report_run(id, ran);
+            AttemptEnd::Ran(ran) if stop == Some(StopCause::Vacated) => {
+                self.report_vacated(id, ran)
             }
+            AttemptEnd::Ran(ran) => self.report_run(id, ran),
             AttemptEnd::Lost(loss) => self.report(id, AttemptEnd::Lost(loss)),
         }
     }
@@ -327,15 +366,14 @@ impl Worker {
     }
 
     /// Reports a result of the task runner.
-    fn report_run(&mut self, attempt: AttemptId, mut ran: Arc<RunResult>) {
+    pub(crate) fn report_run(&mut self, attempt: AttemptId, mut ran: Arc<RunResult>) {
         let result = Arc::make_mut(&mut ran);
         result.worker.clone_from(&self.config.name);
         result.measured.processor_level = processor_level(&self.config.features);
         if result.outputs.len() > FILES_PER_TASK_MAX || result.weight() > BODY_BYTES_MAX {
             // A report with all these names would not fit a frame.
-            for output in std::mem::take(&mut result.outputs) {
-                self.add_unneeded_file(output.file);
-            }
+            result.files().for_each(|file| self.add_unneeded_file(file));
+            (result.outputs, result.interruption) = (Vec::new(), None);
             result.result = Err(Failure::TooMuchOutput);
         }
         self.report(attempt, AttemptEnd::Ran(ran));
@@ -348,7 +386,7 @@ impl Worker {
     }
 
     /// Adds a file to the cache that no attempt needs, so that it is evicted in time.
-    fn add_unneeded_file(&mut self, file: FileRef) {
+    pub(crate) fn add_unneeded_file(&mut self, file: FileRef) {
         self.cache.insert_pinned(file);
         self.cache.unpin(file.digest);
     }
@@ -393,14 +431,13 @@ impl Worker {
         }
     }
 
-    /// The resources that an attempt occupies: those it asks for, or the whole worker if it asks for none.
-    fn resources_of(&self, attempt: &ActiveAttempt) -> Resources {
-        let requested = attempt.template.resources;
-        if requested == Resources::default() {
-            self.config.shape
-        } else {
-            requested
+    /// What an attempt occupies: what it asks for, or the whole worker if it asks for no resources.
+    fn request_of(&self, attempt: &ActiveAttempt) -> Request {
+        let mut request = attempt.template.request();
+        if request.resources == Resources::default() {
+            request.resources = self.config.shape;
         }
+        request
     }
 
     pub(crate) fn check_attempts(&self) {
@@ -431,6 +468,11 @@ impl ActiveAttempt {
         }
     }
 
+    /// Whether its parent is told when it starts: to find stragglers, or to space starts.
+    fn is_start_reported(&self) -> bool {
+        self.template.policy.fast_abort_percent.is_some() || self.template.start_interval.is_some()
+    }
+
     fn id(&self, key: TaskKey) -> AttemptId {
         AttemptId {
             key,
@@ -455,7 +497,21 @@ impl ActiveAttempt {
         let is_replaced =
             |input: &&InputFile| input.kind != InputKind::Archive && own.contains(&input.name);
         let shared = template.inputs.iter().filter(|input| !is_replaced(input));
-        let inputs = shared.chain(&self.body.inputs);
+        let made = self.body.made_inputs();
+        let made_names: BTreeSet<&str> = made.iter().map(|input| input.name.as_str()).collect();
+        let is_made = |input: &&InputFile| {
+            let name = input.name.as_str();
+            let mut tops = name
+                .match_indices('/')
+                .map(|(at, _)| &name[..at])
+                .chain([name]);
+            !made.is_empty() && tops.any(|top| made_names.contains(top))
+        };
+        let inputs = shared
+            .chain(&self.body.inputs)
+            .filter(|input| !is_made(input));
+        let inputs = inputs.chain(made.iter().flat_map(|input| &input.files));
+        let charged = self.body.checkpoint().map_or(0, |it| it.charged_time.0);
         let outputs = template.outputs.iter().chain(&self.body.outputs);
         StartRun {
             run,
@@ -465,9 +521,15 @@ impl ActiveAttempt {
             call,
             template: Arc::clone(template),
             inputs: inputs.cloned().collect(),
+            made_inputs: made.to_vec(),
+            checkpoint: None,
             outputs: outputs.cloned().collect(),
             resources: template.resources,
-            wall_max: template.policy.wall_max,
+            gpus: Vec::new(),
+            wall_max: template
+                .policy
+                .wall_max
+                .map(|limit| Span(limit.0.saturating_sub(charged))),
             grace: template.grace_time(),
             streams: template.streams.clone(),
             software: software.map(|file| InputFile::clone(file)),

@@ -16,20 +16,25 @@
 //! with [`RunnerEvent`]s.
 
 mod attempts;
+mod checkpoints;
+mod devices;
 mod live_output;
 mod parent;
+mod replaced_project;
 mod runner;
 mod slot_queue;
 mod staging;
 
-pub use runner::{OutputRead, RunId, RunnerCommand, RunnerEvent, StartRun};
+pub use runner::{CheckpointRun, OutputRead, RunId, RunnerCommand, RunnerEvent, StartRun};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_proto::features::processor_level;
+use muster_proto::counted::{Counted, CountedWorker};
+use muster_proto::features::{FeaturedWorker, processor_level, within_offer};
 use muster_proto::machine::{Deadline, FetchResult, Gate, Input, Machine, Never, Output, Relation};
 use muster_proto::outcome::{AttemptEnd, AttemptReport, RunResult};
+use muster_proto::protection::{Protection, ProtectionCounts};
 use muster_proto::served_people::ServedPeople;
 use muster_proto::task::{FileRef, Template};
 use muster_proto::wire::{CloseCode, Frame, Offer, StatusReply, TaskCounts};
@@ -42,6 +47,7 @@ use muster_sched::{
 };
 
 use crate::attempts::{ActiveAttempt, StartPosition};
+use crate::devices::Devices;
 use crate::slot_queue::SlotQueues;
 
 /// A request of a worker to its driver.
@@ -78,6 +84,7 @@ pub struct Worker {
     /// Staged attempts that wait for resources, in the order in which they start.
     waiting: BTreeSet<StartPosition>,
     slots: SlotQueues,
+    devices: Devices,
     /// The inputs of queued runs whose attempt was dropped: such a run may start before it is killed.
     abandoned_inputs: BTreeMap<RunId, Vec<FileRef>>,
     /// Results that the parent has not acknowledged.
@@ -96,6 +103,9 @@ pub struct Worker {
     accepted_count: u64,
     outbox: Outbox,
     is_draining: bool,
+    direct: replaced_project::DirectMasters,
+    /// How it protects keys, if it serves a site.
+    protection: ProtectionCounts,
     /// Delays messages to the parent while there is other work, so that they leave together.
     linger: Linger,
     /// Whether the next tick has effects to hand out.
@@ -118,6 +128,7 @@ impl Worker {
             attempts: BTreeMap::new(),
             waiting: BTreeSet::new(),
             slots: SlotQueues::new(config.shape),
+            devices: Devices::new(config.shape.gpus),
             abandoned_inputs: BTreeMap::new(),
             results: BTreeMap::new(),
             admission: Admission::default(),
@@ -129,6 +140,8 @@ impl Worker {
             accepted_count: 0,
             outbox: Outbox::default(),
             is_draining: false,
+            direct: replaced_project::DirectMasters::default(),
+            protection: Vec::new(),
             linger: Linger::default(),
             needs_tick: false,
             config,
@@ -141,6 +154,30 @@ impl Worker {
             && self.slots.is_empty()
             && self.results.is_empty()
             && self.cache.pinned_count() == 0
+    }
+
+    /// Sets what it tells its parent and its users of the protection of keys.
+    #[must_use]
+    pub fn with_protection(mut self, protection: Option<Protection>) -> Self {
+        self.protection = Vec::from_iter(protection.map(|protection| (protection, 1)));
+        self
+    }
+
+    /// Sets its counted resources.
+    #[must_use]
+    pub fn with_resources(mut self, counted: Counted) -> Self {
+        self.devices.counted = counted;
+        self
+    }
+
+    /// Whether its parent is connected.
+    pub fn has_parent(&self) -> bool {
+        self.parent.is_some()
+    }
+
+    /// Returns the level of its processor; 0 if that is not known.
+    pub fn processor_level(&self) -> u8 {
+        processor_level(&self.config.features)
     }
 
     /// Whether a draining worker has handed back everything.
@@ -184,12 +221,9 @@ impl Worker {
             Frame::Ack(ack) => self.release_acknowledged(&ack),
             Frame::Cancel(cancel) => self.cancel_attempts(&cancel, out),
             Frame::Stop(stop) => self.stop_attempts(&stop, out),
+            Frame::Vacate(vacate) => self.vacate_attempts(&vacate, out),
             Frame::Recall(recall) => self.return_waiting(&recall, out),
-            Frame::RetireTemplates(retire) => {
-                for template in retire.templates {
-                    self.templates.remove(&(retire.master, template));
-                }
-            }
+            Frame::RetireTemplates(retire) => self.retire_templates(&retire),
             Frame::ReadOutput(read) => self.read_output(now, link, read, out),
             // Workers retain nothing: the parent has fetched all files of a result.
             Frame::RetainFiles(_) => {}
@@ -200,6 +234,8 @@ impl Worker {
             | Frame::FindData(_)
             | Frame::FoundData(_)
             | Frame::MasterProcess(_)
+            | Frame::ProjectInfo(_)
+            | Frame::Follow(_)
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)
@@ -207,6 +243,7 @@ impl Worker {
             | Frame::Reports(_)
             | Frame::Inventory(_)
             | Frame::Started(_)
+            | Frame::Speculate(_)
             | Frame::TimeLeft(_)
             | Frame::Pools(_)
             | Frame::PoolCapacity(_)
@@ -260,11 +297,12 @@ impl Worker {
         };
         let parent = self.parent.iter();
         StatusReply {
-            tasks,
+            tasks: Box::new(tasks),
             links: parent
                 .map(|parent| parent_link_status(&parent.peer))
                 .collect(),
             cache: Box::new(self.cache.status()),
+            protection: self.protection.clone().into(),
             ..StatusReply::default()
         }
     }
@@ -278,11 +316,28 @@ impl Worker {
         };
         let host = self.config.host.clone();
         let processor_level = processor_level(&self.config.features);
+        let own = FeaturedWorker {
+            features: self.config.features.clone(),
+            shape: self.config.shape,
+            counted: self.devices.counted.clone(),
+        };
+        let has_features = !self.is_draining && !own.features.is_empty();
+        let counted = CountedWorker {
+            shape: self.config.shape,
+            counted: self.devices.counted.clone(),
+        };
+        let has_counted = !self.is_draining && !counted.counted.is_empty();
         let offer = Offer {
+            counted: Vec::from_iter(has_counted.then_some((counted, 1))),
+            featured: within_offer(has_features.then_some(&own))
+                .cloned()
+                .collect(),
             host,
             shapes,
             processor_level,
             capabilities: muster_proto::Capabilities::ALL,
+            sites: Vec::new(),
+            protection: self.protection.clone(),
         };
         out.push(send_now(link, offer));
     }

@@ -4,13 +4,14 @@ use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Loss};
 use muster_proto::wire::{
-    Ack, Assign, Cancel, CloseCode, CopyStarted, HeldAttempt, Recall, Stop, TimeLeft,
+    Ack, Assign, Cancel, CloseCode, CopyStarted, HeldAttempt, Recall, RetireTemplates, Stop,
+    TimeLeft,
 };
-use muster_proto::{AttemptId, Epoch, LinkId, MasterId, Peer, TaskKey, Time};
+use muster_proto::{AttemptId, Epoch, LinkId, MasterId, Peer, Span, Time};
 use muster_sched::{send_inventory, send_now, send_results};
 
-use crate::attempts::AttemptStage;
-use crate::{Effect, ParentLink, RunId, RunnerCommand, Worker};
+use crate::attempts::{AttemptStage, StopCause};
+use crate::{Effect, ParentLink, RunnerCommand, Worker};
 
 impl Worker {
     /// Sets the parent's link, and sends the parent the worker's offer, results and attempts.
@@ -41,6 +42,11 @@ impl Worker {
                 attempt_no: attempt.attempt_no,
             },
             resources: attempt.template.resources,
+            run_time: if matches!(attempt.stage, AttemptStage::Running { .. }) {
+                attempt.clock.read(now)
+            } else {
+                Span::ZERO
+            },
         });
         send_inventory(link, held, true, Gate::Now, out);
         self.cache.resume_fetches(link, |_| true, out);
@@ -80,6 +86,7 @@ impl Worker {
                 None => self.report(attempt, AttemptEnd::Lost(Loss::Forgotten)),
             }
         }
+        self.yield_replaced(master, out);
     }
 
     /// Notes the epoch of a master. Returns `false` if a greater one is known.
@@ -109,6 +116,13 @@ impl Worker {
         }
     }
 
+    /// Forgets templates that no more tasks refer to.
+    pub(crate) fn retire_templates(&mut self, retire: &RetireTemplates) {
+        for template in &retire.templates {
+            self.templates.remove(&(retire.master, *template));
+        }
+    }
+
     /// Drops results that the parent has acknowledged.
     pub(crate) fn release_acknowledged(&mut self, ack: &Ack) {
         for (task, attempt_no) in &ack.attempts {
@@ -133,12 +147,13 @@ impl Worker {
         for (task, attempt_no) in &stop.attempts {
             let id = AttemptId::new(stop.master, *task, *attempt_no);
             // One that is not here any more has its result on the way.
-            let attempt = self.attempts.get(&id.key);
+            let attempt = self.attempts.get_mut(&id.key);
             let Some(attempt) = attempt.filter(|attempt| attempt.attempt_no == id.attempt_no)
             else {
                 continue;
             };
             if let AttemptStage::Running { run } = attempt.stage {
+                attempt.stop = Some(StopCause::Cancelled);
                 out.push(Output::Local(RunnerCommand::Stop(run)));
             } else {
                 self.drop_attempt(id.key, out);
@@ -176,25 +191,7 @@ impl Worker {
             })
             .collect();
         for attempt in attempts {
-            if let Some(run) = self.saving_run(attempt.key) {
-                out.push(Output::Local(RunnerCommand::Stop(run)));
-                continue;
-            }
-            self.drop_attempt(attempt.key, out);
-            self.report(attempt, AttemptEnd::Lost(Loss::Evicted));
-        }
-    }
-
-    /// The run of a task that saves its state when it is told to exit.
-    fn saving_run(&self, key: TaskKey) -> Option<RunId> {
-        let attempt = self.attempts.get(&key)?;
-        let saves = attempt.template.checkpoint;
-        match attempt.stage {
-            AttemptStage::Running { run } if saves => Some(run),
-            AttemptStage::Running { .. }
-            | AttemptStage::Parked
-            | AttemptStage::Staging { .. }
-            | AttemptStage::Waiting => None,
+            self.vacate(attempt, out);
         }
     }
 

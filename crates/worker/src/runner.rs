@@ -4,7 +4,7 @@
 use muster_proto::outcome::AttemptEnd;
 use std::sync::Arc;
 
-use muster_proto::task::{Argv, InPlace, InputFile, OutputFile, Template};
+use muster_proto::task::{Argv, Checkpoint, InPlace, InputFile, MadeInput, OutputFile, Template};
 use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
 use muster_proto::{AttemptId, Digest, LinkId, Resources, Span};
 
@@ -64,12 +64,18 @@ pub struct StartRun {
     pub template: Arc<Template>,
     /// Files in the sandbox, all in the store.
     pub inputs: Vec<InputFile>,
+    /// Outputs of other tasks. Their separate files are among `inputs`.
+    pub made_inputs: Vec<MadeInput>,
+    /// How it continues and is stopped, if its task has checkpoints.
+    pub checkpoint: Option<Box<CheckpointRun>>,
     /// The software in which it runs, also in the store.
     pub software: Option<InputFile>,
     /// Files to collect.
     pub outputs: Vec<OutputFile>,
     /// The resources that it occupies.
     pub resources: Resources,
+    /// Its GPUs, by their positions among those of the worker.
+    pub gpus: Vec<u32>,
     /// The run time after which it is ended.
     pub wall_max: Option<Span>,
     /// The time that it may take to exit when it is told to.
@@ -78,6 +84,15 @@ pub struct StartRun {
     pub streams: Vec<String>,
     /// The user's directory in which it runs; none for a sandbox.
     pub in_place: Option<InPlace>,
+}
+
+/// The part of a run that concerns checkpoints.
+#[derive(Debug)]
+pub struct CheckpointRun {
+    /// The snapshot from which it continues; empty for the first attempt.
+    pub previous: Checkpoint,
+    /// The run time after which it is stopped as by [`RunnerCommand::Stop`].
+    pub stop_after: Option<Span>,
 }
 
 /// A parent's request for the live output of a run.

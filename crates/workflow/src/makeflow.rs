@@ -3,6 +3,7 @@
 //! [`parse`] reads Make syntax, [`from_json`] what JSON holds, and [`jx`] evaluates the language JX to JSON. [`Graph`] says which rule
 //! makes which file, [`Schedule`] which rule runs next, and [`log`] what a killed run had done.
 
+pub mod directories;
 mod error;
 mod expand;
 mod forecast;
@@ -13,6 +14,7 @@ pub mod limits;
 pub mod log;
 mod parse;
 mod schedule;
+pub mod up_to_date;
 pub mod view;
 
 use std::collections::BTreeMap;
@@ -38,6 +40,8 @@ pub struct Makeflow {
     pub outputs: Option<Vec<u32>>,
     /// Estimated sizes of files.
     pub sizes: BTreeMap<u32, u64>,
+    /// What its text has that is accepted and has no effect.
+    pub warnings: Vec<String>,
 }
 
 /// A rule.
@@ -200,6 +204,12 @@ impl Rule {
         }
     }
 
+    /// Returns the value of a variable of its process.
+    pub fn variable(&self, name: &str) -> Option<&str> {
+        let found = self.environment.iter().rfind(|(known, _)| known == name);
+        found.map(|(_, value)| value.as_str())
+    }
+
     /// Whether a file has another name where the command runs.
     pub fn renames(&self) -> bool {
         let mut files = self.inputs.iter().chain(&self.outputs);
@@ -214,6 +224,12 @@ impl Makeflow {
         rule.resources.or(category.unwrap_or_default())
     }
 
+    fn warn(&mut self, warning: String) {
+        if self.warnings.len() < WARNINGS_MAX && !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+
     /// The name of a rule's file.
     pub fn name(&self, file: &RuleFile) -> &str {
         self.files.name(file.file)
@@ -222,6 +238,9 @@ impl Makeflow {
 
 /// The category of rules that name none.
 pub const DEFAULT_CATEGORY: &str = "default";
+/// The variable with a rule's options for the batch system.
+pub const BATCH_OPTIONS: &str = "BATCH_OPTIONS";
+const WARNINGS_MAX: usize = 20;
 
 #[cfg(test)]
 mod limit_tests;

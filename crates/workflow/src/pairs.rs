@@ -17,21 +17,29 @@ pub struct Pairs {
 pub type PairBlock = Vec<(usize, Range<usize>)>;
 
 impl Pairs {
-    /// All pairs of so many members each. If the table is `symmetric`, only those whose column is not beyond their row.
-    pub fn new(width: usize, height: usize, symmetric: bool) -> Pairs {
-        let mut pairs = Pairs {
+    /// All pairs of so many members each.
+    pub fn new(width: usize, height: usize) -> Pairs {
+        Pairs {
             width,
             height,
             is_open: vec![true; width * height],
             open: width * height,
             next: 0,
-        };
-        if symmetric {
-            for row in 0..height {
-                (row + 1..width).for_each(|column| pairs.take(column, row));
+        }
+    }
+
+    /// Takes out one of each two cells that have the same files in the other order. `places` has for
+    /// each member the first place of its file in the other set. Of equal sets, the cells stay whose
+    /// column is not beyond their row.
+    pub fn take_mirrored(&mut self, [in_second, in_first]: &[Vec<Option<usize>>; 2]) {
+        let first_places = Vec::from_iter(in_second.iter().map(|place| in_first[(*place)?]));
+        for (row, mirrored) in in_first.iter().enumerate() {
+            for (column, own) in first_places.iter().enumerate() {
+                if mirrored.is_some() && own > mirrored {
+                    self.take(column, row);
+                }
             }
         }
-        pairs
     }
 
     /// The number of cells that are in no block yet.
@@ -86,8 +94,13 @@ mod tests {
     /// Each cell is in one block, whatever is known before.
     #[test]
     fn blocks_have_each_open_cell_once() {
-        for (symmetric, expected) in [(false, 7 * 5 - 2), (true, 15 - 1)] {
-            let mut pairs = Pairs::new(7, 5, symmetric);
+        for (symmetric, expected) in [(false, 7 * 5 - 2), (true, 15 + 2 * 5 - 2)] {
+            let mut pairs = Pairs::new(7, 5);
+            if symmetric {
+                pairs.take_mirrored(
+                    &[7, 5].map(|count| (0..count).map(|at| (at < 5).then_some(at)).collect()),
+                );
+            }
             pairs.take(1, 2);
             pairs.take(6, 0);
             assert_eq!(pairs.open(), expected);
@@ -96,7 +109,9 @@ mod tests {
                 let found = cells(&block).count();
                 assert!((1..=6).contains(&found));
                 for (column, row) in cells(&block) {
-                    assert!(seen.insert((column, row)) && (!symmetric || column <= row));
+                    assert!(
+                        seen.insert((column, row)) && (!symmetric || column <= row || column >= 5)
+                    );
                 }
             }
             assert_eq!((seen.len(), pairs.open()), (expected, 0));

@@ -5,7 +5,7 @@
 //! those that a change in this crate needs. `soak` repeats chaos tests and process tests for a night. `compare` measures Muster beside a
 //! bare loop and similar systems on one machine; with `--files`, beside `cp` and systems that move files; with `--python`, beside
 //! systems that run Python functions. `package` makes archives for hosts without Rust. `integrations` tests workflow systems from PyPI.
-//! `rust-tests` and `pytest` run selected tests in the same way as `test`.
+//! `rust-tests` and `pytest` run selected tests in the same way as `test`. `guest` tries cgroup v2 and systemd in an emulated host.
 //!
 //! This package has few dependencies, because it is compiled before everything else.
 
@@ -14,6 +14,7 @@ use std::process::ExitCode;
 mod cargo;
 mod clock;
 mod compare;
+mod guest;
 mod python;
 mod runner;
 mod skips;
@@ -28,8 +29,10 @@ const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask rust-tests ARGUMENT...   some Rust tests, such as `-p muster-tests disk_full`
        cargo xtask pytest ARGUMENT...       some Python tests, such as `crates/capi/tests -k lua`
        cargo xtask integrations [PYTEST_OPTION...]   Snakemake, Toil, Parsl and others on Muster
+       cargo xtask guest           cgroup v2 and `muster service` under systemd, in an emulated Debian
        cargo xtask package [PROCESSOR...]   archives of the program, by default for x86_64
        cargo xtask soak [--seeds N] [--rounds N]
+       cargo xtask soak year       a federation in which 400 days pass
        cargo xtask compare [--tasks N] [--workers N]
        cargo xtask compare --python [--tasks N] [--calls N] [--rounds N]
        cargo xtask compare --files [--tasks N] [--shared-mib N] [--own-kib N] [--sites N] [--workers N]";
@@ -44,6 +47,8 @@ fn main() -> ExitCode {
         ["pytest", selection @ ..] if !selection.is_empty() => suite::run_pytest(selection),
         [runner::SUBCOMMAND, program, arguments @ ..] => runner::run_test(program, arguments),
         ["integrations", options @ ..] => suite::run_integrations(options),
+        ["guest"] => guest::run(),
+        ["soak", "year"] => soak::run_year(),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),
         ["package", processors @ ..] => python::package(processors),

@@ -84,11 +84,17 @@ pub fn test_slurm_commands(steps: &mut Steps, runner: &Runner) -> Result<String,
     run_pytest(steps, "slurm", &venv, runner, &words)
 }
 
-/// Runs the Python tests in `tests`: the pages in a browser, and the plug-in for skips.
-pub fn test_pages(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
+/// Runs the Python tests in `tests`: the pages in a browser, pools of EC2 and PBS, and the plug-in for skips.
+pub fn test_system(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
     let venv = environment("test")?;
-    steps.run("pages: tools", pip_install(&venv).args(TOOLS))?;
-    run_pytest(steps, "pages", &venv, runner, &["tests"])
+    steps.run("system: tools", pip_install(&venv).args(TOOLS))?;
+    run_pytest(
+        steps,
+        "system",
+        &venv,
+        runner,
+        &["--numprocesses", "2", "tests"],
+    )
 }
 
 /// Installs workflow systems and the plug-ins for them, and runs workflows.

@@ -89,7 +89,8 @@ impl Runner {
         Ok(report.is_acceptable)
     }
 
-    fn set_variables(&self, command: &mut Command) {
+    /// Tells a test program of the program under test, and of the log of skips.
+    pub fn set_variables(&self, command: &mut Command) {
         command.env("MUSTER_BIN", &self.artifacts.muster);
         command.env(skips::LOG_VARIABLE, self.log());
         if let Some(toolchains) = &self.toolchains {

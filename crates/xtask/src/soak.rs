@@ -4,10 +4,10 @@ use std::process::{Command, ExitCode};
 
 use anyhow::Result;
 
-use crate::numbers;
 use crate::runner::Runner;
 use crate::steps::{Steps, Stop};
 use crate::suite::{self, Faults};
+use crate::{cargo, numbers};
 
 /// Runs until something fails or all rounds are done.
 pub fn run(options: &[&str]) -> Result<ExitCode> {
@@ -20,9 +20,30 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     suite::finish(&steps, &runner, ended.map(|()| summary))
 }
 
+/// Runs the long form of the story in `tests/src/year.rs`. Root stays root, to give each host a user.
+pub fn run_year() -> Result<ExitCode> {
+    let runner = Runner::new()?;
+    let mut steps = Steps::default();
+    let mut command = cargo::command(&[
+        "test",
+        "--workspace",
+        "--lib",
+        "year::p7_",
+        "--",
+        "--nocapture",
+    ]);
+    runner.set_variables(command.env("MUSTER_SOAK", "year"));
+    let ended = suite::build_binary(&mut steps).and_then(|()| steps.run("a year", &mut command));
+    suite::finish(
+        &steps,
+        &runner,
+        ended.map(|()| "400 days have passed".to_owned()),
+    )
+}
+
 fn run_steps(steps: &mut Steps, runner: &Runner, seeds: u64, rounds: u64) -> Result<(), Stop> {
     suite::build_binary(steps)?;
-    run_chaos(steps, runner, "default", seeds)?;
+    run_default_profile(steps, seeds)?;
     for (profile, part) in PROFILES {
         run_chaos(steps, runner, profile, seeds / part)?;
     }
@@ -37,6 +58,24 @@ fn run_steps(steps: &mut Steps, runner: &Runner, seeds: u64, rounds: u64) -> Res
         println!("round {round} of {rounds}: {summary}");
     }
     Ok(())
+}
+
+/// Runs the profile `default`. With enough seeds, each allowed pair of features must meet on a task.
+fn run_default_profile(steps: &mut Steps, seeds: u64) -> Result<(), Stop> {
+    let mut command = Command::new("cargo");
+    command
+        .args([
+            "run",
+            "--package",
+            "muster-sim",
+            "--example",
+            "chaos",
+            "--",
+            "0",
+        ])
+        .args([&seeds.to_string(), "default"])
+        .args((seeds >= ALL_PAIRS_SEEDS_MIN).then_some("--all-pairs"));
+    steps.run("chaos: default", &mut command)
 }
 
 /// Runs the simulator's chaos tests over `seeds` seeds of a profile.
@@ -59,3 +98,6 @@ const PROFILES: [(&str, u64); 6] = [
     ("fair", 100),
     ("catalog", 10),
 ];
+
+/// The seeds within which the rarest pairs of features are reached.
+const ALL_PAIRS_SEEDS_MIN: u64 = 20_000;

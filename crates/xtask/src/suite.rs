@@ -145,7 +145,7 @@ fn test_workspace(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
         python::test(steps, runner)?,
         python::test_libraries(steps, runner)?,
         python::test_slurm_commands(steps, runner)?,
-        python::test_pages(steps, runner)?,
+        python::test_system(steps, runner)?,
         rust,
     ];
     Ok(summaries.join("\n"))

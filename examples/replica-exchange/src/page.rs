@@ -67,7 +67,7 @@ fn numbers(record: &Record) -> Markup {
         number,
         what: what.to_owned(),
     };
-    let (tasks, counted) = (record.last_status().tasks, record.counted());
+    let (tasks, counted) = (&record.last_status().tasks, record.counted());
     headlines(&[
         headline(tasks.submitted.to_string(), "tasks"),
         headline(counted.attempts.to_string(), "attempts"),

@@ -60,7 +60,7 @@ pub fn pair_name(temperatures: &[f64]) -> String {
 
 /// Attempts by outcome, run times and resources.
 pub fn ledger(record: &Record) -> Table {
-    let (tasks, counted) = (record.last_status().tasks, record.counted());
+    let (tasks, counted) = (&record.last_status().tasks, record.counted());
     let caption = "Attempts by result";
     let mut table = Table::new(caption, ["what", "value"]);
     let received = u64::from(record.received());
@@ -114,7 +114,7 @@ pub fn workers(record: &Record) -> u32 {
 
 /// Summarizes the numbers of a run in one sentence.
 pub fn counts(record: &Record) -> String {
-    let (tasks, counted) = (record.last_status().tasks, record.counted());
+    let (tasks, counted) = (&record.last_status().tasks, record.counted());
     let sites: Vec<String> = record
         .sites()
         .map(|site| format!("{} {}", site.name, site.runs.len()))

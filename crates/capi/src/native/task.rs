@@ -49,9 +49,9 @@ pub extern "C" fn muster_task_add_word(task: Option<&muster_task>, word: Text) -
 /// in `name`. A switch takes NULL. Options in the first two rows get one more value with each call.
 ///
 ///   files         input  unpack  url  piece  output  output-on-success  output-on-failure  output-at-site  checkpoint
-///   lists         feature  prefer  env  after  after-end  after-failure  input-from
+///   lists         feature  resource  prefer  env  after  after-end  after-failure  input-from
 ///   values        software  output-dir  cores  memory  disk  gpus  allocation  time-limit  grace  jobs  delay  keep-failed
-///                 priority  retries  category  fast-abort  speculate  algorithm
+///                 priority  retries  category  fast-abort  speculate  algorithm  checkpoint-every
 ///   switches      allow-unchanged  in-place  env-all  speculate
 ///
 /// Texts have no placeholders. Tasks are named by the numbers that `muster_submit` has returned: "3", "1-10,12", "3:result.dat". Submit
@@ -100,7 +100,7 @@ pub unsafe extern "C" fn muster_task_add_buffer(
 ) -> c_int {
     change(task, |it| {
         // SAFETY: the caller has these bytes.
-        let source = InputSource::Bytes(unsafe { array(data.cast(), length) }?.to_vec());
+        let source = InputSource::Bytes(unsafe { array(data.cast(), length) }?.to_vec().into());
         it.task.add_input(source, name.required()?)
     })
 }
@@ -157,7 +157,7 @@ pub extern "C" fn muster_task_set_cores(task: Option<&muster_task>, cores: f64) 
     set_number(task, "cores", cores)
 }
 
-/// Sets its GPUs.
+/// Sets its whole GPUs. The option "gpus" also takes a share of one, such as "0.25".
 #[unsafe(no_mangle)]
 pub extern "C" fn muster_task_set_gpus(task: Option<&muster_task>, gpus: c_int) -> c_int {
     set_number(task, "gpus", gpus.into())

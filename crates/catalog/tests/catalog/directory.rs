@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use muster_catalog::{Directory, InvalidSnapshot, Proposal};
 use muster_proto::catalog::{
     Command, CommandId, CommandReply, Filter, Grant, Item, Key, KeyKind, Pattern, Precondition,
-    Project, Refusal, Revision, SiteInfo, Value,
+    Project, ProjectClaim, Refusal, Revision, SiteInfo, Value,
 };
 use muster_proto::limits::{
     CATALOG_SESSIONS_MAX, CHANGES_KEPT_MAX, ITEMS_PER_KIND_MAX, PAGE_ITEMS_MAX,
 };
-use muster_proto::{Epoch, Peer, Role, Span};
+use muster_proto::{Epoch, MasterId, Peer, Role, Span};
 
 use muster_proto::rng::Rng;
 use muster_sim::catalog::world::identity;
@@ -367,6 +367,55 @@ fn a_fence_raises_the_meaning_by_one_and_by_a_user() {
 }
 
 #[test]
+fn a_claimed_name_is_for_its_project_and_for_a_new_one_of_its_owner() {
+    let (mut fixture, by) = (Fixture::default(), master("fold"));
+    let name = key(KeyKind::Project, "fold");
+    let claim = |id, owner: &str, epoch, replaces| Command::Claim {
+        key: name.clone(),
+        value: project(epoch, 5),
+        lease: Span::secs(60),
+        claim: ProjectClaim {
+            master: MasterId(id),
+            owner: owner.to_owned(),
+        },
+        replaces,
+    };
+    let release = |id| Command::Release {
+        key: name.clone(),
+        master: MasterId(id),
+    };
+    assert_eq!(
+        refused(&fixture.run(&by, claim(1, "ada", 1, false))),
+        Refusal::NeedsUpgrade
+    );
+    fixture.run(&catalog(), Command::SetCommandVersion { version: 2 });
+
+    for (command, is_done) in [
+        (claim(1, "ada", 1, false), true),
+        (claim(2, "eve", 9, true), false),
+        (claim(2, "ada", 9, false), false),
+        (register("fold", 9), false),
+        (Command::Remove { key: name.clone() }, false),
+        (claim(1, "ada", 2, false), true),
+        (claim(3, "ada", 1, true), true),
+        (claim(1, "ada", 3, false), false),
+        (release(1), false),
+        (release(3), true),
+        (claim(2, "eve", 1, false), true),
+    ] {
+        let reply = fixture.run(&by, command.clone());
+        if is_done {
+            assert!(
+                matches!(reply, CommandReply::Done { .. }),
+                "{command:?}: {reply:?}"
+            );
+        } else {
+            assert_eq!(refused(&reply), Refusal::OwnedByOther, "{command:?}");
+        }
+    }
+}
+
+#[test]
 fn nothing_grows_without_a_limit() {
     let mut fixture = Fixture::default();
     let big = vec![0; 16 << 10];
@@ -520,7 +569,7 @@ fn c5_a_damaged_snapshot_is_refused() {
 
 /// Draws a command, well-formed or not.
 fn draw(rng: &mut Rng) -> Command {
-    let kind = KeyKind::ALL[rng.below(8) as usize];
+    let kind = KeyKind::ALL[rng.below(9) as usize];
     let name = ["a", "b", "east/f1", "", "-", "0000000000000001", "x\n"][rng.below(7) as usize];
     let key = key(kind, name);
     let value = match rng.below(5) {

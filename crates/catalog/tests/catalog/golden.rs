@@ -7,9 +7,9 @@ use muster_proto::catalog::raft::{
 };
 use muster_proto::catalog::{
     Command, CommandId, CommandReply, Grant, Key, KeyKind, Member, NodeId, Precondition, Project,
-    SiteInfo, Value,
+    ProjectClaim, SiteInfo, Value,
 };
-use muster_proto::{Epoch, Peer, Role, Span};
+use muster_proto::{Epoch, MasterId, Peer, Role, Span};
 
 use muster_sim::catalog::world::identity;
 use muster_testkit::golden::{assert_golden_bytes, assert_records};
@@ -95,7 +95,21 @@ fn next(command: &Command) -> Option<Command> {
             index: 1_000,
             hash: 0x0102_0304_0506_0708,
         },
-        Command::CheckHash { .. } => return None,
+        Command::CheckHash { .. } => Command::Claim {
+            key: project,
+            value,
+            lease,
+            claim: ProjectClaim {
+                master: MasterId(300),
+                owner: "ada".to_owned(),
+            },
+            replaces: true,
+        },
+        Command::Claim { .. } => Command::Release {
+            key: project,
+            master: MasterId(300),
+        },
+        Command::Release { .. } => return None,
     })
 }
 
@@ -103,7 +117,7 @@ fn commands() -> Vec<Command> {
     std::iter::successors(Some(Command::OpenSession), next).collect()
 }
 
-fn proposals() -> Vec<u8> {
+fn proposals(command_version: u16) -> Vec<u8> {
     let ops = [
         None,
         Some(CommandId {
@@ -116,7 +130,10 @@ fn proposals() -> Vec<u8> {
         id: ops[number % 2],
         command,
     };
-    let proposals = commands().into_iter().enumerate().map(proposal);
+    let commands = commands()
+        .into_iter()
+        .filter(|it| it.version() == command_version);
+    let proposals = commands.enumerate().map(proposal);
     proposals
         .flat_map(|proposal| postcard::to_allocvec(&proposal).expect("plain data"))
         .collect()
@@ -304,7 +321,8 @@ fn events() -> Vec<(&'static str, CatalogRecord)> {
 #[test]
 fn released_bytes_are_unchanged() {
     let root = env!("CARGO_MANIFEST_DIR");
-    assert_golden_bytes(root, "proposals.1", &proposals());
+    assert_golden_bytes(root, "proposals.1", &proposals(1));
+    assert_golden_bytes(root, "proposals.2", &proposals(2));
     assert_golden_bytes(root, "directory.1", &directory().to_snapshot());
     assert_golden_bytes(root, "messages.1", &messages());
 }

@@ -9,10 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use muster_proto::Digest;
 use muster_store::ContentStore;
-use muster_store::content::READ_BYTES;
+use muster_store::content::{BUFFER_BYTES, READ_BYTES};
 
 use super::write_files::{OutputDir, ResultFile, WriteResult};
-use muster_transfer::CHUNK_BYTES;
 use muster_transfer::store_handle::blocking;
 
 /// The store of a master on this host.
@@ -36,6 +35,10 @@ impl LocalStore {
             let sent_bytes = Arc::clone(sent_bytes);
             let copy = move || {
                 let bytes = std::fs::metadata(&file)?.len();
+                if file.ends_with(buffer_name(digest)) && store.link_in(&file, digest).is_ok() {
+                    sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+                    return Ok(());
+                }
                 let piece = bytes.min(READ_BYTES as u64);
                 let on_progress = || {
                     sent_bytes.fetch_add(piece, Ordering::Relaxed);
@@ -61,6 +64,12 @@ impl LocalStore {
     }
 }
 
+/// Returns the name of a file with contents from memory. Nothing writes to such a file again, so
+/// the store takes a link to it.
+pub(crate) fn buffer_name(digest: Digest) -> String {
+    format!("{digest}.muster-buffer")
+}
+
 fn copy_from_store(
     store: &ContentStore,
     root: &OutputDir,
@@ -69,9 +78,9 @@ fn copy_from_store(
     let source = store.open_object(target.digest());
     let mut source = source.map_err(io::Error::other)?.take(target.bytes());
     let mut file = root.create_file(target)?;
-    let mut chunk = Vec::new();
+    let mut chunk = Vec::with_capacity(target.bytes().min(BUFFER_BYTES as u64) as usize);
     while (&mut source)
-        .take(CHUNK_BYTES as u64)
+        .take(BUFFER_BYTES as u64)
         .read_to_end(&mut chunk)?
         > 0
     {

@@ -11,7 +11,7 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow, FoundData, Frame,
     Outcomes, OutputChunk, OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange,
-    Status, StatusReply, SubmitRecord, SubmitRefusal, Submitted, VERSIONS, Watch,
+    Status, StatusReply, SubmitRecord, SubmitRefusal, Submitted, VERSIONS,
 };
 use muster_proto::{Role, TaskId, Time};
 use quinn::SendStream;
@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::identity_check::IdentityCheck;
-use super::{ClientError, ClientOptions, TaskRange};
+use super::{ClientError, ClientOptions};
 use muster_transport::Backoff;
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{CloseReason, DialError, Link, LinkKind};
@@ -31,8 +31,8 @@ use muster_transport::frames::{FrameReader, HelloError, LinkSide, exchange_hello
 pub(super) enum SessionRequest {
     /// Send a frame and wait for its reply.
     Frame(Frame, ReplySender),
-    /// Watch these tasks; replaces the earlier watch.
-    Watch(Vec<TaskRange>, mpsc::Sender<Outcomes>),
+    /// Ask for outcomes by this frame; replaces the earlier watch.
+    Watch(Frame, mpsc::Sender<Outcomes>),
     /// Tell the master that the user has these outcomes.
     Delivered(Delivered),
     /// Tell the master or foreman the time of pools. It is not repeated on a new connection.
@@ -88,7 +88,7 @@ pub(super) struct Session {
 /// The current subscription to outcomes.
 #[derive(Debug)]
 struct OutcomeWatch {
-    ranges: Vec<TaskRange>,
+    frame: Frame,
     sender: mpsc::Sender<Outcomes>,
     /// Tasks whose outcomes were returned.
     seen: TaskSet,
@@ -278,8 +278,7 @@ impl Session {
     /// Appends the watch and the requests without a reply.
     fn repeat_requests(&self, bytes: &mut Vec<u8>) {
         if let Some(watch) = &self.watch {
-            let ranges = watch.ranges.clone();
-            Frame::from(Watch { ranges }).encode(bytes);
+            watch.frame.encode_for(self.version, bytes);
         }
         for (frame, _) in &self.unanswered {
             bytes.extend_from_slice(frame);
@@ -323,13 +322,10 @@ impl Session {
                 frame.encode_for(self.version, bytes);
                 self.unanswered.push_back((bytes[start..].to_vec(), reply));
             }
-            SessionRequest::Watch(ranges, sender) => {
-                Frame::from(Watch {
-                    ranges: ranges.clone(),
-                })
-                .encode(bytes);
+            SessionRequest::Watch(frame, sender) => {
+                frame.encode_for(self.version, bytes);
                 self.watch = Some(OutcomeWatch {
-                    ranges,
+                    frame,
                     sender,
                     seen: TaskSet::default(),
                 });
@@ -422,12 +418,7 @@ impl Session {
             Frame::Submitted(submitted) => self.answer_submit(&submitted),
             Frame::SubmitInfo(info) => self.answer_record(info.record),
             Frame::TaskStates(states) => self.answer_states(states.ranges),
-            Frame::Cancelled(cancelled) => {
-                let is_cancel = |reply: &ReplySender| matches!(reply, ReplySender::Cancelled(_));
-                if let Some(ReplySender::Cancelled(sender)) = self.take_reply(is_cancel) {
-                    sender.send(cancelled.count).ok();
-                }
-            }
+            Frame::Cancelled(cancelled) => self.answer_cancel(cancelled.count),
             Frame::Retried(retried) => self.answer_retry(retried.tasks),
             Frame::Drains(drains) => self.answer_drain(drains.windows),
             Frame::Demand(demand) => self.answer_demand(demand),
@@ -453,6 +444,8 @@ impl Session {
             | Frame::Ack(_)
             | Frame::Cancel(_)
             | Frame::Stop(_)
+            | Frame::Vacate(_)
+            | Frame::Speculate(_)
             | Frame::Recall(_)
             | Frame::Inventory(_)
             | Frame::Started(_)
@@ -466,6 +459,8 @@ impl Session {
             | Frame::Trust(_)
             | Frame::FindData(_)
             | Frame::MasterProcess(_)
+            | Frame::ProjectInfo(_)
+            | Frame::Follow(_)
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)
@@ -487,6 +482,13 @@ impl Session {
             | Frame::ReadOutput(_) => return Err(UnexpectedFrame),
         }
         Ok(())
+    }
+
+    fn answer_cancel(&mut self, count: u64) {
+        let is_cancel = |reply: &ReplySender| matches!(reply, ReplySender::Cancelled(_));
+        if let Some(ReplySender::Cancelled(sender)) = self.take_reply(is_cancel) {
+            sender.send(count).ok();
+        }
     }
 
     /// Removes and returns the oldest unanswered request that `matches_reply`.

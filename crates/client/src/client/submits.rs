@@ -21,6 +21,8 @@ pub struct NewTasks {
     pub rows: Vec<(u64, u64)>,
     /// See [`Submit::begins`].
     pub begins: Option<Vec<u8>>,
+    /// See [`Submit::amends`].
+    pub amends: Vec<TaskId>,
 }
 
 /// Identifies a frame of tasks, so that the master recognises a repeated one.
@@ -75,6 +77,24 @@ impl Client {
         Ok(ranges)
     }
 
+    /// Returns a template as a part of this client's submit. Tasks with limits have a submit for
+    /// each set of options, so that they share the limits whatever is submitted between them.
+    pub(crate) fn in_own_submit(&self, template: &Template) -> Template {
+        let mut bytes = self.session_key.to_le_bytes().to_vec();
+        if template.running_max.is_some() || template.start_interval.is_some() {
+            muster_proto::tagged::append(template, &mut bytes);
+        }
+        let mut key = [0; 16];
+        blake3::Hasher::new()
+            .update(&bytes)
+            .finalize_xof()
+            .fill(&mut key);
+        Template {
+            submit: Some(SubmitKey(key)),
+            ..template.clone()
+        }
+    }
+
     /// Whether the master keeps submits and output directories. Earlier releases do not.
     pub fn keeps_submits(&self) -> bool {
         self.identity.version() > LAST_VERSION
@@ -127,8 +147,10 @@ impl Client {
         if self.keeps_submits() {
             return Ok(());
         }
-        // A worker matches these, or fails the task.
-        let has = capabilities_of(self.identity.version()) | Capabilities::DIRECTORY_PATTERNS;
+        // A worker matches such patterns, or fails the task. Checkpoints are those of that release.
+        let has = capabilities_of(self.identity.version())
+            | Capabilities::DIRECTORY_PATTERNS
+            | Capabilities::SNAPSHOTS;
         let needs = tasks.iter().map(TaskBody::needs).chain([template.needs()]);
         match needs.collect::<Capabilities>().without(has) {
             Capabilities::NONE => Ok(()),
@@ -172,7 +194,7 @@ fn split_into_frames(
         ..empty()
     });
     let mut frames = Vec::from_iter(first);
-    let mut rows = tasks.rows.into_iter();
+    let (mut rows, mut amends) = (tasks.rows.into_iter(), tasks.amends.into_iter());
     for task in tasks.bodies {
         let weight = task.weight();
         if base + weight > BODY_BYTES_MAX {
@@ -190,6 +212,7 @@ fn split_into_frames(
         }
         let last = frames.len() - 1;
         frames[last].tasks.push(task);
+        frames[last].amends.extend(amends.next());
         if let Some(row) = rows.next() {
             add_row(&mut frames[last].rows, row);
         }
@@ -212,5 +235,5 @@ fn add_row(rows: &mut Vec<Rows>, (row, digest): (u64, u64)) {
     }
 }
 
-/// The most bytes that the row of a task takes in a frame.
-const ROWS_BYTES: usize = 24;
+/// The most bytes that the row of a task, and the task that it amends, take in a frame.
+const ROWS_BYTES: usize = 32;

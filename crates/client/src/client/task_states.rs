@@ -143,13 +143,14 @@ impl Client {
         }))
     }
 
-    /// Cancels tasks that others have replaced, and drops their results.
+    /// Cancels tasks that others have replaced, waits for their end, and drops their results.
     ///
     /// # Errors
     /// The master cannot be reached or refuses.
     pub async fn discard(&self, tasks: &TaskSet) -> Result<(), ClientError> {
         for ranges in Vec::from_iter(tasks.ranges()).chunks(RANGES_MAX) {
-            self.cancel(ranges.to_vec()).await?;
+            // A task in place may write until it has exited, also over the files of its successor.
+            self.stop(ranges.to_vec()).await?;
             let tasks: Vec<TaskId> = ranges.iter().copied().flat_map(tasks_of).collect();
             self.mark_delivered(&tasks).await?;
         }
@@ -194,7 +195,7 @@ impl Client {
         Ok(others)
     }
 
-    async fn queue_info(&self) -> Result<QueueInfo, ClientError> {
+    pub(super) async fn queue_info(&self) -> Result<QueueInfo, ClientError> {
         if let Some(info) = self
             .request(DescribeQueue {}.into(), ReplySender::Queue)
             .await?
@@ -207,6 +208,7 @@ impl Client {
             numbering,
             open: QueueSize::of(status.tasks.waiting.saturating_add(status.tasks.leased), 0),
             open_max: QueueSize::DEFAULT_MAX,
+            owner: None,
         })
     }
 }

@@ -50,6 +50,26 @@ pub enum EnsembleError {
         /// The other.
         other: PathBuf,
     },
+    /// An output of another task would have the name of a different input.
+    #[error(
+        "two different inputs would be called {0}; give one another name with --input-from TASK:OUTPUT=NAME"
+    )]
+    MadeTwice(RelPath),
+    /// Tasks in place are to get an output of another task.
+    #[error(
+        "--in-place copies no files, so it cannot be used with --input-from; use --after, and let both tasks run in place"
+    )]
+    MadeInPlace,
+    /// Some tasks would have no predecessor of their own.
+    #[error(
+        "--after-each names {predecessors} task(s) for {tasks}; name one for each, or use --after"
+    )]
+    FewPredecessors {
+        /// The tasks of the ensemble.
+        tasks: u64,
+        /// The tasks that the option names.
+        predecessors: u64,
+    },
     /// Results cannot be written to a directory.
     #[error("no result can be written to {}: {source}; name another place with --output-dir", path.display())]
     Place {
@@ -84,11 +104,13 @@ impl EnsembleError {
 impl Diagnostic for EnsembleError {
     fn code(&self) -> &'static str {
         match self {
-            EnsembleError::ArgumentSources(_) => "MU0502",
+            EnsembleError::ArgumentSources(_)
+            | EnsembleError::MadeInPlace
+            | EnsembleError::FewPredecessors { .. } => "MU0502",
             EnsembleError::Argv { .. } => "MU0503",
             EnsembleError::File { .. } => "MU0504",
             EnsembleError::Name { .. } => "MU0505",
-            EnsembleError::SameName { .. } => "MU0506",
+            EnsembleError::SameName { .. } | EnsembleError::MadeTwice(_) => "MU0506",
             EnsembleError::SharedOutput { .. } => "MU0507",
             EnsembleError::Place { .. } => "MU0508",
         }

@@ -54,8 +54,10 @@ impl TaskDigests<'_> {
         let files = contents(template.files(), &[&template.outputs]);
         let mut bytes = Vec::new();
         tagged::append(&(Vec::from_iter(variables), directory, files), &mut bytes);
-        // Every other field counts, also one that is added later.
+        // Every other field counts, also one that is added later. These limits change no result.
         let options = Template {
+            running_max: None,
+            start_interval: None,
             command: Command::Noop,
             environment: Vec::new(),
             inputs: Vec::new(),
@@ -122,16 +124,12 @@ fn contents<'a>(
 
 /// Whether a variable differs from one login or shell to the next. Tasks in place get all variables.
 fn is_of_session(name: &str) -> bool {
-    let prefixes = [
-        "SSH_",
-        "TERM",
-        "TMUX",
-        "XDG_SESSION_",
-        "WINDOW",
-        "DBUS_SESSION_",
-    ];
-    ["_", "SHLVL", "OLDPWD", "DISPLAY", "STY"].contains(&name)
-        || prefixes.iter().any(|prefix| name.starts_with(prefix))
+    const NAMES: &str = "_ SHLVL OLDPWD DISPLAY STY KRB5CCNAME GPG_TTY GPG_AGENT_INFO INVOCATION_ID JOURNAL_STREAM SYSTEMD_EXEC_PID \
+        MANAGERPID SESSION_MANAGER XAUTHORITY WAYLAND_DISPLAY COLORTERM COLUMNS LINES LS_COLORS MOTD_SHOWN SECURITYSESSIONID";
+    const PREFIXES: &str = "SSH_ TERM TMUX XDG_SESSION_ XDG_VTNR XDG_SEAT WINDOW DBUS_SESSION_ GNOME_ KONSOLE_ KITTY_ ALACRITTY_ \
+        ITERM_ WT_ VTE_ VSCODE_ JPY_ SLURM_ SUDO_ WSL_ DESKTOP_STARTUP_";
+    NAMES.split(' ').any(|known| name == known)
+        || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
 }
 
 /// The length of a tar archive with one directory: its header and the two blocks of the end.

@@ -10,8 +10,9 @@ use muster_proto::task::{FileRef, InputFile, InputKind};
 use super::generated_files::parse_piece;
 use super::sandbox_files::SandboxFiles;
 use super::sandbox_name::{SandboxName, parse_name, relative_name};
-use super::{EnsembleError, InputFiles};
+use super::{EnsembleError, InputFiles, escape_pattern};
 use crate::arguments::{ArgumentSources, PlaceholderText, Row};
+use crate::input_pattern::{is_input_pattern, matching_paths};
 use crate::sandbox_path::local_path;
 
 /// An input option. Its texts may contain placeholders.
@@ -120,7 +121,13 @@ impl InputOption {
                     || matches!(input_files.site_data(path), Some(Ok(_)))
             })
         };
-        here.or_else(elsewhere)
+        let matching = || {
+            paths
+                .iter()
+                .find(|(_, path)| is_input_pattern(path) && matching_paths(path).is_ok())
+        };
+        here.or_else(matching)
+            .or_else(elsewhere)
             .or(paths.first())
             .map_or(&self.splits[0], |(split, _)| split)
     }
@@ -147,6 +154,35 @@ impl SplitInput {
             return parse_piece(&text).map(|(whole, _)| whole.to_owned());
         }
         Some(text)
+    }
+
+    /// Adds the file or directory that it names, or all that its pattern matches.
+    fn add_local_paths(
+        &self,
+        sandbox_files: &mut SandboxFiles,
+        input_files: &mut InputFiles,
+        row: &Row,
+        sandbox_row: &Row,
+    ) -> Result<(), EnsembleError> {
+        let text = self.path.fill(row);
+        if self.name.is_none() && text.split('/').all(|part| matches!(part, "" | ".")) {
+            return add_current_dir(sandbox_files, input_files);
+        }
+        let name = self.name.as_ref().map(|name| name.fill(sandbox_row));
+        // Wildcards in an argument are its text.
+        let pattern = self.path.fill_with(row, escape_pattern);
+        if !is_input_pattern(&pattern) {
+            return add_local(sandbox_files, input_files, &text, name.as_deref());
+        }
+        let paths = matching_paths(&pattern).map_err(|source| EnsembleError::File {
+            path: PathBuf::from(&text),
+            source,
+        })?;
+        for (path, rest) in paths {
+            let name = name.as_ref().map(|dir| format!("{dir}/{rest}"));
+            add_local(sandbox_files, input_files, &path, name.as_deref())?;
+        }
+        Ok(())
     }
 
     fn add_to(
@@ -179,14 +215,7 @@ impl SplitInput {
                     let (name, what) = (name_or(own_name)?, (vec![file], InputKind::Data));
                     return sandbox_files.insert(input_files, name, path, what);
                 }
-                if self.name.is_none() && text.split('/').all(|part| matches!(part, "" | ".")) {
-                    return add_current_dir(sandbox_files, input_files);
-                }
-                sandbox_files.add_path(input_files, &name_or(&text)?, path)?;
-                let beside = relative_name(&text).filter(|_| self.name.is_none());
-                beside.map_or(Ok(()), |name| {
-                    sandbox_files.add_path(input_files, &name, path)
-                })
+                self.add_local_paths(sandbox_files, input_files, row, sandbox_row)
             }
             InputOptionKind::Archive => {
                 let path = &local_path(&text);
@@ -226,6 +255,23 @@ impl SplitInput {
             }
         }
     }
+}
+
+/// Adds a file or directory of this host, under `name` or else where its path finds it.
+fn add_local(
+    sandbox_files: &mut SandboxFiles,
+    input_files: &mut InputFiles,
+    text: &str,
+    name: Option<&str>,
+) -> Result<(), EnsembleError> {
+    let path = &local_path(text);
+    if let Some(name) = name {
+        return sandbox_files.add_path(input_files, &parse_name(name)?, path);
+    }
+    sandbox_files.add_path(input_files, &SandboxName::of(text)?.name, path)?;
+    relative_name(text).map_or(Ok(()), |name| {
+        sandbox_files.add_path(input_files, &name, path)
+    })
 }
 
 /// Returns the ways to split `PATH[=NAME]`, the longest path first.

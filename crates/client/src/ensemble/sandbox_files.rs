@@ -15,6 +15,10 @@ use super::{EnsembleError, InputFiles};
 pub(super) struct SandboxFiles {
     number: u64,
     files: BTreeMap<RelPath, SandboxFile>,
+    /// The names of whole files and directories in the order in which they were added.
+    added: Vec<RelPath>,
+    /// Those that options have given, and no word of the command.
+    explicit: Vec<RelPath>,
     /// The software, which is not placed in the sandbox.
     pub software: Option<Box<InputFile>>,
 }
@@ -48,8 +52,31 @@ impl SandboxFiles {
         SandboxFiles {
             number,
             files: BTreeMap::new(),
+            added: Vec::new(),
+            explicit: Vec::new(),
             software: None,
         }
+    }
+
+    /// Adds the files of an option by `add`.
+    pub(super) fn add_explicit(
+        &mut self,
+        add: impl FnOnce(&mut SandboxFiles) -> Result<(), EnsembleError>,
+    ) -> Result<(), EnsembleError> {
+        self.added.clear();
+        add(self)?;
+        self.explicit.append(&mut self.added);
+        Ok(())
+    }
+
+    /// Returns the names that options have given.
+    pub(super) fn explicit_names(&self) -> &[RelPath] {
+        &self.explicit
+    }
+
+    /// Removes what is at or below a name.
+    pub(super) fn remove(&mut self, top: &RelPath) {
+        self.files.retain(|name, _| name.below(top).is_none());
     }
 
     /// Adds the file or directory `path`.
@@ -61,6 +88,7 @@ impl SandboxFiles {
     ) -> Result<(), EnsembleError> {
         let failed = |source| EnsembleError::file(path, source);
         if !fs::metadata(path).map_err(failed)?.is_dir() {
+            self.added.push(name.clone());
             return self.add_file(input_files, name.clone(), path);
         }
         let DirectoryFiles { separate, archived } = list_directory(path).map_err(failed)?;
@@ -116,6 +144,7 @@ impl SandboxFiles {
         }
         let path = path.to_owned();
         let contents = Contents::Stored(files, kind);
+        self.added.push(name.clone());
         self.files.insert(name, SandboxFile { path, contents });
         Ok(())
     }

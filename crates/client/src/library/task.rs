@@ -14,6 +14,7 @@ use crate::queue::{
     CallError, CheckedOptions, InputSource, NewInput, NewOutput, NewTask, QueueHandle, input_name,
     parse_name, plain_words, shell_words,
 };
+use crate::sandbox_path::split_made_input;
 use crate::task_options::{OptionValue, TaskOptions};
 
 /// A program to run, with its files and options.
@@ -116,7 +117,7 @@ impl Task {
 
     /// Adds a file with these contents.
     pub fn input_bytes(self, contents: impl Into<Vec<u8>>, name: impl AsRef<Path>) -> Task {
-        let source = InputSource::Bytes(contents.into());
+        let source = InputSource::Bytes(contents.into().into());
         self.change(|task| task.add_input(source, encode(name.as_ref())))
     }
 
@@ -219,9 +220,15 @@ impl Task {
         self.with("disk", size.into().0)
     }
 
-    /// Sets its GPUs.
-    pub fn gpus(self, gpus: u32) -> Task {
+    /// Sets its GPUs. With a fraction such as 0.25 it shares one device with other tasks.
+    pub fn gpus(self, gpus: impl Into<f64>) -> Task {
         self.with("gpus", number(gpus))
+    }
+
+    /// Occupies an amount of a counted resource of its worker or its project, such as a licence.
+    /// The worker of a local queue takes every task.
+    pub fn resource(self, name: &str, amount: u32) -> Task {
+        self.with("resource", named(name, amount.to_string()))
     }
 
     /// Chooses its resources by what other tasks of its category have used.
@@ -246,6 +253,11 @@ impl Task {
     /// Limits its run time. A task that runs longer fails.
     pub fn time_limit(self, time: impl Into<Time>) -> Task {
         self.with("time_limit", time.into().0)
+    }
+
+    /// Stops it after this run time, saves its [`checkpoint`](Self::checkpoint) and continues it.
+    pub fn checkpoint_every(self, time: impl Into<Time>) -> Task {
+        self.with("checkpoint_every", time.into().0)
     }
 
     /// Sets the time that it has to exit after SIGTERM. The default is 10 seconds.
@@ -332,11 +344,24 @@ impl Task {
 
     /// Runs it after another task has succeeded, with that task's output `name` as an input.
     ///
-    /// Submit it before `wait` returns the other task. Later the master has dropped the output, and
-    /// the downloaded file is an ordinary [`input`](Self::input).
+    /// The output may be a directory, or one of many files. After `wait` has returned the other
+    /// task, the master has its outputs for a limited time.
     pub fn input_from(self, task: TaskNumber, name: impl AsRef<Path>) -> Task {
-        let value = format!("{task}:{}", encode(name.as_ref()));
-        self.with("input_from", OptionValue::Text(value))
+        self.input_from_as(task, name.as_ref(), name.as_ref())
+    }
+
+    /// Does the same as [`input_from`](Self::input_from), and gives the input another `name`.
+    pub fn input_from_as(
+        self,
+        task: TaskNumber,
+        output: impl AsRef<Path>,
+        name: impl AsRef<Path>,
+    ) -> Task {
+        let output = format!("{task}:{}", encode(output.as_ref()));
+        self.with(
+            "input_from",
+            OptionValue::Named(encode(name.as_ref()), output),
+        )
     }
 }
 
@@ -382,7 +407,7 @@ impl Task {
 
     /// Sets an option by its name. Dependencies name tasks by their numbers at the queue.
     pub fn set(&mut self, name: &str, value: &OptionValue) -> Result<(), CallError> {
-        let given = if let OptionValue::Text(text) = value {
+        let given = if let OptionValue::Text(text) | OptionValue::Named(_, text) = value {
             text.as_str()
         } else {
             ""
@@ -395,9 +420,19 @@ impl Task {
                 let parts = given.split_once(':');
                 let parts = parts.filter(|(task, _)| task.parse::<u64>().is_ok());
                 let (task, output) = parts.ok_or_else(|| {
-                    CallError::invalid(format!("{name} is TASK:NAME, such as 17:result.dat"))
+                    CallError::invalid(format!(
+                        "{name} is TASK:OUTPUT[=NAME], such as 17:result.dat"
+                    ))
                 })?;
-                (task, DependencyKind::Output(parse_name(output)?))
+                let (output, input) = if let OptionValue::Named(input, _) = value {
+                    (output, input.as_str())
+                } else {
+                    split_made_input(output)
+                };
+                (
+                    task,
+                    DependencyKind::of_output(parse_name(output)?, parse_name(input)?),
+                )
             }
             _ => return Ok(self.options.set(name, value)?),
         };
@@ -528,11 +563,14 @@ mod tests {
             (new().memory(4 << 30), "memory 4096"),
             (new().disk("1G"), "disk 1GiB"),
             (new().gpus(1), "gpus 1"),
+            (new().gpus(0.25), "gpus 0.25"),
+            (new().resource("matlab", 2), "resource matlab=2"),
             (new().allocation(AllocationMode::Max), "allocation max"),
             (new().env("A", "b=c"), "env A=b=c"),
             (new().env_all(), "env-all"),
             (new().time_limit(Duration::from_secs(90)), "time-limit 1:30"),
             (new().grace(Duration::ZERO), "grace 0"),
+            (new().checkpoint_every("1h"), "checkpoint-every 60m"),
             (new().jobs(3), "jobs 3"),
             (new().delay("1s"), "delay 1"),
             (new().feature("gpu"), "feature gpu"),

@@ -4,20 +4,23 @@ use std::io;
 use std::path::{self, PathBuf};
 use std::sync::Arc;
 
-use muster_proto::task::{
-    Command, DependencyKind, FileRef, InputKind, OutputLocation, OutputNeed, Template,
-};
+use muster_executor::glob::PathPattern;
+use muster_proto::os_text;
+use muster_proto::task::{Command, FileRef, InputKind, OutputLocation, OutputNeed, Template};
 
 use super::{
     CallError, InputSource, NewInput, NewOutput, NewTask, check_template, default_template,
     parse_command,
 };
 use crate::ensemble::generated_files::parse_piece;
+use crate::ensemble::made_inputs::find_rival;
 use crate::ensemble::{sandbox_name_of, split_input, strip_archive_extension};
 use crate::in_place::{DirectoryMarker, MarkerLifetime};
-use crate::sandbox_path::local_path;
+use crate::input_pattern::{is_input_pattern, matching_paths};
+use crate::sandbox_path::{is_pattern, local_path};
 use crate::task_options::{TaskHosts, TaskOptions, default_category};
 use crate::url_inputs::parse_url;
+use muster_proto::RelPath;
 
 /// Options that can be combined, and the template that they make.
 #[derive(Debug)]
@@ -81,7 +84,9 @@ impl CheckedOptions {
         if self.options.in_place {
             return use_files_in_place(task);
         }
-        self.add_inputs(task)
+        self.add_inputs(task)?;
+        expand_patterns(task)?;
+        check_made_inputs(task)
     }
 
     fn add_inputs(&self, task: &mut NewTask) -> Result<(), CallError> {
@@ -173,6 +178,51 @@ pub fn input_name(path: &str) -> Result<String, CallError> {
     Ok(name.as_str().to_owned())
 }
 
+/// Replaces each input that is a pattern by its matches. A name that was given is their directory.
+fn expand_patterns(task: &mut NewTask) -> Result<(), CallError> {
+    for input in std::mem::take(&mut task.inputs) {
+        let text = match &input.source {
+            InputSource::Path(path) if input.kind.is_none() => {
+                os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
+            }
+            InputSource::Path(_)
+            | InputSource::Bytes(_)
+            | InputSource::Piece(..)
+            | InputSource::Software(_) => String::new(),
+        };
+        if !is_input_pattern(&text) || parse_url(&text).is_some() {
+            task.inputs.push(input);
+            continue;
+        }
+        let matches = matching_paths(&text).map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("{}: {error}", os_text::display(&text)),
+            )
+        })?;
+        // A name that was not given is the pattern, or its last part.
+        let name_base = PathPattern::new(&input.name).base();
+        for (path, rest) in matches {
+            let dir = if is_pattern(&input.name) {
+                &name_base
+            } else {
+                &input.name
+            };
+            let name = if dir.is_empty() {
+                rest
+            } else {
+                format!("{dir}/{rest}")
+            };
+            task.inputs.push(NewInput {
+                source: InputSource::Path(local_path(&path)),
+                name,
+                kind: None,
+            });
+        }
+    }
+    Ok(())
+}
+
 /// Drops the inputs of a task that runs where its files are.
 fn use_files_in_place(task: &mut NewTask) -> Result<(), CallError> {
     for input in task.inputs.drain(..) {
@@ -182,12 +232,24 @@ fn use_files_in_place(task: &mut NewTask) -> Result<(), CallError> {
             return Err(CallError::invalid(message));
         }
     }
-    for dependency in &mut task.dependencies {
-        if dependency.output().is_some() {
-            dependency.kind = DependencyKind::Succeeded;
-        }
+    if task.dependencies.iter().any(|it| it.output().is_some()) {
+        return Err(CallError::invalid(
+            "in_place copies no files, so it cannot be used with input_from; use after",
+        ));
     }
     Ok(())
+}
+
+/// Refuses two different inputs of one name, if another task makes one of them.
+fn check_made_inputs(task: &NewTask) -> Result<(), CallError> {
+    let given = task.inputs.iter().filter(|_| !task.dependencies.is_empty());
+    let given: Vec<RelPath> = given
+        .filter_map(|input| super::parse_name(&input.name).ok())
+        .collect();
+    match find_rival(&task.dependencies, &given) {
+        Some(name) => Err(CallError::invalid(format!("two inputs are called {name}"))),
+        None => Ok(()),
+    }
 }
 
 /// Splits `PATH[=NAME]` after the longest path that is valid. Without one, all of it is the path.
@@ -197,5 +259,7 @@ fn split(text: &str, is_valid: impl Fn(&str) -> bool) -> (&str, Option<&str>) {
 }
 
 fn exists(path: &str) -> bool {
-    FileRef::of_reference(path).is_some() || local_path(path).exists()
+    FileRef::of_reference(path).is_some()
+        || local_path(path).exists()
+        || is_input_pattern(path) && matching_paths(path).is_ok()
 }

@@ -112,7 +112,7 @@ impl Downloader {
         for output in ran
             .outputs
             .iter()
-            .filter(|output| output.location.is_kept())
+            .filter(|output| output.location.is_kept() && !output.location.is_unchanged())
         {
             if output.location == OutputLocation::Packed {
                 files.pack = list.add_pack(outcome.task, output.file, &self.streams_dir);

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -49,6 +49,11 @@ struct OpenQueue {
     keys: PathBuf,
 }
 
+/// Returns the directory of the foremen and workers that a queue has started with this number.
+pub(super) fn sites_dir(scratch: &Path, number: usize) -> PathBuf {
+    scratch.join(format!("sites-{number}"))
+}
+
 /// What a new queue begins with.
 pub(super) struct QueueParts {
     pub scratch: Scratch,
@@ -58,6 +63,8 @@ pub(super) struct QueueParts {
     pub address: SocketAddr,
     pub reconnect_timeout: Duration,
     pub submission_log: Option<PathBuf>,
+    /// Where the master's store is registered, if it is on this host.
+    pub share_dir: ShareDir,
     /// Whether only its own workers can connect.
     pub is_private: bool,
 }
@@ -103,7 +110,7 @@ impl QueueHandle {
                 project: None,
                 credentials: Arc::new(credentials),
                 reconnect_timeout: parts.reconnect_timeout,
-                share_dir: ShareDir::PerUser,
+                share_dir: parts.share_dir,
             },
             master_use: match parts.master {
                 Some(_) => MasterUse::Exclusive,
@@ -148,10 +155,7 @@ impl QueueHandle {
         let open = open.as_mut().ok_or_else(|| self.state.failure())?;
         let sites = LocalSites::start(LocalSitesPlan {
             binary: wanted.binary,
-            dir: open
-                .scratch
-                .path()
-                .join(format!("sites-{}", open.sites.len())),
+            dir: sites_dir(open.scratch.path(), open.sites.len()),
             keys: open.keys.clone(),
             master: self.address,
             sites: wanted.sites,
@@ -210,9 +214,10 @@ impl QueueHandle {
         }
         options.add_files(&mut task)?;
         let mut template = Arc::clone(options.template());
-        if self.is_private && !template.features.is_empty() {
+        if self.is_private && !(template.features.is_empty() && template.counted.is_empty()) {
             // As under `muster run`, the queue's own workers take every task.
-            Arc::make_mut(&mut template).features.clear();
+            let own = Arc::make_mut(&mut template);
+            (own.features, own.counted) = Default::default();
         }
         self.submit(number, &self.find_equal(&template), task)
     }

@@ -10,6 +10,7 @@ use muster_proto::{Digest, os_text};
 use muster_store::{DiskHashCache, HashCache, Stamp};
 use muster_transport::clock::wall_ms;
 
+use crate::client::buffer_name;
 use crate::ensemble::directory_files::{DirectoryFiles, attributes_of, list_directory};
 use crate::ensemble::generated_files::{copy_piece, write_archive};
 
@@ -163,7 +164,7 @@ impl QueueInputs {
     }
 
     fn buffer_path(&self, digest: Digest) -> PathBuf {
-        self.dir.join(digest.to_string())
+        self.dir.join(buffer_name(digest))
     }
 }
 

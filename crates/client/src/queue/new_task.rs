@@ -47,7 +47,7 @@ pub struct NewInput {
 #[derive(Clone, Debug)]
 pub enum InputSource {
     /// Memory.
-    Bytes(Vec<u8>),
+    Bytes(bytes::Bytes),
     /// A file, a directory, a URL, or the reference of an output that stays at a site.
     Path(PathBuf),
     /// The software in which the task runs.
@@ -101,7 +101,7 @@ pub(super) fn parse_outputs(
                      when,
                      location,
                  }| {
-        if when == ReturnWhen::Failure || is_pattern(&name) {
+        if matches!(when, ReturnWhen::Failure | ReturnWhen::Checkpoint) || is_pattern(&name) {
             need = OutputNeed::Optional;
         }
         let name = parse_name(&name)?;

@@ -31,6 +31,8 @@ pub struct EndedTask {
     pub attempt_no: Option<AttemptNo>,
     /// Time and memory it took.
     pub usage: ResourceUsage,
+    /// What a user must know although it may have succeeded.
+    pub warning: Option<String>,
     /// The downloaded files.
     pub downloaded: DownloadedFiles,
 }
@@ -133,6 +135,7 @@ impl EndedTask {
             attempts: outcome.attempts,
             attempt_no,
             usage,
+            warning: outcome.mixed_input.as_ref().map(ToString::to_string),
             downloaded,
         }
     }
@@ -187,6 +190,16 @@ fn describe(failure: &Failure) -> (&'static str, i32, String) {
         Failure::NotExecutable => ("not_executable", 126, none()),
         Failure::CannotStart(errno) => ("cannot_start", *errno, none()),
         Failure::InputMissing(name) => ("input_missing", 0, name.to_string()),
+        Failure::OutputGone(_, name) => (
+            "input_missing",
+            0,
+            format!("{name}, which the master does not have any more"),
+        ),
+        Failure::NoCheckpoint(name) => (
+            "exit",
+            muster_proto::task::GO_ON,
+            format!("its checkpoint {name} does not change"),
+        ),
         Failure::OutputMissing(name) => ("output_missing", 0, name.to_string()),
         Failure::OutputUnchanged(name) => ("output_missing", 0, name.to_string()),
         Failure::NoInterpreter(line) => ("not_found", 127, format!("no interpreter {line}")),

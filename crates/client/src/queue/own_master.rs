@@ -6,12 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use muster_proto::peer::is_name;
+use muster_store::HostShare;
 
 use super::CallError;
-use super::handle::QueueParts;
+use super::handle::{QueueParts, sites_dir};
 use crate::address::resolve_address;
+use crate::embedded::home_share_dir;
 use crate::scratch::{Cleanup, Scratch};
-use crate::{EmbeddedMaster, EmbeddedMasterOptions, dirs};
+use crate::{EmbeddedMaster, EmbeddedMasterOptions, FileError, ShareDir, dirs, joined};
 
 /// The settings of a master in this process.
 #[derive(Clone, Debug)]
@@ -79,10 +81,17 @@ impl MasterSettings {
             None => Scratch::create(&self.base, Cleanup::Remove)?,
         };
         let keys = match &self.keys {
-            Some(keys) => keys.clone(),
+            Some(keys) => joined::keys_for_own_master(keys.clone()),
             None => scratch.create_dir("keys")?,
         };
-        let master = self.start_on_free_port(scratch.path(), &keys)?;
+        let mut share_dir = ShareDir::PerUser;
+        if self.keys.is_none() && self.kept.is_none() {
+            // All stores end with the queue, so they need no copies of their own.
+            let dir = home_share_dir(&sites_dir(scratch.path(), 0));
+            HostShare::create_temporary(&dir).map_err(|source| FileError::new(&dir, source))?;
+            share_dir = ShareDir::Path(dir);
+        }
+        let master = self.start_on_free_port(scratch.path(), &keys, &share_dir)?;
         let mut address = master.address();
         if address.ip().is_unspecified() {
             address.set_ip(IpAddr::from([127, 0, 0, 1]));
@@ -98,12 +107,24 @@ impl MasterSettings {
             address,
             reconnect_timeout: RECONNECT_TIMEOUT,
             submission_log,
+            share_dir,
             is_private: self.keys.is_none(),
         })
     }
 
-    fn start_on_free_port(&self, scratch: &Path, keys: &Path) -> Result<EmbeddedMaster, CallError> {
+    fn start_on_free_port(
+        &self,
+        scratch: &Path,
+        keys: &Path,
+        share_dir: &ShareDir,
+    ) -> Result<EmbeddedMaster, CallError> {
         let state_dir = self.kept.clone().unwrap_or_else(|| scratch.join("master"));
+        let catalog = match (&self.catalog[..], &self.register) {
+            ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
+            // The catalog is that of the federation, and the keys are not.
+            _ if self.keys.as_deref().is_some_and(|own| own != keys) => Vec::new(),
+            (given, _) => given.to_vec(),
+        };
         let mut master = Err(CallError::invalid("there is no port between these"));
         for port in self.ports.0..=self.ports.1 {
             let started = EmbeddedMaster::start(EmbeddedMasterOptions {
@@ -112,7 +133,8 @@ impl MasterSettings {
                 state_dir: state_dir.clone(),
                 keys_dir: keys.to_owned(),
                 register: self.register.clone(),
-                catalog: self.catalog.clone(),
+                catalog: catalog.clone(),
+                share_dir: share_dir.clone(),
             });
             master = started.map_err(CallError::Master);
             if master.is_ok() {

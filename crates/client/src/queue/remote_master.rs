@@ -8,7 +8,7 @@ use super::handle::QueueParts;
 use super::own_master::{RECONNECT_TIMEOUT, check_project, resolve};
 use super::{CallError, catalog_addresses, queues_dir};
 use crate::dirs;
-use crate::find_master::find_project;
+use crate::find_master::{find_on_this_host, find_project, local_keys_of};
 use crate::scratch::{Cleanup, Scratch};
 
 /// The settings of a connection to a master in another process.
@@ -33,6 +33,12 @@ impl RemoteMaster {
         } else {
             look_up(project, catalog_addresses(self.catalog), &keys)?
         };
+        let is_here = check_project(project).is_ok()
+            && find_on_this_host(project).ok().flatten() == Some(address);
+        let keys = is_here
+            .then(|| local_keys_of(project, Some(&keys)))
+            .flatten()
+            .unwrap_or(keys);
         let base = path::absolute(self.base.map_or_else(queues_dir, Ok)?)?;
         Ok(QueueParts {
             scratch: Scratch::create(&base, Cleanup::Remove)?,
@@ -41,6 +47,7 @@ impl RemoteMaster {
             address,
             reconnect_timeout: self.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT),
             submission_log: None,
+            share_dir: crate::ShareDir::PerUser,
             is_private: false,
         })
     }

@@ -215,7 +215,11 @@ impl QueueSession<'_> {
         let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
         let buffers: Vec<Digest> = batch.iter().flat_map(|task| task.buffers.clone()).collect();
         let bodies = batch.iter().map(|task| task.body.clone()).collect();
-        match self.client.submit(template, bodies).await {
+        match self
+            .client
+            .submit(&self.client.in_own_submit(template), bodies)
+            .await
+        {
             Ok(ranges) => {
                 if let Some((_, last)) = ranges.last() {
                     position.next_task = TaskId(last.0 + 1);

@@ -7,8 +7,8 @@ use muster_proto::quantity::parse_cores;
 use muster_proto::{Span, os_text};
 
 use super::values::{
-    SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_grace, parse_jobs, parse_memory,
-    parse_multiple, parse_name, parse_named_url, parse_time,
+    SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace, parse_jobs,
+    parse_memory, parse_multiple, parse_name, parse_named_url, parse_resource, parse_time,
 };
 use super::{InvalidOption, TaskOptions};
 
@@ -70,13 +70,18 @@ impl TaskOptions {
             "output_on_failure" => self.output_on_failure.push(value.text()?),
             "output_at_site" => self.output_at_site.push(value.text()?),
             "checkpoint" => self.checkpoint.push(value.text()?),
+            "checkpoint_every" => self.checkpoint_every = Some(value.time(parse_time)?),
             "allow_unchanged" => self.allow_unchanged = value.flag()?,
             "in_place" => self.in_place = value.flag()?,
             "output_dir" => self.output_dir = Some(value.text()?),
             "cores" => self.cores_milli = Some(value.cores_milli()?),
             "memory" => self.memory_bytes = value.bytes()?,
             "disk" => self.disk_bytes = value.bytes()?,
-            "gpus" => self.gpus = value.whole("from 0 to 4294967295")?,
+            "gpus" => self.gpus = parse_gpus(&value.number()?)?,
+            "resource" => {
+                let (name, amount) = value.named_amount()?;
+                self.resource.set(&name, amount);
+            }
             "allocation" => self.allocation = parse_allocation(&value.text()?)?,
             "time_limit" => self.time_limit = Some(value.time(parse_time)?),
             "grace" => self.grace = Some(value.time(parse_grace)?),
@@ -180,6 +185,13 @@ impl OptionValue {
         Ok(parse_named_url(&self.text()?)?)
     }
 
+    fn named_amount(&self) -> Result<(String, u32), Refusal> {
+        if let OptionValue::Named(name, amount) = self {
+            return Ok(parse_resource(&format!("{name}={amount}"))?);
+        }
+        Ok(parse_resource(&self.text()?)?)
+    }
+
     fn variable(&self) -> Result<String, Refusal> {
         let OptionValue::Named(name, value) = self else {
             return self.text();
@@ -238,6 +250,10 @@ mod tests {
             ("time_limit", Number(0.0)),
             ("delay", Number(f64::INFINITY)),
             ("cores", text("0")),
+            ("gpus", Number(1.5)),
+            ("gpus", Number(0.0001)),
+            ("resource", text("matlab=0")),
+            ("resource", text("gpus=1")),
             ("retries", Number(65_536.0)),
             ("priority", Number(0.5)),
             ("feature", text("two words")),

@@ -2,6 +2,8 @@
 
 use muster_proto::Span;
 use muster_proto::allocation::AllocationMode;
+use muster_proto::counted::Counted;
+use muster_proto::limits::COUNTED_MAX;
 use muster_proto::peer::is_name;
 use muster_proto::quantity::{self, BYTES_MAX, InvalidValue, SPAN_MAX};
 use muster_proto::task::Algorithm;
@@ -59,6 +61,56 @@ pub fn parse_name(text: &str) -> Result<String, String> {
         return Err("a name has 1 to 64 letters, digits, dots, underscores or dashes, no dot or dash in front".to_owned());
     }
     Ok(text.to_owned())
+}
+
+/// The GPUs of a task: whole devices, or a share of one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GpuAmount {
+    /// The number of devices that it sees.
+    pub devices: u32,
+    /// The thousandths of its one device that it uses; 0 if it has its devices to itself.
+    pub share_milli: u32,
+}
+
+/// Parses a whole number of GPUs, or a fraction of one.
+pub fn parse_gpus(text: &str) -> Result<GpuAmount, String> {
+    match text.trim().parse::<f64>() {
+        Ok(share) if (0.001..=0.999).contains(&share) => {
+            // Rounded down, so that three thirds fit one device.
+            Ok(GpuAmount {
+                devices: 1,
+                share_milli: (share * 1e3 + 1e-6) as u32,
+            })
+        }
+        Ok(whole) if whole.fract() == 0.0 && (0.0..=f64::from(u32::MAX)).contains(&whole) => {
+            Ok(GpuAmount {
+                devices: whole as u32,
+                share_milli: 0,
+            })
+        }
+        Ok(_) | Err(_) => {
+            Err("it is a whole number, or a part of one GPU from 0.001 to 0.999".to_owned())
+        }
+    }
+}
+
+/// Parses `NAME=N`, the amount of a counted resource. `NAME` alone is one.
+pub fn parse_resource(text: &str) -> Result<(String, u32), String> {
+    let (name, amount) = text.split_once('=').unwrap_or((text, "1"));
+    if ["cores", "cpus", "gpu", "gpus", "memory", "mem", "disk"].contains(&name) {
+        return Err("cores, GPUs, memory and disk have options of their own".to_owned());
+    }
+    let amount = amount.parse().ok().filter(|amount| *amount > 0);
+    let amount = amount.ok_or("it is NAME=N with a whole number from 1 on, such as matlab=1")?;
+    Ok((parse_name(name)?, amount))
+}
+
+/// Refuses more counted resources than one task, worker or project may have.
+pub fn check_counted(counted: &Counted) -> Result<(), String> {
+    counted
+        .is_within()
+        .then_some(())
+        .ok_or_else(|| format!("there are at most {COUNTED_MAX} names"))
 }
 
 /// Parses the name of a mode of allocation.

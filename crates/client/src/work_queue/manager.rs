@@ -1,16 +1,19 @@
 //! Submits tasks, waits for them and cancels them, as a queue of Work Queue does.
 
 use std::collections::BTreeMap;
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use muster_proto::escape::escape_control;
 use muster_proto::task::Template;
 use muster_transport::clock::{Clock, wall_ms};
 
 use super::listener::Listener;
 use super::logs::Logs;
+use super::open_inputs::OpenInputs;
 use super::task_table::{Entry, Stage, TaskTable};
 use super::{
     Amounts, ListenerChange, Settings, Stats, StatsScope, TaskReport, TaskSpec, result_name,
@@ -52,6 +55,7 @@ pub struct Manager {
     /// The ids of the tasks at the master, by their numbers at the connection.
     pub(super) ids: BTreeMap<u64, u64>,
     next_id: u64,
+    open_inputs: OpenInputs,
     outcomes: (Sender<EndedTask>, Receiver<EndedTask>),
     received_count: u64,
 }
@@ -86,6 +90,7 @@ impl SharedManager {
             started_ms: wall_ms(),
             ids: BTreeMap::new(),
             next_id: 1,
+            open_inputs: OpenInputs::default(),
             outcomes: channel(),
             received_count: 0,
         };
@@ -111,6 +116,10 @@ impl SharedManager {
         let begun = clock.now();
         loop {
             let mut manager = self.lock()?;
+            for path in manager.open_inputs.take_changed() {
+                let path = escape_control(&path.to_string_lossy());
+                writeln!(io::stderr(), "work_queue: warning: {path} changed after submit; its task has the earlier contents, so close it before").ok();
+            }
             if manager.logs.is_stats_due() {
                 manager.log_stats();
             }
@@ -141,6 +150,7 @@ impl Manager {
             .settings
             .template(wall_ms(), id, &spec, &entry.allocated)?;
         let template = self.listener.queue.share_template(template)?;
+        self.open_inputs.add(&spec);
         let placed = spec.translate().and_then(|(task, watched)| {
             let ready = ReadyTask {
                 template,

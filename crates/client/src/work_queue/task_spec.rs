@@ -97,11 +97,11 @@ impl TaskSpec {
                 FileSpec::Piece(path, first, last) => {
                     let piece = read_piece(&path, first, last)
                         .map_err(|error| FileError::new(&path, error))?;
-                    add_input(InputSource::Bytes(piece), None);
+                    add_input(InputSource::Bytes(piece.into()), None);
                 }
-                FileSpec::Buffer(bytes) => add_input(InputSource::Bytes(bytes), None),
+                FileSpec::Buffer(bytes) => add_input(InputSource::Bytes(bytes.into()), None),
                 FileSpec::EmptyDirectory => add_input(
-                    InputSource::Bytes(empty_directory()?),
+                    InputSource::Bytes(empty_directory()?.into()),
                     Some(InputKind::Archive),
                 ),
                 FileSpec::Url(url) => steps.push(format!(

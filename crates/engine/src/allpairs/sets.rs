@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use muster_client::FileError;
@@ -13,7 +14,8 @@ use muster_client::sandbox_path::local_path;
 pub struct Sets {
     /// Their members.
     pub members: [Vec<Member>; 2],
-    numbers: [BTreeMap<Vec<u8>, usize>; 2],
+    /// The members of each name. A list may have a file several times.
+    numbers: [BTreeMap<Vec<u8>, Vec<usize>>; 2],
 }
 
 /// A member of a set.
@@ -57,21 +59,46 @@ impl Sets {
             list.iter().map(member).collect::<Vec<Member>>()
         });
         let numbers = members.each_ref().map(|members| {
-            let names = members.iter().enumerate();
-            names
-                .map(|(number, member)| (member.name.as_bytes().to_vec(), number))
-                .collect()
+            let mut numbers: BTreeMap<Vec<u8>, Vec<usize>> = BTreeMap::new();
+            for (number, member) in members.iter().enumerate() {
+                numbers
+                    .entry(member.name.as_bytes().to_vec())
+                    .or_default()
+                    .push(number);
+            }
+            numbers
         });
         Ok(Sets { members, numbers })
     }
 
     /// Returns the results that lines have: both members and the text.
     pub fn results<'a>(&'a self, text: &'a [u8]) -> impl Iterator<Item = (usize, usize, &'a [u8])> {
-        text.split(|byte| *byte == b'\n').filter_map(|line| {
+        let lines = text.split(|byte| *byte == b'\n').filter_map(|line| {
             let mut fields = line.splitn(3, |byte| *byte == b'\t');
-            let first = self.numbers[0].get(fields.next()?)?;
-            let second = self.numbers[1].get(fields.next()?)?;
-            Some((*first, *second, fields.next()?))
+            Some((
+                self.numbers[0].get(fields.next()?)?,
+                self.numbers[1].get(fields.next()?)?,
+                fields.next()?,
+            ))
+        });
+        lines.flat_map(|(firsts, seconds, result)| {
+            firsts
+                .iter()
+                .flat_map(move |first| seconds.iter().map(move |second| (*first, *second, result)))
+        })
+    }
+
+    /// Returns for each member the first place of its file in the other set, if it is there too.
+    pub fn places_in_other(&self) -> [Vec<Option<usize>>; 2] {
+        [0, 1].map(|set| {
+            let others = self.members[1 - set].iter().enumerate().rev();
+            let places: BTreeMap<&Path, usize> = others
+                .map(|(number, member)| (&*member.path, number))
+                .collect();
+            self.members[set]
+                .iter()
+                .map(|member| places.get(&*member.path).copied())
+                .collect()
         })
     }
 }
@@ -80,6 +107,14 @@ fn read_list(file: &Path) -> Result<Vec<String>, FileError> {
     let text = fs::read(file).map_err(|source| FileError::new(file, source))?;
     let text = plain_text(&text);
     let lines = text.lines().map(str::trim_end);
+    if lines.clone().any(|line| line.contains('\t')) {
+        return Err(FileError::new(
+            file,
+            io::Error::other(
+                "a line has a tab, which separates the fields of results; give one path on each line",
+            ),
+        ));
+    }
     let lines = lines.filter(|line| !line.is_empty());
     Ok(lines.map(str::to_owned).collect())
 }

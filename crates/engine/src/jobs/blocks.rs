@@ -173,6 +173,7 @@ fn compute_blocks(
             true => (Vec::new(), Some("interrupted".to_owned())),
         };
         let end = JobEnd {
+            is_cancelled: false,
             number,
             failure,
             skipped: None,

@@ -182,8 +182,9 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
         Some(limit) => wait_until(&mut started.child, clock, started.at + limit),
     };
     let wall = clock.now().since(started.at);
+    let missing = missing_output(&started);
     let failure = match status {
-        Ok(Some(status)) if status.success() => missing_output(&started),
+        Ok(Some(status)) if status.success() => missing,
         Ok(Some(status)) => Some(describe(status)),
         Ok(None) => Some("ended because it took longer than its time limit".to_owned()),
         Err(error) => Some(error.to_string()),
@@ -195,6 +196,7 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
         number: started.job.number,
         failure,
         skipped: None,
+        is_cancelled: false,
         task: None,
         stdout,
         stderr,
@@ -218,21 +220,43 @@ fn wait_until(child: &mut Child, clock: &Clock, end: Time) -> io::Result<Option<
 
 /// Moves the outputs to their places, and names one that is missing.
 fn missing_output(started: &Started) -> Option<String> {
+    let mut missing = None;
     for output in &started.job.outputs {
         let JobSource::Path(here) = &output.here else {
             continue;
         };
         if let Some(directory) = &started.directory {
             let there = directory.path().join(&output.there);
-            let moved = make_parent(here).and_then(|()| fs::rename(&there, here));
-            if let Err(error) = moved.and_then(|()| fs::symlink_metadata(here).map(drop)) {
-                return Some(format!("did not make {}: {error}", output.there));
+            let moved = fs::symlink_metadata(&there)
+                .and_then(|_| make_parent(here))
+                .and_then(|()| move_path(&there, here));
+            if let Err(error) = moved {
+                missing.get_or_insert(format!("did not make {}: {error}", output.there));
             }
         } else if fs::symlink_metadata(here).is_err() {
-            return Some(format!("did not make {}", here.display()));
+            missing.get_or_insert(format!("did not make {}", here.display()));
         }
     }
-    None
+    missing
+}
+
+/// Moves a file or directory, also to another file system.
+///
+/// # Errors
+/// It cannot be moved.
+pub fn move_path(from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            let status = Command::new("mv")
+                .args(["-f", "-T", "--"])
+                .arg(from)
+                .arg(to)
+                .stdin(Stdio::null())
+                .status()?;
+            status.success().then_some(()).ok_or(error)
+        }
+        renamed => renamed,
+    }
 }
 
 pub fn describe(status: ExitStatus) -> String {

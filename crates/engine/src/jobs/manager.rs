@@ -1,10 +1,10 @@
 //! Runs jobs at workers: a master in this process to which they connect, or one that runs elsewhere.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{self, Stdio};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender};
 use std::thread;
@@ -18,14 +18,15 @@ use muster_client::queue::{
     default_template, shell_words,
 };
 use muster_client::sandbox_path::parse_sandbox_path;
+use muster_client::task_options::{PassedVariables, select_variables};
 use muster_node::runtime::SystemError;
+use muster_proto::counted::Counted;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::TaskIdentity;
-use muster_proto::task::{
-    Dependency, DependencyKind, InputFile, OutputNeed, Policy, ReturnWhen, Template,
-};
+use muster_proto::task::{Dependency, DependencyKind, InputFile, OutputNeed, Policy, Template};
 use muster_proto::{RelPath, TaskId};
 
+use super::batch_workers::BatchWorkers;
 use super::{Job, JobEnd, JobEvent, JobFile, JobSource, Skipped};
 
 /// Where the master is.
@@ -47,7 +48,7 @@ pub enum ManagerPlace {
 /// A queue of jobs at a master. Dropped, it closes the connection; its own master ends.
 #[derive(Debug)]
 pub struct JobManager {
-    factory: Option<BatchWorkers>,
+    batch: Option<BatchWorkers>,
     queue: Arc<QueueHandle>,
     keys: PathBuf,
     policy: Policy,
@@ -71,7 +72,7 @@ impl JobManager {
             .spawn(move || pass_on(ended.state(), &events))
             .map_err(SystemError)?;
         Ok(JobManager {
-            factory: None,
+            batch: None,
             queue,
             keys,
             policy,
@@ -99,26 +100,66 @@ impl JobManager {
     }
 
     /// Starts workers in jobs of a batch system as well, as long as jobs wait.
+    pub fn add_batch_workers(&mut self, system: &str, workers: usize, options: Option<&str>) {
+        self.batch = Some(BatchWorkers::new(
+            system,
+            workers,
+            options,
+            (self.address().port(), self.keys.clone()),
+        ));
+    }
+
+    /// Whether a job with these options for the batch system can be submitted now.
+    pub fn has_room_for(&self, batch_options: Option<&str>) -> bool {
+        self.batch
+            .as_ref()
+            .is_none_or(|batch| batch.has_room_for(batch_options))
+    }
+
+    /// Notes that a job with these options has ended.
+    pub fn note_end(&mut self, batch_options: Option<&str>) {
+        self.batch
+            .iter_mut()
+            .for_each(|batch| batch.remove_job(batch_options));
+    }
+
+    /// Checks that jobs can be submitted to the batch system.
     ///
     /// # Errors
-    /// They cannot be started.
-    pub fn add_batch_workers(
-        &mut self,
-        system: &str,
-        workers: usize,
-        options: Option<&str>,
-    ) -> Result<(), CommandError> {
-        let mut command = process::Command::new(std::env::current_exe().map_err(SystemError)?);
-        command.args(["work_queue_factory", "--end-with-input", "--min-workers=0"]);
-        command.args(["-T", system, &format!("--max-workers={workers}")]);
-        command.args(options.map(|options| format!("--batch-options={options}")));
-        command
-            .arg("localhost")
-            .arg(self.address().port().to_string());
-        command.env("MUSTER_KEYS", &self.keys).stdin(Stdio::piped());
-        let factory = command.spawn().map_err(SystemError)?;
-        self.factory = Some(BatchWorkers(factory));
-        Ok(())
+    /// They cannot.
+    pub fn check_batch_workers(&mut self) -> Result<(), CommandError> {
+        Ok(self
+            .batch
+            .as_mut()
+            .map_or(Ok(()), BatchWorkers::check)
+            .map_err(SystemError)?)
+    }
+
+    /// Whether a worker has not found the directory of a job in place.
+    pub fn has_missed_directory(&self) -> bool {
+        let losses = self
+            .queue
+            .request(QueueRequest::Status)
+            .map(|status| status.losses);
+        losses.is_ok_and(|losses| {
+            losses
+                .iter()
+                .any(|(cause, count)| cause == "no_directory" && *count > 0)
+        })
+    }
+
+    /// Cancels those of these jobs that no worker has. A lost master is reported as an event.
+    pub fn take_back_waiting(&self, jobs: impl Iterator<Item = u64>) {
+        let mut numbers: BTreeSet<u64> = jobs.map(number_of).collect();
+        if let Ok(running) = self
+            .queue
+            .request(|reply| QueueRequest::FindRunning(Vec::from_iter(numbers.clone()), reply))
+        {
+            numbers = &numbers - &BTreeSet::from_iter(running);
+            self.queue
+                .request(|reply| QueueRequest::Cancel(Vec::from_iter(numbers), reply))
+                .ok();
+        }
     }
 
     /// Submits a job, and returns its inputs.
@@ -126,7 +167,17 @@ impl JobManager {
     /// # Errors
     /// One of its files cannot be read or has no name there.
     pub fn submit(&mut self, job: &Job) -> Result<Vec<InputFile>, CommandError> {
-        let task = self.prepare(job)?;
+        let counted = self
+            .batch
+            .as_mut()
+            .map(|batch| batch.add_job(job.batch_options.as_deref()));
+        let task = self.prepare(
+            job,
+            counted
+                .transpose()
+                .map_err(SystemError)?
+                .unwrap_or_default(),
+        )?;
         let inputs = task.body.inputs.to_vec();
         self.queue.send_task(task).map_err(command_error)?;
         Ok(inputs)
@@ -137,7 +188,11 @@ impl JobManager {
     /// # Errors
     /// One of its files cannot be read or has no name there.
     pub fn hash_inputs(&self, job: &Job) -> Result<Vec<InputFile>, CommandError> {
-        Ok(self.queue.discard(self.prepare(job)?).inputs.to_vec())
+        Ok(self
+            .queue
+            .discard(self.prepare(job, Counted::NONE)?)
+            .inputs
+            .to_vec())
     }
 
     /// Waits until the master has all jobs that were begun. `note` gets their ids as they come.
@@ -189,9 +244,17 @@ impl JobManager {
         Ok(())
     }
 
-    fn prepare(&self, job: &Job) -> Result<PendingTask, CommandError> {
+    fn prepare(&self, job: &Job, counted: Counted) -> Result<PendingTask, CommandError> {
+        let mut environment = job
+            .in_place
+            .as_ref()
+            .map_or_else(Vec::new, |_| select_variables(&[], PassedVariables::All));
+        environment.retain(|(name, _)| job.environment.iter().all(|(own, _)| own != name));
+        environment.extend(job.environment.iter().cloned());
         let template = Template {
-            environment: job.environment.to_vec(),
+            environment,
+            in_place: job.in_place.clone(),
+            counted,
             resources: job.resources,
             policy: Policy {
                 retries: job.retries,
@@ -204,13 +267,7 @@ impl JobManager {
         let template = self.queue.share_template(template).map_err(command_error)?;
         let outputs = destinations(&job.outputs)?
             .into_iter()
-            .filter_map(|output| {
-                let required = NewOutput::required(output.name, output.path?);
-                Some(NewOutput {
-                    when: ReturnWhen::Success,
-                    ..required
-                })
-            });
+            .filter_map(|output| Some(NewOutput::required(output.name, output.path?)));
         let task = NewTask {
             command: shell_words(job.command.clone()),
             inputs: inputs(job)?,
@@ -231,7 +288,7 @@ impl JobManager {
 impl Drop for JobManager {
     fn drop(&mut self) {
         // Workers end while their master still runs.
-        drop(self.factory.take());
+        drop(self.batch.take());
         self.queue.close(StopMode::Kill);
     }
 }
@@ -268,7 +325,7 @@ fn inputs(job: &Job) -> Result<Vec<NewInput>, CommandError> {
     let mut inputs = Vec::new();
     for input in &job.inputs {
         let source = match &input.here {
-            JobSource::Bytes(bytes) => InputSource::Bytes(bytes.to_vec()),
+            JobSource::Bytes(bytes) => InputSource::Bytes(bytes.to_vec().into()),
             JobSource::Path(path) => InputSource::Path(path.clone()),
             JobSource::Made(_) => continue,
         };
@@ -350,18 +407,6 @@ fn command_error(error: CallError) -> CommandError {
     }
 }
 
-/// The process that keeps workers in a batch system. Dropped, it ends them.
-#[derive(Debug)]
-struct BatchWorkers(process::Child);
-
-impl Drop for BatchWorkers {
-    fn drop(&mut self) {
-        drop(self.0.stdin.take());
-        // It has cancelled its jobs then.
-        self.0.wait().ok();
-    }
-}
-
 /// Passes ended jobs on until the connection is closed.
 fn pass_on(state: &QueueState, events: &Sender<JobEvent>) {
     loop {
@@ -401,6 +446,7 @@ fn end_of(ended: EndedTask) -> JobEnd {
             "delivered" => Some(Skipped::Delivered),
             _ => None,
         },
+        is_cancelled: ended.kind == "cancelled",
         stdout: read(&ended.downloaded.stdout),
         stderr: read(&ended.downloaded.stderr),
         wall: ended.usage.wall,

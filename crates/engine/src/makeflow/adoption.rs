@@ -21,7 +21,7 @@ use muster_workflow::makeflow::log::{FORGET_TASKS, LoggedTask, fingerprint};
 use muster_workflow::makeflow::{Rule, RuleFile};
 
 use super::engine::Engine;
-use super::up_to_date::{changed_us, source_stamp};
+use super::host_files::changed_us;
 use crate::jobs::Job;
 
 /// The task of an earlier run that a rule takes over.
@@ -49,7 +49,14 @@ impl Engine<'_> {
             (
                 u64::from(*number),
                 adopted.task.task,
-                self.job_files(outputs, false),
+                self.job_files(
+                    if self.place_of(*number).is_in_place {
+                        &[]
+                    } else {
+                        outputs
+                    },
+                    false,
+                ),
             )
         });
         if let Some(manager) = &self.manager {
@@ -60,9 +67,8 @@ impl Engine<'_> {
         }
         for number in adopted.keys() {
             self.schedule.start(*number);
-            let rule = &self.makeflow.rules[*number as usize];
-            self.source_stamps
-                .insert(*number, source_stamp(self.makeflow, self.graph, rule));
+            let running = self.observe_start(*number);
+            self.running.insert(*number, running);
             self.is_at_project[*number as usize] = true;
         }
         self.at_workers += adopted.len();
@@ -94,7 +100,7 @@ impl Engine<'_> {
         }
         // Workers read these files in place.
         let shared = sources.iter().map(|input| self.name_there(input));
-        for name in shared.filter(|name| name.starts_with('/')) {
+        for name in shared.filter(|name| name.starts_with('/') || job.in_place.is_some()) {
             let bytes = fs::metadata(local_path(name)).map_or(0, |found| found.len());
             add(&format!("{name} {bytes} {}", changed_us(name).unwrap_or(0)));
         }
@@ -175,10 +181,13 @@ impl Engine<'_> {
         };
         let sources = rule.inputs.iter().filter(|input| self.is_source(input));
         let sources: Vec<RuleFile> = sources.cloned().collect();
-        let job = Job {
-            inputs: self.job_files(&sources, false),
-            ..self.job(number, rule, false)?
-        };
+        let mut job = self.job(number, rule, &self.place_of(number))?;
+        if job.in_place.is_none() {
+            let made = self.job_files(&rule.inputs, false);
+            job.inputs
+                .retain(|input| made.iter().all(|it| it.there != input.there));
+            job.inputs.splice(0..0, self.job_files(&sources, false));
+        }
         let key = self.task_key(rule, &job, &manager.hash_inputs(&job)?);
         let is_older =
             |input| changed_us(self.makeflow.name(input)).is_some_and(|at| at <= entry.at_us);

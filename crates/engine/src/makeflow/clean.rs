@@ -2,12 +2,17 @@
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use muster_client::FileError;
 use muster_client::sandbox_path::local_path;
+use muster_proto::diagnostic::CommandError;
+use muster_workflow::makeflow::jx::Decimals;
 use muster_workflow::makeflow::log::{self, LoggedTask};
 use muster_workflow::makeflow::{Graph, Makeflow};
+
+use super::file_log::lock;
 
 /// What is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,13 +30,15 @@ pub enum CleanWhat {
 /// Removes files that rules make, and the log if all of them go. Returns their number.
 ///
 /// # Errors
-/// A file cannot be removed.
+/// A file cannot be removed, or the workflow runs.
 pub fn clean(
     makeflow: &Makeflow,
     graph: &Graph,
     log: &Path,
     what: CleanWhat,
-) -> Result<usize, FileError> {
+) -> Result<usize, CommandError> {
+    let open_log = fs::File::options().append(true).open(log).ok();
+    open_log.as_ref().map(|file| lock(file, log)).transpose()?;
     let mut is_needed = vec![false; makeflow.files.len()];
     for input in makeflow.rules.iter().flat_map(|rule| &rule.inputs) {
         is_needed[input.file as usize] = true;
@@ -86,7 +93,8 @@ fn remove_log(path: &Path) -> Result<(), FileError> {
     if lines.is_empty() {
         return remove(path).map(drop);
     }
-    fs::write(path, lines).map_err(|error| FileError::new(path, error))
+    fs::write(path, lines + log::release_line(Decimals::default()))
+        .map_err(|error| FileError::new(path, error))
 }
 
 /// The directory with what a failed rule has written.
@@ -97,7 +105,10 @@ pub fn failed_directory(rule: usize) -> std::path::PathBuf {
 /// Removes a file or directory. Returns whether it was there.
 pub fn remove(path: &Path) -> Result<bool, FileError> {
     let removed = match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path).or_else(|_| {
+            make_all_writable(path);
+            fs::remove_dir_all(path)
+        }),
         Ok(_) => fs::remove_file(path),
         Err(error) => Err(error),
     };
@@ -105,5 +116,26 @@ pub fn remove(path: &Path) -> Result<bool, FileError> {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(FileError::new(path, error)),
+    }
+}
+
+/// Lets the owner remove the entries of a directory. If that fails, the removal reports it.
+pub fn make_writable(directory: &Path) {
+    let found = fs::symlink_metadata(directory)
+        .ok()
+        .filter(fs::Metadata::is_dir);
+    let mode = found.map(|found| found.permissions().mode());
+    if let Some(mode) = mode.filter(|mode| mode & 0o700 != 0o700) {
+        fs::set_permissions(directory, fs::Permissions::from_mode(mode | 0o700)).ok();
+    }
+}
+
+fn make_all_writable(directory: &Path) {
+    let mut open = vec![directory.to_owned()];
+    while let Some(directory) = open.pop() {
+        make_writable(&directory);
+        let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
+        let below = entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir()));
+        open.extend(below.map(|it| it.path()));
     }
 }

@@ -1,74 +1,87 @@
-//! The log beside a workflow, and what it says of an earlier run.
+//! The log beside a workflow. One run at a time has it.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
 use muster_client::FileError;
+use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_transport::clock::wall_ms;
+use muster_workflow::makeflow::Makeflow;
+use muster_workflow::makeflow::jx::Decimals;
 use muster_workflow::makeflow::log::{self, Logged, LoggedTask, RuleState};
-use muster_workflow::makeflow::{Graph, Makeflow};
 use rustix::process::{Pid, Signal, kill_process_group};
 
+use super::MakeflowError;
 use super::nesting::Nesting;
-use super::up_to_date::complete_rules;
 
 /// The log of a run.
 #[derive(Debug)]
 pub struct FileLog {
     path: PathBuf,
     file: File,
-    complete: Vec<bool>,
     tasks: BTreeMap<u64, LoggedTask>,
 }
 
+/// Returns how the workflow of a log spells decimals.
+pub fn decimals_of(log: &Path) -> Decimals {
+    log::decimals(&String::from_utf8_lossy(&fs::read(log).unwrap_or_default()))
+}
+
+/// Locks a log until it is closed.
+///
+/// # Errors
+/// Another run has it.
+pub fn lock(file: &File, path: &Path) -> Result<(), MakeflowError> {
+    match file.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(MakeflowError::Running(path.display().to_string())),
+        // Some network file systems have no locks.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
+    }
+}
+
 impl FileLog {
-    /// Opens the log, and decides which rules need not run again: their files are there, and neither these nor their inputs have
-    /// changed since.
+    /// Opens the log, and ends the processes that a killed run has left. Returns also what it says.
     ///
     /// # Errors
-    /// The log cannot be read or written.
+    /// The log cannot be read or written, or another run has it.
     pub fn open(
         path: &Path,
         makeflow: &Makeflow,
-        graph: &Graph,
         nesting: &Nesting,
-    ) -> Result<FileLog, FileError> {
-        let failed = |source| FileError::new(path, source);
-        let text = match fs::read(path) {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(failed(error)),
-        };
-        let logged = log::read(&text);
+    ) -> Result<(FileLog, Logged), CommandError> {
+        let failed = |source: io::Error| FileError::new(path, source);
+        let mut file = File::options()
+            .create(true)
+            .read(true)
+            .append(true)
+            .open(path)
+            .map_err(failed)?;
+        let (is_file, mut bytes) = (file.metadata().map_err(failed)?.is_file(), Vec::new());
+        if is_file && !nesting.shares_log() {
+            lock(&file, path)?;
+        }
+        if is_file {
+            file.read_to_end(&mut bytes).map_err(failed)?;
+        }
+        let mut logged = log::read(&String::from_utf8_lossy(&bytes));
         // In the log of a workflow above, the running jobs include this process.
-        if !nesting.is_repeated() {
+        if !nesting.shares_log() {
             end_left_jobs(makeflow, &logged);
         }
-        let file = File::options().create(true).append(true).open(path);
         let mut log = FileLog {
             path: path.to_owned(),
-            file: file.map_err(failed)?,
-            complete: complete_rules(makeflow, graph, &logged, path),
-            tasks: logged.tasks,
+            file,
+            tasks: std::mem::take(&mut logged.tasks),
         };
-        // The last line may be cut.
-        let start = if text.is_empty() || text.ends_with('\n') {
-            ""
-        } else {
-            "\n"
-        };
-        log.write(&format!("{start}# STARTED {}\n", now_us()))?;
-        Ok(log)
-    }
-
-    /// Whether each rule is complete.
-    pub fn complete(&self) -> &[bool] {
-        &self.complete
+        if bytes.last().is_some_and(|last| *last != b'\n') {
+            log.write(log::CUT)?;
+        }
+        Ok((log, logged))
     }
 
     /// Removes and returns the task that each rule was, by fingerprint.
@@ -90,10 +103,9 @@ impl FileLog {
         self.write(&(log::line(now_us(), rule, state, job, counts) + more))
     }
 
-    /// Notes the size of a file, or that it was removed.
-    pub fn file_line(name: &str, bytes: Option<u64>) -> String {
-        let (state, bytes) = bytes.map_or((4, 0), |bytes| (2, bytes));
-        format!("# FILE {} {name} {state} {bytes}\n", now_us())
+    /// Returns the line that says that a file was removed.
+    pub fn removal_line(name: &str) -> String {
+        format!("# FILE {} {name} 4 0\n", now_us())
     }
 
     /// Notes how the run has ended: `COMPLETED`, `FAILED` or `ABORTED`.

@@ -1,35 +1,50 @@
 //! Makes jobs of rules.
 
+use std::collections::BTreeMap;
+
 use muster_client::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::shell::quote;
 use muster_proto::{Resources, Span};
-use muster_workflow::makeflow::{Action, Rule, RuleFile};
+use muster_workflow::makeflow::directories::directories_above;
+use muster_workflow::makeflow::log::name_hash;
+use muster_workflow::makeflow::{Action, BATCH_OPTIONS, Makeflow, Rule, RuleFile, RuleResources};
 
 use super::engine::Engine;
+use super::source::process_variable;
+use super::starts::RunningRule;
+use crate::Workers;
 use crate::jobs::{Job, JobFile, JobSource};
 
 impl Engine<'_> {
     /// Returns a rule as a job.
-    pub fn job(&self, number: u32, rule: &Rule, is_local: bool) -> Result<Job, CommandError> {
-        let needs = self.makeflow.resources(rule);
-        let megabytes = |amount: Option<u64>| amount.unwrap_or(0).saturating_mul(1_000_000);
-        let cores = u32::try_from(needs.cores.unwrap_or(1)).unwrap_or(u32::MAX);
+    pub fn job(
+        &self,
+        number: u32,
+        rule: &Rule,
+        place: &RunningRule<'_>,
+    ) -> Result<Job, CommandError> {
+        let (needs, is_local) = (self.makeflow.resources(rule), self.is_local(number));
+        // The original lets a rule on this host run for as long as it takes.
+        let wall_time = needs
+            .wall_time
+            .filter(|_| !(is_local && self.options.has_original_name));
         let mut job = Job {
             number: u64::from(number),
-            command: self.command(number, rule, is_local)?,
-            environment: rule.environment.clone(),
-            inputs: self.job_files(&rule.inputs, is_local),
-            outputs: self.job_files(&rule.outputs, is_local),
-            is_apart: is_local && (rule.renames() || self.options.sandbox),
-            resources: Resources {
-                cores_milli: cores.saturating_mul(1_000),
-                gpus: u32::try_from(needs.gpus.unwrap_or(0)).unwrap_or(u32::MAX),
-                memory_bytes: megabytes(needs.memory),
-                disk_bytes: megabytes(needs.disk),
-            },
-            wall_max: needs.wall_time.map(Span::secs),
+            command: self.command(number, rule, is_local || place.is_in_place)?,
+            environment: self
+                .environment(rule, needs, is_local || place.is_in_place)
+                .into(),
+            is_apart: is_local && place.has_sandbox,
+            in_place: self
+                .shared
+                .as_ref()
+                .filter(|_| place.is_in_place)
+                .map(|it| it.place.clone()),
+            batch_options: self.batch_options(rule),
+            resources: self.resources(needs),
+            wall_max: wall_time.map(Span::secs),
             // What waits for the task at a project must not see a failure that is tried again.
             retries: if self.has_project() {
                 self.options.retries
@@ -37,11 +52,37 @@ impl Engine<'_> {
                 0
             },
             category: rule.category.to_string(),
+            ..Job::default()
         };
-        if is_local || matches!(rule.action, Action::Workflow { .. }) {
-            let own = rule.environment.iter().cloned();
-            job.environment = own.chain([self.nesting.variable()]).collect();
+        if !place.is_in_place {
+            self.add_files(number, rule, &mut job)?;
         }
+        Ok(job)
+    }
+
+    /// Gives a job the files of its rule, of the wrappers, and of a nested workflow.
+    fn add_files(&self, number: u32, rule: &Rule, job: &mut Job) -> Result<(), CommandError> {
+        let is_local = self.is_local(number);
+        let of_wrappers = |names: &[String]| {
+            let names = names
+                .iter()
+                .map(|name| name.replace("%%", &number.to_string()));
+            Vec::from_iter(
+                names
+                    .filter(|name| !name.starts_with('/'))
+                    .map(|name| JobFile::path(&local_path(&name), &name)),
+            )
+        };
+        job.inputs = [
+            self.job_files(&rule.inputs, is_local),
+            of_wrappers(&self.options.wrapper_inputs),
+        ]
+        .concat();
+        job.outputs = [
+            self.job_files(&rule.outputs, is_local),
+            of_wrappers(&self.options.wrapper_outputs),
+        ]
+        .concat();
         if self.has_project() && !is_local {
             let sources = rule.inputs.iter().filter_map(|input| {
                 let there = input.name_there.as_deref();
@@ -69,7 +110,105 @@ impl Engine<'_> {
                 }
             }
         }
-        Ok(job)
+        Ok(())
+    }
+
+    fn resources(&self, needs: RuleResources) -> Resources {
+        // Batch systems count in MiB, and workers of Work Queue in MB.
+        let unit = if matches!(self.options.place.workers, Workers::Batch { .. }) {
+            1 << 20
+        } else {
+            1_000_000
+        };
+        let narrow = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
+        Resources {
+            cores_milli: narrow(needs.cores.unwrap_or(1).saturating_mul(1_000)),
+            gpus: narrow(needs.gpus.unwrap_or(0)),
+            memory_bytes: needs.memory.unwrap_or(0).saturating_mul(unit),
+            disk_bytes: needs.disk.unwrap_or(0).saturating_mul(unit),
+        }
+    }
+
+    /// Returns the variables of a rule. One that has those of this process is also told what it may
+    /// use, as workers tell a sandbox.
+    fn environment(
+        &self,
+        rule: &Rule,
+        mut needs: RuleResources,
+        is_here: bool,
+    ) -> Vec<(String, String)> {
+        let mut variables = Vec::new();
+        if is_here {
+            let threads = needs
+                .cores
+                .or(process_variable(THREADS).is_none().then_some(1));
+            variables.extend(threads.map(|count| (THREADS.to_owned(), count.to_string())));
+            needs.cores = needs
+                .cores
+                .or(process_variable("CORES").is_none().then_some(1));
+            for name in RuleResources::NAMES {
+                let amount = needs.get_mut(name).and_then(|amount| *amount);
+                variables.extend(amount.map(|amount| (name.to_owned(), amount.to_string())));
+            }
+            variables.retain(|(name, _)| rule.variable(name).is_none());
+        }
+        variables.extend(rule.environment.iter().cloned());
+        if is_here || matches!(rule.action, Action::Workflow { .. }) {
+            variables.push(self.nesting.variable());
+        }
+        variables
+    }
+
+    /// Returns a rule's own options for the batch system, if rules have any.
+    pub fn batch_options(&self, rule: &Rule) -> Option<String> {
+        let given = rule
+            .variable(BATCH_OPTIONS)
+            .map(str::to_owned)
+            .or_else(|| process_variable(BATCH_OPTIONS));
+        given
+            .or_else(|| self.has_batch_options.then(String::new))
+            .filter(|_| matches!(self.options.place.workers, Workers::Batch { .. }))
+    }
+
+    /// Adds what has to happen where a rule runs. Outputs that do not travel are checked there, and
+    /// cleared of what a lost attempt has left. A sandbox must lack the directories that the rule makes.
+    pub fn guarded_command(&self, number: u32, command: &str, running: &RunningRule<'_>) -> String {
+        let (mut before, mut after) = (String::new(), String::new());
+        for output in &self.makeflow.rules[number as usize].outputs {
+            let name = output
+                .name_there
+                .as_deref()
+                .unwrap_or_else(|| self.makeflow.name(output));
+            let quoted = quote(name);
+            if !self.is_local(number) && (running.is_in_place || name.starts_with('/')) {
+                let is_new = self.outputs.is_all_own(number, name)
+                    && local_path(name).symlink_metadata().is_err();
+                // Nothing is known of a directory that only the worker sees.
+                let flags = if running.is_in_place { "-rf" } else { "-f" };
+                before += &if is_new {
+                    format!("rm {flags} -- {quoted} 2> /dev/null; ")
+                } else {
+                    String::new()
+                };
+                after += &format!(
+                    " && {{ [ -e {quoted} ] || [ -L {quoted} ] || ! echo did not make {quoted} >&2; }}"
+                );
+            }
+            if self.options.refuses_empty_outputs {
+                after += &format!(" && {{ [ -s {quoted} ] || ! echo left {quoted} empty >&2; }}");
+            }
+            let own = directories_above(name).skip_while(|it| !running.left_to_it.contains(it));
+            for directory in Vec::from_iter(own.filter(|_| running.has_sandbox))
+                .into_iter()
+                .rev()
+            {
+                before += &format!("rmdir -- {} 2> /dev/null; ", quote(directory));
+            }
+        }
+        if before.is_empty() && after.is_empty() {
+            return command.to_owned();
+        }
+        format!("{before}/bin/sh -c {}{after}", quote(command))
     }
 
     /// Returns files of a rule as a job has them.
@@ -94,7 +233,7 @@ impl Engine<'_> {
                 directory,
                 arguments,
             } => {
-                let program = match is_local {
+                let mut program = match is_local {
                     true => {
                         let program = std::env::current_exe().map_err(SystemError)?;
                         let mut words = vec![program.display().to_string()];
@@ -106,6 +245,13 @@ impl Engine<'_> {
                     }
                     false => vec!["./makeflow".to_owned()],
                 };
+                // Two runs cannot have one log.
+                if self.nested_uses[&(file.as_str(), directory.as_deref())] > 1 {
+                    let own = rule.outputs.first().map_or(number.into(), |output| {
+                        name_hash(self.makeflow.name(output))
+                    });
+                    program.push(format!("--makeflow-log={file}.{own:x}.makeflowlog"));
+                }
                 nested(program, file, directory.as_deref(), arguments.as_deref())
             }
         };
@@ -121,6 +267,24 @@ impl Engine<'_> {
         Ok(command)
     }
 }
+
+/// Counts the rules that start each nested workflow.
+pub fn count_nested(makeflow: &Makeflow) -> BTreeMap<(&str, Option<&str>), usize> {
+    let mut counts = BTreeMap::new();
+    for rule in &makeflow.rules {
+        if let Action::Workflow {
+            file, directory, ..
+        } = &rule.action
+        {
+            *counts
+                .entry((file.as_str(), directory.as_deref()))
+                .or_default() += 1;
+        }
+    }
+    counts
+}
+
+const THREADS: &str = "OMP_NUM_THREADS";
 
 /// Returns the command that runs another workflow.
 fn nested(

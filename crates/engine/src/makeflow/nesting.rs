@@ -16,7 +16,7 @@ pub struct Nesting {
     file: PathBuf,
     /// The hashes of the workflows above, outermost first.
     parents: Vec<String>,
-    /// A hash of its first commands and of the path of its log.
+    /// A hash of the path of its log, a dot, and a hash of its first commands.
     own: String,
 }
 
@@ -25,6 +25,7 @@ impl Nesting {
     pub fn of_this_process(file: &Path, log: &Path, makeflow: &Makeflow) -> Nesting {
         let mut hasher = DefaultHasher::new();
         std::path::absolute(log).ok().hash(&mut hasher);
+        let of_log = hasher.finish();
         for rule in makeflow.rules.iter().take(HASHED_RULES_MAX) {
             rule.action.hash(&mut hasher);
         }
@@ -32,7 +33,7 @@ impl Nesting {
         Nesting {
             file: file.to_owned(),
             parents: parents.split_whitespace().map(str::to_owned).collect(),
-            own: format!("{:x}", hasher.finish()),
+            own: format!("{of_log:x}.{:x}", hasher.finish()),
         }
     }
 
@@ -45,6 +46,13 @@ impl Nesting {
     /// Otherwise two rules that start it again would double the processes at each level.
     pub fn is_repeated(&self) -> bool {
         self.parents.contains(&self.own)
+    }
+
+    /// Returns whether a workflow above this one has the same log.
+    pub fn shares_log(&self) -> bool {
+        self.parents
+            .iter()
+            .any(|parent| parent.split('.').next() == self.own.split('.').next())
     }
 
     /// Returns the environment variable for rules that may start a workflow.

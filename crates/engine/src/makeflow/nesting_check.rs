@@ -132,7 +132,16 @@ impl Invocation {
             .arguments
             .as_deref()
             .and_then(|text| serde_json::from_str(text).ok());
-        from_json(&jx::evaluate(&text, &given.unwrap_or_default(), &files).ok()?).ok()
+        from_json(
+            &jx::evaluate(
+                &text,
+                &given.unwrap_or_default(),
+                &files,
+                jx::Decimals::default(),
+            )
+            .ok()?,
+        )
+        .ok()
     }
 }
 

@@ -19,7 +19,6 @@ impl Engine<'_> {
 
     /// Submits the rules whose missing files are made by rules that are submitted.
     pub fn submit_ahead(&mut self) -> Result<(), CommandError> {
-        let mut submitted = Vec::new();
         for number in self.graph.order() {
             let rule = &self.makeflow.rules[number as usize];
             let is_nested = matches!(rule.action, Action::Workflow { .. });
@@ -29,19 +28,15 @@ impl Engine<'_> {
                 && !is_nested
                 && inputs.all(|input| self.is_here(input) || self.is_coming(input))
             {
-                self.start(number, false)?;
-                submitted.push(number);
+                self.start(number)?;
             }
         }
-        match submitted.is_empty() {
-            true => Ok(()),
-            false => self.note_tasks(),
-        }
+        self.note_tasks()
     }
 
     /// Writes down which tasks rules are, as soon as the master has them: a rule may be complete before the last one is submitted.
-    fn note_tasks(&mut self) -> Result<(), CommandError> {
-        let Some(manager) = &self.manager else {
+    pub fn note_tasks(&mut self) -> Result<(), CommandError> {
+        let Some(manager) = self.manager.as_ref().filter(|_| !self.task_keys.is_empty()) else {
             return Ok(());
         };
         manager.follow_ids(|new| {
@@ -57,7 +52,10 @@ impl Engine<'_> {
                 lines += &logged_task(task, key).line(fingerprint(self.makeflow, rule));
             }
             Ok(self.log.write(&lines)?)
-        })
+        })?;
+        // The master has refused the others.
+        self.task_keys.clear();
+        Ok(())
     }
 
     /// The rule that makes a file and is not complete.
@@ -72,9 +70,11 @@ impl Engine<'_> {
 
     /// Whether a task at the project makes a file under the name that another one needs.
     fn is_coming(&self, input: &RuleFile) -> bool {
+        let travels = self.shared.is_none()
+            && (input.name_there.is_some() || !self.makeflow.name(input).starts_with('/'));
         let maker = self
             .open_maker(input)
-            .filter(|maker| self.is_at_project[*maker as usize]);
+            .filter(|maker| travels && self.is_at_project[*maker as usize]);
         let outputs = maker.map(|maker| &self.makeflow.rules[maker as usize].outputs);
         let mut outputs = outputs.into_iter().flatten();
         outputs.any(|output| output.file == input.file && output.name_there == input.name_there)

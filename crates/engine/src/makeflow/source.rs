@@ -11,10 +11,11 @@ use muster_client::arguments::plain_text;
 use muster_client::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
-use muster_workflow::makeflow::jx::{self, External, Variables};
+use muster_workflow::makeflow::jx::{self, Decimals, External, Variables};
 use muster_workflow::makeflow::{Graph, Makeflow, from_json, limits, parse};
 use serde_json::Value;
 
+use super::file_log::decimals_of;
 use super::{graph_of, invalid};
 
 /// The language of a workflow's file.
@@ -22,22 +23,27 @@ use super::{graph_of, invalid};
 pub struct Language {
     /// Whether the file is JX or JSON, whatever its first character is.
     pub is_jx: bool,
-    /// A file with variables for JX.
-    pub jx_args: Option<PathBuf>,
+    /// Files with variables for JX.
+    pub jx_args: Vec<PathBuf>,
     /// Variables for JX, each as `NAME=VALUE`.
     pub jx_define: Vec<String>,
 }
 
-/// Reads a workflow in the language that is named, or that its first character shows.
-pub fn read_workflow(file: &Path, language: &Language) -> Result<(Makeflow, Graph), CommandError> {
+/// Reads a workflow in the language that is named, or that its first character shows. Its
+/// log says how it spells decimals.
+pub fn read_workflow(
+    file: &Path,
+    language: &Language,
+    log: &Path,
+) -> Result<(Makeflow, Graph), CommandError> {
     let bytes = read_file(file).map_err(|source| FileError::new(file, source))?;
     // A last line without an end is complete.
     let text = plain_text(&bytes) + "\n";
     let is_json = text.trim_start().starts_with('{');
     // JX has all of JSON.
     let makeflow = if language.is_jx || is_json {
-        let variables = variables(language)?;
-        let value = jx::evaluate(&text, &variables, &Files);
+        let decimals = decimals_of(log);
+        let value = jx::evaluate(&text, &variables(language, decimals)?, &Files, decimals);
         let value = value.map_err(|error| invalid(file, &error))?;
         from_json(&value).map_err(|error| invalid(file, &error))?
     } else {
@@ -67,15 +73,15 @@ pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 fn read_text(path: &Path) -> io::Result<String> {
-    String::from_utf8(read_file(path)?).map_err(io::Error::other)
+    Ok(plain_text(&read_file(path)?))
 }
 
 /// Returns the variables that the user gives.
-fn variables(language: &Language) -> Result<Variables, CommandError> {
+fn variables(language: &Language, decimals: Decimals) -> Result<Variables, CommandError> {
     let mut variables = Variables::new();
-    if let Some(file) = &language.jx_args {
+    for file in &language.jx_args {
         let text = read_text(file).map_err(|source| FileError::new(file, source))?;
-        let value = jx::evaluate(&text, &Variables::new(), &Files);
+        let value = jx::evaluate(&text, &variables, &Files, decimals);
         match value.map_err(|error| invalid(file, &error))? {
             Value::Object(fields) => variables.extend(fields),
             Value::Null
@@ -93,7 +99,7 @@ fn variables(language: &Language) -> Result<Variables, CommandError> {
             .split_once('=')
             .ok_or_else(|| invalid(place, &"write NAME=VALUE"))?;
         // A word without quotes is a text.
-        let value = match jx::evaluate(value, &variables, &Files) {
+        let value = match jx::evaluate(value, &variables, &Files, decimals) {
             Ok(value) => value,
             Err(error) if limits::is_exceeded(&error.message) => {
                 return Err(invalid(place, &error).into());

@@ -65,7 +65,13 @@ pub fn run(options: &AlignOptions, reporter: &dyn Reporter) -> Result<ExitCode, 
     let mut by_name = HashMap::new();
     let mut input = open(reads)?;
     while let Some(read) = read_packed(&mut input).map_err(|error| reads_error(reads, error))? {
-        by_name.insert(read.name.clone(), read);
+        if let Some(same) = by_name.insert(read.name.clone(), read) {
+            let what = format!(
+                "two reads are called {}; `muster sand compress` gives them different names",
+                same.name.escape_ascii()
+            );
+            return Err(FileError::new(reads, io::Error::other(what)).into());
+        }
     }
     let mut source = Lists {
         options,

@@ -7,14 +7,14 @@ use std::time::Duration;
 use muster_proto::Span;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
-use rustix::process::getpid;
+use rustix::process::{Pid, getpid};
 
 use super::{LinkState, SlotSupervisor};
 use crate::function_server::{CallState, EXIT_CODE_UNANSWERED, FunctionServer};
 use crate::message::{ExitReason, RunSpec};
-use crate::process_tree;
 use crate::running_program::{RunningProgram, Upkeep};
 use crate::sys::{self, Reaped, WaitMode};
+use crate::{pipelines, process_tree};
 
 impl SlotSupervisor<'_> {
     /// Waits until the task has ended and all its processes are dead, except for a function server
@@ -31,7 +31,10 @@ impl SlotSupervisor<'_> {
             *ended = self.clock.now();
         }
         self.disarm_if_childless()?;
-        Ok(link)
+        match link {
+            LinkState::Open => self.await_signal(run, program),
+            LinkState::Closed => Ok(link),
+        }
     }
 
     fn watch_program(
@@ -48,7 +51,7 @@ impl SlotSupervisor<'_> {
             if ready.is_server_ready && self.poll_server(program)? {
                 return Ok(LinkState::Open);
             }
-            if ready.has_exited_children && self.reap_children(program)? {
+            if ready.has_exited_children && self.reap_children(run, program)? {
                 if run.call.is_some() {
                     self.server = None;
                     program.fail_if_unanswered();
@@ -64,6 +67,9 @@ impl SlotSupervisor<'_> {
             if program.stop.is_none() && program.time_left(run) == Some(Duration::ZERO) {
                 program.stop(ExitReason::TimedOut, program.grace);
             }
+            if program.stop.is_none() && program.time_to_stop(run) == Some(Duration::ZERO) {
+                program.stop(ExitReason::Stopped, program.grace);
+            }
             if self.streams.exceed_limit(run)? {
                 program.stop(ExitReason::TooMuchOutput, Span::ZERO);
             }
@@ -78,13 +84,16 @@ impl SlotSupervisor<'_> {
                 let grace = program.grace_over_limit(&reason);
                 program.stop(reason, grace);
             }
+            if !program.has_filters && program.stop.is_none() {
+                program.has_filters = !filters_of(run)?.is_empty();
+            }
             if let Some(stop) = &mut program.stop {
                 if stop.kill_at <= self.clock.now() {
                     self.kill_survivors(Some(program))?;
                     return Ok(LinkState::Open);
                 }
                 if !std::mem::replace(&mut stop.is_told, true) {
-                    process_tree::terminate_descendants()?;
+                    process_tree::terminate_descendants(&filters_of(run)?)?;
                 }
             }
         }
@@ -92,14 +101,14 @@ impl SlotSupervisor<'_> {
 
     /// Reaps the children that have exited, and returns whether the task has ended. It ends with
     /// its program, but during a grace time with its last process.
-    fn reap_children(&mut self, program: &mut RunningProgram) -> io::Result<bool> {
+    fn reap_children(&mut self, run: &RunSpec, program: &mut RunningProgram) -> io::Result<bool> {
         sys::drain_signals(self.signals.as_fd());
         let rest = program.reap_all()?;
         if program.exit.is_none() {
             return Ok(false);
         }
         if let Reaped::AllAlive = rest {
-            program.stop_if_terminated();
+            program.stop_if_terminated(run.checkpoint.is_some() && program.asks_to_continue());
             if program
                 .stop
                 .as_ref()
@@ -121,6 +130,11 @@ impl SlotSupervisor<'_> {
             .map_or(CallState::Pending, FunctionServer::poll)
         {
             CallState::Pending => Ok(false),
+            CallState::Refused => {
+                program.stop(ExitReason::ServerRefused, Span::ZERO);
+                self.kill_survivors(Some(program))?;
+                Ok(true)
+            }
             CallState::Failed => {
                 // The socket of a dying server closes a moment before its exit can be seen. That exit counts, not the
                 // kill that follows.
@@ -202,6 +216,14 @@ impl SlotSupervisor<'_> {
         }
         Ok(())
     }
+}
+
+/// Returns the filters in the pipelines of a run with checkpoints.
+fn filters_of(run: &RunSpec) -> io::Result<Vec<Pid>> {
+    if run.checkpoint.is_none() {
+        return Ok(Vec::new());
+    }
+    Ok(pipelines::find_filters(&process_tree::list_descendants()?))
 }
 
 /// The time that a function server that has closed its socket may take to exit by itself.

@@ -29,7 +29,7 @@ impl SlotSupervisor<'_> {
                 Ok(Preparation::Ready(software)) => return Ok(Ok(Some(software))),
                 Ok(Preparation::Busy) => self.wait_for_other_slot(run.run_id)?,
                 Ok(Preparation::Unpacked(environment)) => {
-                    self.complete_environment(run.run_id, input, environment)?
+                    self.complete_environment(run, input, environment)?
                 }
                 Err(reason) => Err(reason),
             };
@@ -54,19 +54,34 @@ impl SlotSupervisor<'_> {
     /// Runs the environment's `conda-unpack`, if it has one, and marks it as complete.
     fn complete_environment(
         &mut self,
-        run_id: u64,
+        run: &RunSpec,
         input: &InputFile,
         environment: UnpackedEnvironment,
     ) -> io::Result<Result<(), ExitReason>> {
         let failed = |error| staging_failure(&input.name, &error);
-        self.guard.arm()?;
-        let pid = match environment.start_relocation() {
-            Ok(Some(pid)) => pid,
-            Ok(None) => return Ok(environment.mark_complete().map_err(failed)),
-            Err(error) => return Ok(Err(failed(error))),
+        if !environment.needs_relocation() {
+            return Ok(environment.mark_complete().map_err(failed));
+        }
+        let search_path = run
+            .variables()
+            .filter(|(name, _)| name == "PATH")
+            .last()
+            .map_or("/usr/bin:/bin", |(_, path)| path);
+        let Some(python) = environment.find_python(search_path) else {
+            return Ok(Err(ExitReason::NoInterpreter(
+                "python (for conda-unpack of --software)".to_owned(),
+            )));
         };
+        self.guard.arm()?;
+        let rules = run.shared.file_access.as_deref();
+        let pid =
+            match environment.start_relocation(&python, search_path, rules, self.slot_dir.as_ref())
+            {
+                Ok(pid) => pid,
+                Err(error) => return Ok(Err(failed(error))),
+            };
         // The time limit of a task does not include its staging.
-        let limits = RunSpec::new(run_id, Argv::default());
+        let limits = RunSpec::new(run.run_id, Argv::default());
         let mut program = self.running(&limits, pid, false);
         require_open(self.wait_for_end(&limits, &mut program, &mut Upkeep::None)?)?;
         // What it has read and written is no part of the task.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use muster_foreman::{SpoolEvent, SpooledResult};
 use muster_proto::outcome::{Failure, Resource};
+use muster_proto::wire::ProjectInfo;
 use muster_proto::{AttemptId, Epoch, RelPath, Role, TaskId, TaskKey};
 use muster_testkit::golden::assert_records;
 use muster_testkit::samples::ran_with_measurements;
@@ -20,7 +21,13 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
         SpoolEvent::Cleared(_) => Some(SpoolEvent::Kept(MASTER, vec![file(7)])),
         SpoolEvent::Kept(..) => Some(SpoolEvent::Freed(MASTER, vec![digest(7), digest(8)])),
         SpoolEvent::Freed(..) => Some(SpoolEvent::Process(MASTER, Epoch(3), u64::MAX)),
-        SpoolEvent::Process(..) => None,
+        SpoolEvent::Process(..) => Some(SpoolEvent::Project(ProjectInfo {
+            master: MASTER,
+            name: "fold".to_owned(),
+            owner: Some("ada".to_owned()),
+            is_replaced: true,
+        })),
+        SpoolEvent::Project(_) => None,
     };
     let met = SpoolEvent::Met(MASTER, peer(Role::Master, "m1"));
     let names = [
@@ -32,6 +39,7 @@ fn samples() -> Vec<(&'static str, SpoolEvent)> {
         "6-kept.1",
         "7-freed.1",
         "8-process.1",
+        "9-project.1",
     ];
     names
         .into_iter()

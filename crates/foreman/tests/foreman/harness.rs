@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use muster_foreman::{DataRequest, Effect, Foreman, ForemanConfig, LocalRequest, SpoolEvent};
+use muster_foreman::{
+    DataRequest, Effect, Foreman, ForemanConfig, LocalRequest, SiteRules, SiteState, SpoolEvent,
+};
 use muster_proto::machine::{
     FetchResult, Gate, Input, Machine, Output, Record, RecordedState as _, Relation, Urgency,
 };
@@ -248,6 +250,22 @@ impl Harness {
             },
         );
         self.tick();
+    }
+
+    /// Opens, closes or stops the site.
+    pub fn set_state(&mut self, state: SiteState) {
+        self.input(Input::Local(muster_foreman::ForemanInput::Rules(
+            SiteRules {
+                state,
+                ..SiteRules::default()
+            },
+        )));
+        self.tick();
+    }
+
+    /// Takes the attempts that the frames on a link name.
+    pub fn take_summary(&mut self, link: LinkId) -> FrameSummary {
+        summarize(&self.take_frames(link))
     }
 
     pub fn acknowledge(&mut self, link: LinkId, master: MasterId, attempts: &[TaskAttempt]) {

@@ -103,6 +103,10 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             shapes: vec![(Resources::cores(4), 1)],
             processor_level: 0,
             capabilities: muster_proto::Capabilities::ALL,
+            featured: Vec::new(),
+            counted: Vec::new(),
+            sites: Vec::new(),
+            protection: Vec::new(),
         },
     );
     assert_eq!(summarize(&harness.take_frames(large)).assigned, [first(3)]);

@@ -178,6 +178,10 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             shapes: shapes.clone(),
             processor_level: 0,
             capabilities: muster_proto::Capabilities::ALL,
+            featured: Vec::new(),
+            counted: Vec::new(),
+            sites: Vec::new(),
+            protection: Vec::new(),
         },
     );
     harness.list_held(below, &[]);

@@ -55,6 +55,10 @@ fn an_offer_of_too_many_shapes_is_folded_and_loses_no_worker() {
             shapes: cores,
             processor_level: 0,
             capabilities: muster_proto::Capabilities::ALL,
+            featured: Vec::new(),
+            counted: Vec::new(),
+            sites: Vec::new(),
+            protection: Vec::new(),
         },
     );
     harness.list_held(worker, &[]);

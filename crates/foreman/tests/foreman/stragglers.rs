@@ -82,3 +82,38 @@ fn a_cancelled_task_ends_at_both_workers() {
         assert_eq!(said.cancelled, [first(11)]);
     }
 }
+
+#[test]
+fn a_task_that_is_being_returned_gets_no_speculative_run() {
+    let mut harness = Harness::new();
+    harness.template.policy.fast_abort_percent = Some(200);
+    (harness.template.speculation, harness.template.checkpoint) = (true, true);
+    let (master, slow) = (harness.connect_parent("m1"), harness.add_worker("slow", 11));
+    harness.assign(
+        master,
+        (MASTER, 1),
+        &Vec::from_iter((1..=11).map(first)),
+        &[],
+    );
+    (1..=10).for_each(|task| harness.finish(slow, first(task), &[]));
+    let quick = harness.add_worker("quick", 1);
+    let attempts = vec![first(11)];
+    harness.receive(
+        slow,
+        Started {
+            master: MASTER,
+            attempts: attempts.clone(),
+        },
+    );
+
+    harness.receive(
+        master,
+        muster_proto::wire::Vacate {
+            master: MASTER,
+            attempts,
+        },
+    );
+    harness.advance(Span::secs(3));
+
+    assert_eq!(harness.take_summary(quick).assigned, []);
+}

@@ -248,3 +248,21 @@ fn a_host_that_cannot_run_tasks_is_tried_at_growing_intervals_and_no_task_is_cha
     harness.succeed(hurt, attempt);
     assert!(harness.outcomes()[0].is_done());
 }
+
+#[test]
+fn a_disconnected_site_is_not_asked_to_make_room_for_a_wide_task() {
+    let mut harness = Harness::new();
+    let site = harness.add_foreman("f1");
+    harness.offer(site, 2);
+    harness.submit_tasks(template(0), 100);
+    let attempt = harness.take_assigned(site)[0];
+    harness.succeed(site, attempt);
+    harness.disconnect(site);
+    let leased = harness.counts().leased;
+    let mut wide = template(0);
+    wide.resources = muster_proto::Resources::cores(2);
+
+    harness.submit_tasks(wide, 1);
+
+    assert_eq!(harness.counts().leased, leased);
+}

@@ -9,6 +9,7 @@ use muster_proto::wire::{CloseCode, RaiseEpoch, Submit};
 use muster_proto::{Epoch, Role, TaskId};
 
 use crate::harness::{Harness, attempt_no, cancelled, peer, template};
+use crate::site_outputs::SITE_OUTPUT;
 
 #[test]
 fn copies_give_new_tasks_and_templates_numbers_that_no_other_has_given() {
@@ -91,6 +92,22 @@ fn a_task_that_waited_in_the_copy_runs_after_the_attempt_that_counts_there() {
     harness.succeed(worker, again);
     let foreman = harness.connect(&peer(Role::Foreman, "f1"));
     harness.succeed(foreman, (TaskId(2), attempt_no(2, 1)));
+    assert_eq!(ended(&harness), [TaskId(1)]);
+}
+
+#[test]
+fn a_reader_of_a_site_output_runs_again_because_the_original_may_have_recomputed_that() {
+    let mut original = Harness::with(&copy_with_tasks(1), |_| {});
+    let site = original.add_foreman("f1");
+    let maker = original.take_assigned(site)[0];
+    original.finish(site, maker, &[SITE_OUTPUT]);
+    original.submit_reader(template(0), 1, SITE_OUTPUT);
+    let reader = original.take_assigned(site)[0];
+    let mut harness = take_over(&original.journal, 1);
+
+    let foreman = harness.connect(&peer(Role::Foreman, "f1"));
+    harness.succeed(foreman, reader);
+
     assert_eq!(ended(&harness), [TaskId(1)]);
 }
 

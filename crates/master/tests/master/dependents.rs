@@ -180,8 +180,9 @@ fn a_task_that_does_not_exist_cannot_be_waited_for() {
 
 /// A site whose outputs stay there: `out200` of one task is the input of the next.
 #[test]
-fn an_output_that_was_made_for_another_task_goes_with_it_and_can_be_made_again() {
+fn without_a_cache_an_output_for_another_task_goes_with_it_and_can_be_made_again() {
     let mut harness = Harness::new();
+    harness.master = harness.master.with_output_cache(0);
     let user = harness.add_user();
     harness.submit(user, 1, template(0), 1);
     let made = Dependency {

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 
-use muster_master::SavedSubmit;
 use muster_master::{
-    Counters, MadeOutputs, MasterEvent, NewIncarnation, OpenTask, Opened, Session, SiteOutput,
-    StartHistory, StatePart, Submitted,
+    Amended, Counters, MadeOutputs, MasterEvent, NewIncarnation, OpenTask, Opened, Recomputed,
+    SavedSubmit, Session, SiteOutput, StartHistory, StatePart, Submitted,
 };
 use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
 use muster_proto::submit::{RowRun, SubmitKey};
-use muster_proto::task::{InputFile, InputKind, TaskBody};
+use muster_proto::task::{Checkpoint, InputFile, InputKind, MadeInput, TaskBody};
 use muster_proto::wire::SubmitRecord;
 use muster_proto::wire::{DrainWindow, KnownState};
 use muster_proto::{Epoch, Incarnation, RelPath, Role, Span, TaskId, TemplateId};
@@ -38,22 +37,10 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
             begins_ms: 1_600_000_000_123,
             ends_ms: u64::MAX,
         }])),
-        MasterEvent::Drained(_) => Some(MasterEvent::Continued(
-            TaskId(300),
-            vec![InputFile {
-                name: RelPath::new("state").expect("a name"),
-                file: file(7),
-                kind: InputKind::Data,
-            }],
-        )),
-        MasterEvent::Continued(..) => Some(MasterEvent::Ready(vec![(
-            TaskId(300),
-            vec![InputFile {
-                name: RelPath::new("made").expect("a name"),
-                file: file(7),
-                kind: InputKind::Data,
-            }],
-        )])),
+        MasterEvent::Drained(_) => Some(MasterEvent::Continued(TaskId(300), vec![input("state")])),
+        MasterEvent::Continued(..) => {
+            Some(MasterEvent::Ready(vec![(TaskId(300), vec![input("made")])]))
+        }
         MasterEvent::Ready(_) => Some(MasterEvent::SubmittedBy(
             TaskId(300),
             TaskId(302),
@@ -68,7 +55,18 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         MasterEvent::NewIncarnation(_) => Some(MasterEvent::TemplatesNumbered(300)),
         MasterEvent::TemplatesNumbered(_) => Some(MasterEvent::SessionsEnded(vec![5, 300])),
         MasterEvent::SessionsEnded(_) => Some(MasterEvent::EpochRaised(Epoch(300))),
-        MasterEvent::EpochRaised(_) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::EpochRaised(_) => Some(received()),
+        MasterEvent::Received(..) => Some(checkpointed()),
+        MasterEvent::Checkpointed(..) => {
+            Some(MasterEvent::AttemptFailed(TaskId(300), attempt_no(1, 2)))
+        }
+        MasterEvent::AttemptFailed(..) => Some(amended()),
+        MasterEvent::Amended(_) => Some(MasterEvent::OutputsDropped(vec![TaskId(1), TaskId(300)])),
+        MasterEvent::OutputsDropped(_) => {
+            Some(MasterEvent::DataRead(digest(7), input("db/genome").name))
+        }
+        MasterEvent::DataRead(..) => Some(MasterEvent::Outdated(TaskId(300), attempt_no(1, 2))),
+        MasterEvent::Outdated(..) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {
@@ -82,7 +80,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 34] = [
+const NAMES: [&str; 44] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -101,6 +99,13 @@ const NAMES: [&str; 34] = [
     "17-templates-numbered.1",
     "18-sessions-ended.1",
     "19-epoch-raised.1",
+    "20-received.9",
+    "21-checkpointed.9",
+    "22-attempt-failed.1",
+    "23-amended.9",
+    "24-outputs-dropped.1",
+    "25-data-read.1",
+    "26-outdated.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",
@@ -117,6 +122,9 @@ const NAMES: [&str; 34] = [
     "11-restored-dependent-in-copy.9",
     "11-restored-ends.9",
     "11-restored-submit.9",
+    "11-restored-cached-outputs.9",
+    "11-restored-readers.9",
+    "11-restored-recomputed.9",
 ];
 
 fn saved_submit() -> SavedSubmit {
@@ -172,6 +180,7 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
         wall: Span::secs(1),
         outputs: vec![digest(7)],
     };
+    let outputs = ran(Ok(()), &[7]).outputs.clone();
     Some(match part {
         StatePart::Counters(_) => StatePart::Templates(vec![(TemplateId(1), template)]),
         StatePart::Templates(_) => StatePart::Open(vec![(TaskId(300), task)]),
@@ -181,6 +190,7 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
             attempts: 0,
             site: "campus".into(),
             output_dir: None,
+            mixed_input: None,
         }]),
         StatePart::Undelivered(_) => StatePart::Failed(vec![(TaskId(3), task)]),
         StatePart::Failed(_) => StatePart::Retried(vec![(TaskId(2), TaskId(300))]),
@@ -205,7 +215,58 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
             StatePart::Ends(vec![((TaskId(2), TaskId(300)), KnownState::Cancelled)])
         }
         StatePart::Ends(_) => StatePart::Submit(saved_submit()),
-        StatePart::Submit(_) => return None,
+        StatePart::Submit(_) => StatePart::CachedOutputs(vec![(TaskId(300), outputs)]),
+        StatePart::CachedOutputs(_) => StatePart::Readers(vec![(digest(7), TaskId(300))]),
+        StatePart::Readers(_) => StatePart::Recomputed(
+            TaskId(2),
+            Recomputed {
+                lost: vec![digest(8)],
+                outputs,
+                reader: Some(TaskId(300)),
+            },
+        ),
+        StatePart::Recomputed(..) => return None,
+    })
+}
+
+fn input(name: &str) -> InputFile {
+    InputFile {
+        name: RelPath::new(name).expect("a name"),
+        file: file(7),
+        kind: InputKind::Data,
+    }
+}
+
+fn received() -> MasterEvent {
+    let made = MadeInput {
+        producer: TaskId(2),
+        output: input("r").name,
+        name: input("r1").name,
+        files: vec![input("r1/a")],
+        pack: Some(input("pack")),
+    };
+    MasterEvent::Received(TaskId(300), vec![made])
+}
+
+fn checkpointed() -> MasterEvent {
+    let checkpoint = Checkpoint {
+        files: vec![input("state")],
+        withheld: 0,
+        layout: Some(input("deletions")),
+        stdout: Some(input("stdout")),
+        stderr: None,
+        run_time: Span::secs(300),
+        charged_time: Span::secs(60),
+        empty_stops: 2,
+    };
+    MasterEvent::Checkpointed(TaskId(300), Box::new(checkpoint))
+}
+
+fn amended() -> MasterEvent {
+    MasterEvent::Amended(Amended {
+        template: TemplateId(2),
+        contents: Some(Arc::new(template(3))),
+        tasks: vec![(TaskId(300), TaskBody::default())],
     })
 }
 
@@ -228,6 +289,7 @@ fn accounted() -> MasterEvent {
         attempts: 2,
         site: "campus".into(),
         output_dir: None,
+        mixed_input: None,
     };
     MasterEvent::Accounted(vec![
         outcome(
@@ -262,6 +324,7 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         attempts: 2,
         site: "campus".into(),
         output_dir: None,
+        mixed_input: None,
     }]);
     let mut all = samples();
     all.push(("3-accounted.6", out_of_memory));
@@ -275,6 +338,7 @@ fn released_records_keep_their_bytes_and_invalid_ones_are_refused() {
         attempts: 1,
         site: "campus".into(),
         output_dir: None,
+        mixed_input: None,
     };
     let undelivered = StatePart::Undelivered(vec![outcome.clone()]);
     all.push(("3-accounted.7", MasterEvent::Accounted(vec![outcome])));

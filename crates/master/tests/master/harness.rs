@@ -7,12 +7,12 @@ use muster_proto::machine::{
     FetchResult, Gate, Input, Machine, Output, Record, RecordedState as _, Relation,
 };
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure, Loss, Outcome};
-use muster_proto::task::{FileRef, Policy, TaskBody, Template};
+use muster_proto::task::{Dependency, DependencyKind, FileRef, Policy, TaskBody, Template};
 use muster_proto::wire::{
     Assigned, CancelTasks, CloseCode, Delivered, Explain, ExplainSubject, Frame, QueueSize,
     Reports, Started, Status, StatusReply, Submit, TaskCounts, Watch,
 };
-use muster_proto::{Digest, LinkId, Lsn, Peer, Role, Span, TaskId, Time, WallStart};
+use muster_proto::{Digest, LinkId, Lsn, Peer, RelPath, Role, Span, TaskId, Time, WallStart};
 
 use muster_testkit::samples::{self, summarize};
 pub use muster_testkit::samples::{
@@ -195,7 +195,7 @@ impl Harness {
     }
 
     pub fn counts(&mut self) -> TaskCounts {
-        self.status().tasks
+        *self.status().tasks
     }
 
     pub fn lsn(&self) -> Lsn {
@@ -325,6 +325,43 @@ impl Harness {
         );
     }
 
+    /// Submits a task that reads an output of another as its input `in`.
+    pub fn submit_reader(&mut self, template: Template, producer: u64, output: u8) {
+        let path = |name: &str| RelPath::new(name).expect("a good path");
+        let dependency = Dependency {
+            first: TaskId(producer),
+            last: TaskId(producer),
+            kind: DependencyKind::of_output(path(&format!("out{output}")), path("in")),
+        };
+        let body = TaskBody {
+            dependencies: [dependency].into(),
+            ..TaskBody::default()
+        };
+        let user = self.add_user();
+        self.receive(
+            user,
+            Submit {
+                session: 6,
+                sequence: self.journal.len() as u64,
+                template: Arc::new(template),
+                tasks: vec![body],
+                ..Submit::default()
+            },
+        );
+        self.tick();
+    }
+
+    /// Connects a child of one core that lists an attempt with this run time.
+    pub fn return_with(&mut self, child: &Peer, attempt: TaskAttempt, run_time: Span) -> LinkId {
+        let link = self.connect(child);
+        self.offer(link, 1);
+        let mut inventory = samples::inventory(&[attempt], true);
+        inventory.held[0].run_time = run_time;
+        self.receive(link, inventory);
+        self.tick();
+        link
+    }
+
     /// Submits tasks as a user who disconnects then.
     pub fn submit_tasks(&mut self, template: Template, tasks: usize) {
         let user = self.add_user();
@@ -376,6 +413,12 @@ impl Harness {
 
     /// Ends the turn and takes the attempts that a child was assigned.
     pub fn take_assigned(&mut self, link: LinkId) -> Vec<TaskAttempt> {
+        let tasks = self.take_tasks(link).into_iter();
+        tasks.map(|it| (it.task, it.attempt_no)).collect()
+    }
+
+    /// Ends the turn and takes the tasks that a child was assigned.
+    pub fn take_tasks(&mut self, link: LinkId) -> Vec<Assigned> {
         self.tick();
         let batches = self
             .take_frames(link)
@@ -384,14 +427,7 @@ impl Harness {
                 Frame::Assign(assign) => Some(assign.tasks),
                 _ => None,
             });
-        batches
-            .flatten()
-            .map(
-                |Assigned {
-                     task, attempt_no, ..
-                 }| (task, attempt_no),
-            )
-            .collect()
+        batches.flatten().collect()
     }
 
     pub fn report(&mut self, link: LinkId, reports: Vec<AttemptReport>) {

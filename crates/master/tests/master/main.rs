@@ -5,6 +5,8 @@
     reason = "only some frames matter here"
 )]
 
+mod changed_inputs;
+mod checkpoints;
 mod children;
 mod copies;
 mod dependents;
@@ -12,6 +14,8 @@ mod drains;
 mod earlier_releases;
 mod golden;
 mod harness;
+mod long_runs;
+mod output_cache;
 mod pacing;
 mod queue_limits;
 mod recompute;

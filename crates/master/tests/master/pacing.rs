@@ -1,10 +1,13 @@
 //! Limits of the tasks of one submit: how many run at once, and how fast they start.
 
+use muster_proto::machine::Input;
+use muster_proto::submit::SubmitKey;
 use muster_proto::task::Template;
-use muster_proto::wire::{CancelWaiting, Cancelled, Frame};
+use muster_proto::wire::{CancelWaiting, Cancelled, Frame, Speculate};
 use muster_proto::{Span, TaskId};
+use muster_testkit::samples::first;
 
-use crate::harness::{Harness, template};
+use crate::harness::{Harness, MASTER, template};
 
 fn assigned(harness: &mut Harness, worker: muster_proto::LinkId) -> Vec<u64> {
     let attempts = harness.take_assigned(worker);
@@ -27,10 +30,15 @@ fn tasks_of_a_submit_start_at_intervals() {
         harness.explain(2).last().map(String::as_str),
         Some("t2 waits: the tasks of its submit start one after the other")
     );
+    // The first task waits for its files or a slot: the interval begins with its start.
+    harness.advance(Span::secs(60));
+    assert_eq!(assigned(&mut harness, worker), []);
+    harness.start(worker, &[first(1)]);
     harness.advance(Span::secs(1));
     assert_eq!(assigned(&mut harness, worker), []);
     harness.advance(Span::secs(1));
     assert_eq!(assigned(&mut harness, worker), [2]);
+    harness.start(worker, &[first(2)]);
     harness.advance(interval);
     assert_eq!(assigned(&mut harness, worker), [3]);
 }
@@ -66,4 +74,115 @@ fn only_waiting_tasks_are_cancelled_if_that_is_wanted() {
     harness.succeed(worker, attempts[0]);
     let outcomes = harness.outcomes().into_iter();
     assert_eq!(outcomes.filter(|outcome| outcome.is_done()).count(), 1);
+}
+
+#[test]
+fn the_interval_begins_when_a_result_or_a_lost_link_overtakes_the_report_of_a_start() {
+    for is_cut in [false, true] {
+        let mut harness = Harness::new();
+        let (slow, other) = (harness.add_worker("w1", 1), harness.add_worker("w2", 1));
+        harness.submit_tasks(spaced(), 2);
+        harness.now = harness.now + Span::secs(60);
+        if is_cut {
+            harness.disconnect(slow);
+        } else {
+            harness.offer(slow, 0);
+            harness.succeed(slow, first(1));
+        }
+        assert_eq!(assigned(&mut harness, other), []);
+        harness.advance(Span::secs(2));
+        assert_eq!(assigned(&mut harness, other), [2]);
+    }
+}
+
+#[test]
+fn the_interval_holds_for_the_next_template_of_a_submit() {
+    let mut harness = Harness::new();
+    let worker = harness.add_worker("w1", 8);
+    harness.submit_tasks(spaced(), 1);
+    harness.succeed(worker, first(1));
+    harness.take_frames(worker);
+
+    harness.submit_tasks(
+        Template {
+            category: "other".to_owned(),
+            ..spaced()
+        },
+        1,
+    );
+
+    assert_eq!(assigned(&mut harness, worker), []);
+    harness.advance(Span::secs(2));
+    assert_eq!(assigned(&mut harness, worker), [2]);
+}
+
+#[test]
+fn a_speculative_run_at_a_site_counts_for_the_limit() {
+    for (most, is_permitted) in [(1, false), (2, true)] {
+        let mut harness = Harness::new();
+        let site = harness.add_foreman("f1");
+        harness.submit_tasks(
+            Template {
+                running_max: Some(most),
+                ..template(0)
+            },
+            2,
+        );
+        harness.take_frames(site);
+
+        harness.receive(site, speculate());
+        let worker = harness.add_worker("w1", 1);
+
+        assert_eq!(assigned(&mut harness, worker), []);
+        assert_eq!(
+            harness.take_frames(site).contains(&speculate().into()),
+            is_permitted
+        );
+    }
+}
+
+#[test]
+fn the_interval_after_a_speculative_run_at_a_site_begins_with_its_start() {
+    let mut harness = Harness::new();
+    let site = harness.add_foreman("f1");
+    harness.submit_tasks(spaced(), 2);
+    harness.start(site, &[first(1)]);
+    harness.advance(Span::secs(2));
+    harness.receive(site, speculate());
+    let worker = harness.add_worker("w1", 1);
+
+    harness.advance(Span::secs(60));
+    assert_eq!(assigned(&mut harness, worker), []);
+    harness.start(site, &[first(1)]);
+    harness.advance(Span::secs(2));
+    assert_eq!(assigned(&mut harness, worker), [2]);
+}
+
+#[test]
+fn a_draining_master_rests_although_a_recall_is_due() {
+    let mut harness = Harness::new();
+    harness.add_foreman("f1");
+    harness.submit_tasks(template(0), 1);
+    harness.add_worker("w1", 1);
+    harness.advance(Span::secs(1));
+
+    harness.input(Input::Drain);
+    harness.advance(Span::secs(600));
+
+    assert!(harness.master.is_drained());
+}
+
+fn spaced() -> Template {
+    Template {
+        start_interval: Some(Span::secs(2)),
+        submit: Some(SubmitKey([1; 16])),
+        ..template(0)
+    }
+}
+
+fn speculate() -> Speculate {
+    Speculate {
+        master: MASTER,
+        attempts: vec![first(1)],
+    }
 }

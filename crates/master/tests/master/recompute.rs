@@ -122,18 +122,33 @@ fn a_task_waits_for_a_disconnected_site_if_recomputing_fails() {
     let (mut harness, holder, other) = Harness::with_output();
     harness.disconnect(holder);
     harness.submit_needing();
-    for brings in [&[SITE_OUTPUT + 1][..], &[]] {
-        let needing = harness.take_assigned(other)[0];
-        harness.fail_without_input(other, needing);
-        harness.advance(FOREMAN_GRACE);
-        if let Some(repeat) = harness.take_assigned(other).first() {
-            harness.finish(other, *repeat, brings);
-        }
-    }
+    let needing = harness.take_assigned(other)[0];
+    harness.fail_without_input(other, needing);
+    harness.advance(FOREMAN_GRACE);
+    let repeat = harness.take_assigned(other)[0];
+    harness.fail(other, repeat);
+    let needing = harness.take_assigned(other)[0];
+    harness.fail_without_input(other, needing);
     harness.advance(Span::secs(3_600));
     assert_eq!(harness.take_assigned(other), []);
     let holder = harness.add_foreman("f2");
     assert_eq!(harness.take_assigned(holder)[0].0, TaskId(2));
+}
+
+#[test]
+fn m14_a_task_that_names_lost_contents_fails_if_recomputing_gives_others() {
+    let (mut harness, holder, other) = Harness::with_output();
+    harness.disconnect(holder);
+    harness.submit_needing();
+    let needing = harness.take_assigned(other)[0];
+    harness.fail_without_input(other, needing);
+    harness.advance(FOREMAN_GRACE);
+    let repeat = harness.take_assigned(other)[0];
+    harness.finish(other, repeat, &[SITE_OUTPUT + 1]);
+    let needing = harness.take_assigned(other)[0];
+    harness.fail_without_input(other, needing);
+    let outcome = harness.outcomes().pop().expect("an outcome");
+    assert_eq!((outcome.task, outcome.is_done()), (TaskId(2), false));
 }
 
 #[test]

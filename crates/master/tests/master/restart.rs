@@ -217,3 +217,95 @@ fn an_outcome_survives_restarts_and_is_made_once() {
     );
     assert!(!said.iter().any(|frame| matches!(frame, Frame::Assign(_))));
 }
+
+#[test]
+fn the_outcome_of_a_batch_job_waits_for_no_user_after_a_crash() {
+    let mut harness = Harness::new();
+    let mut job = template(0);
+    job.batch_job = Some("{}".to_owned());
+    harness.submit_tasks(job, 1);
+    let worker = harness.add_worker("w1", 1);
+    let attempt = harness.take_assigned(worker)[0];
+    harness.succeed(worker, attempt);
+
+    while !matches!(
+        harness.journal.last(),
+        Some(muster_master::MasterEvent::Accounted(_))
+    ) {
+        harness.journal.pop();
+    }
+
+    assert_eq!(harness.restart().counts().undelivered, 0);
+}
+
+#[test]
+fn m11_the_numbers_of_a_submit_that_a_crash_has_lost_belong_to_nobody() {
+    let mut harness = Harness::new();
+    let carol = harness.connect(&crate::harness::peer(
+        muster_proto::Role::Submitter,
+        "carol",
+    ));
+    harness.submit(carol, 1, template(0), 3);
+    assert!(matches!(
+        harness.journal.pop(),
+        Some(muster_master::MasterEvent::Submitted(_))
+    ));
+
+    let mut harness = harness.restart();
+    harness.submit_tasks(template(0), 1);
+
+    assert_eq!(
+        harness
+            .master
+            .state()
+            .submitters
+            .of(muster_proto::TaskId(1)),
+        None
+    );
+}
+
+#[test]
+fn an_adopted_attempt_that_lacks_an_input_is_repeated() {
+    let (harness, _, attempt) = Harness::with_attempt();
+    let mut harness = harness.restart();
+    let worker = harness.return_with(
+        &crate::harness::peer(muster_proto::Role::Worker, "w1"),
+        attempt,
+        muster_proto::Span::ZERO,
+    );
+
+    harness.fail_without_input(worker, attempt);
+
+    assert!(harness.outcomes().is_empty());
+}
+
+#[test]
+fn a_failure_that_is_reported_again_after_a_later_one_is_not_charged_again() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(crate::harness::template(2), 1);
+    let worker = harness.add_worker("w1", 1);
+    let first = harness.take_assigned(worker)[0];
+    harness.fail(worker, first);
+    let second = harness.take_assigned(worker)[0];
+    harness.fail(worker, second);
+    let mut harness = harness.restart();
+
+    let foreman = harness.connect(&peer(Role::Foreman, "f1"));
+    harness.fail(foreman, first);
+
+    assert_eq!(harness.counts().accounted, 0, "its third attempt is due");
+}
+
+#[test]
+fn m7_a_child_that_was_lost_before_its_inventory_is_awaited_after_the_next_restart() {
+    let (mut harness, _) = interrupted();
+    let foreman = harness.connect(&peer(Role::Foreman, "f1"));
+    harness.advance(muster_proto::Span::secs(1));
+    harness.disconnect(foreman);
+    harness.advance(muster_proto::Span::secs(10));
+    let mut harness = harness.restart();
+
+    let worker = harness.add_worker("w1", 2);
+
+    assert_eq!(harness.take_assigned(worker), []);
+}

@@ -343,6 +343,10 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
             shapes,
             processor_level,
             capabilities: muster_proto::Capabilities::ALL,
+            featured: Vec::new(),
+            counted: Vec::new(),
+            sites: Vec::new(),
+            protection: Vec::new(),
         },
     );
     let too_much = || Failure::Exhausted {

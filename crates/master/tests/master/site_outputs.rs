@@ -292,3 +292,17 @@ fn a_site_output_is_freed_after_a_day_without_references() {
             .contains(&MasterEvent::Freed(vec![digest(SITE_OUTPUT)]))
     );
 }
+
+#[test]
+fn an_attempt_that_lacked_the_output_before_a_restart_does_not_fail_its_task() {
+    let (mut harness, holder, other) = Harness::with_output();
+    harness.offer(holder, 0);
+    harness.submit_needing();
+    let needing = harness.take_assigned(other)[0];
+    let mut harness = harness.restart();
+    let other = harness.add_foreman("f1");
+
+    harness.fail_without_input(other, needing);
+
+    assert_eq!(harness.outcomes().len(), 1);
+}

@@ -69,3 +69,19 @@ fn a_worker_that_was_away_brings_the_result_of_its_speculative_run() {
     assert_eq!(harness.outcomes().len(), 11);
     assert_eq!(cancelled(&harness.take_frames(slow)), [late]);
 }
+
+#[test]
+fn a_first_run_that_returns_ahead_of_its_speculative_run_goes_on() {
+    let (mut harness, slow, quick, late) = run_twice();
+    harness.disconnect(slow);
+    harness.advance(WORKER_GRACE);
+
+    let slow = harness.return_with(
+        &peer(Role::Worker, "slow"),
+        late,
+        WORKER_GRACE + Span::secs(3),
+    );
+
+    assert_eq!(cancelled(&harness.take_frames(slow)), []);
+    assert_eq!(cancelled(&harness.take_frames(quick)), [late]);
+}

@@ -265,6 +265,9 @@ fn unreferenced_files_are_deleted() {
         "a user may be about to ask for it again"
     );
     harness.advance(UNNEEDED_GRACE);
+    assert_eq!(harness.forgotten, [], "a later task may need it");
+    harness.advance(muster_proto::limits::OUTPUT_CACHE_AGE_MAX);
+    harness.advance(UNNEEDED_GRACE);
     assert_eq!(harness.forgotten, [crate::harness::digest(1)]);
 }
 
@@ -278,9 +281,9 @@ fn the_history_of_a_task_that_failed_a_thousand_times_is_cut() {
         harness.receive(worker, failure(attempt));
     }
     let lines = harness.explain(1);
-    // The lines about its submitter, submit and allocation are absent.
-    assert_eq!(lines.len(), EXPLAINED_MAX - 3);
-    assert_eq!(lines[0], "1494 earlier event(s)");
+    // The lines about its submitter, submit, allocation, checkpoint and mixed inputs are absent.
+    assert_eq!(lines.len(), EXPLAINED_MAX - 5);
+    assert_eq!(lines[0], "1496 earlier event(s)");
 }
 
 #[test]

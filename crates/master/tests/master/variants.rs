@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use muster_proto::allocation::AllocationMode;
+use muster_proto::features::{FeaturedWorker, PROCESSOR};
 use muster_proto::outcome::{AttemptEnd, Failure, Resource, RunResult};
 use muster_proto::task::Template;
 use muster_proto::wire::{Frame, Offer};
@@ -13,6 +14,9 @@ use crate::harness::{Harness, TaskAttempt, ran, template};
 const MIB: u64 = 1 << 20;
 
 fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_level: u8) {
+    let features = (2..=processor_level)
+        .map(|level| format!("{PROCESSOR}{level}"))
+        .collect();
     let (host, shapes) = (String::new(), vec![(shape, 1)]);
     harness.receive(
         worker,
@@ -21,6 +25,14 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
             shapes,
             processor_level,
             capabilities: muster_proto::Capabilities::ALL,
+            featured: vec![FeaturedWorker {
+                features,
+                shape,
+                counted: muster_proto::counted::Counted::NONE,
+            }],
+            sites: Vec::new(),
+            protection: Vec::new(),
+            counted: Vec::new(),
         },
     );
 }
@@ -200,4 +212,118 @@ fn an_allocation_moves_no_task_of_another_submit_with_equal_needs() {
     let frames = harness.take_frames(worker);
     assert_eq!(assigned(&frames).len(), 2);
     assert!(templates(&frames).iter().any(|sent| **sent == plain));
+}
+
+#[test]
+fn m14_a_second_try_fits_a_worker_with_the_processor_that_the_task_needs() {
+    let mut harness = Harness::new();
+    let (old, new) = (harness.add_worker("old", 0), harness.add_worker("new", 0));
+    offer(&mut harness, old, with_memory(1, 8_000), 2);
+    offer(&mut harness, new, with_memory(1, 1_500), 3);
+    harness.submit_tasks(
+        Template {
+            resources: with_memory(1, 1_000),
+            ..template(0)
+        },
+        1,
+    );
+    let attempt = harness.take_assigned(old)[0];
+    let mut illegal = used(Err(Failure::Signal(4)), 1);
+    Arc::make_mut(&mut illegal).measured.processor_level = 2;
+    harness.end(old, attempt, AttemptEnd::Ran(illegal));
+    let refused = harness.take_assigned(old)[0];
+    harness.lose(old, refused, muster_proto::outcome::Loss::NotServed);
+    let attempt = harness.take_assigned(new)[0];
+
+    harness.end(new, attempt, exceeded(1_000));
+
+    assert_eq!(memory_given(&mut harness, old), Some(1_500));
+}
+
+#[test]
+fn a_second_try_gets_more_at_a_worker_that_is_smaller_than_the_request() {
+    let mut harness = Harness::new();
+    let large = harness.add_worker("large", 0);
+    offer(&mut harness, large, with_memory(1, 8_000), 2);
+    harness.submit_tasks(
+        Template {
+            resources: with_memory(1, 8_000),
+            allocation: AllocationMode::Max,
+            ..template(0)
+        },
+        7,
+    );
+    for _ in 0..5 {
+        let attempt = harness.take_assigned(large)[0];
+        harness.end(large, attempt, AttemptEnd::Ran(used(Ok(()), 128)));
+    }
+    harness.offer(large, 0);
+    let small = harness.add_worker("small", 0);
+    offer(&mut harness, small, with_memory(1, 2_000), 2);
+    let attempt = harness.take_assigned(small)[0];
+
+    harness.end(small, attempt, exceeded(128));
+
+    assert_eq!(memory_given(&mut harness, small), Some(256));
+}
+
+#[test]
+fn a_second_try_counts_for_the_limit_of_its_submit() {
+    let mut harness = Harness::new();
+    let worker = harness.add_worker("w1", 0);
+    offer(&mut harness, worker, with_memory(4, 8_000), 2);
+    harness.submit_tasks(
+        Template {
+            resources: with_memory(1, 1_000),
+            running_max: Some(1),
+            ..template(0)
+        },
+        3,
+    );
+    let attempt = harness.take_assigned(worker)[0];
+
+    harness.end(worker, attempt, exceeded(1_000));
+
+    assert_eq!(harness.take_assigned(worker).len(), 1);
+}
+
+#[test]
+fn a_late_result_gives_a_second_try_to_a_task_that_waits_already() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(
+        Template {
+            resources: with_memory(1, 1_000),
+            ..template(0)
+        },
+        1,
+    );
+    let mut harness = harness.restart();
+    let worker = harness.connect(&crate::harness::peer(muster_proto::Role::Worker, "w1"));
+    offer(&mut harness, worker, with_memory(1, 8_000), 2);
+
+    harness.end(worker, muster_testkit::samples::first(1), exceeded(1_000));
+    harness.list_held(worker, &[]);
+    harness.tick();
+
+    assert_eq!(memory_given(&mut harness, worker), Some(2_000));
+}
+
+fn exceeded(mib: u64) -> AttemptEnd {
+    let failure = Failure::Exhausted {
+        resource: Resource::Memory,
+        measured: 2 * mib * MIB,
+        limit: mib * MIB,
+    };
+    AttemptEnd::Ran(used(Err(failure), 2 * mib))
+}
+
+/// The memory of the last template that a worker was sent, in MiB.
+fn memory_given(harness: &mut Harness, worker: LinkId) -> Option<u64> {
+    Some(
+        templates(&harness.take_frames(worker))
+            .pop()?
+            .resources
+            .memory_bytes
+            / MIB,
+    )
 }

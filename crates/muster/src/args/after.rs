@@ -24,21 +24,22 @@ pub struct AfterArgs {
     /// Run after these tasks have failed
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after_failure: Option<String>,
-    /// Input that another task makes, such as 17:result.dat
-    #[arg(long, value_name = "TASK:NAME", value_parser = parse_output, help_heading = HEADING)]
-    input_from: Vec<(u64, RelPath)>,
+    /// Input that another task makes: a file or a directory, such as 17:result.dat or 17:result.dat=first.dat
+    #[arg(long, value_name = "TASK:OUTPUT[=NAME]", value_parser = parse_output, help_heading = HEADING)]
+    input_from: Vec<(u64, DependencyKind)>,
 }
 
 const HEADING: &str = "Tasks that wait for others";
 
-fn parse_output(text: &str) -> Result<(u64, RelPath), String> {
+fn parse_output(text: &str) -> Result<(u64, DependencyKind), String> {
     let (task, name) = text
         .split_once(':')
         .ok_or("write TASK:NAME, such as 17:result.dat")?;
     let task = task.strip_prefix('t').unwrap_or(task).parse();
     let task = task.map_err(|_| format!("{text:?} begins with no task"))?;
-    let name = RelPath::new(name).map_err(|error| error.to_string())?;
-    Ok((task, name))
+    let path = |text| RelPath::new(text).map_err(|error| error.to_string());
+    let (output, name) = muster_client::sandbox_path::split_made_input(name);
+    Ok((task, DependencyKind::of_output(path(output)?, path(name)?)))
 }
 
 impl AfterArgs {
@@ -51,6 +52,17 @@ impl AfterArgs {
             &self.after_failure,
         ];
         selections.iter().all(|text| text.is_none()) && self.input_from.is_empty()
+    }
+
+    /// Returns the outputs that the tasks wait for.
+    pub fn outputs(&self) -> impl Iterator<Item = TaskDependency> {
+        self.input_from.iter().map(|(task, kind)| {
+            TaskDependency::Common(Dependency {
+                first: TaskId(*task),
+                last: TaskId(*task),
+                kind: kind.clone(),
+            })
+        })
     }
 
     /// Returns what the tasks wait for.
@@ -95,16 +107,10 @@ impl AfterArgs {
         if let Some(text) = &self.after_each {
             found.push(TaskDependency::Each(ranges_of(text)?));
         }
-        for (task, name) in &self.input_from {
+        for (task, _) in &self.input_from {
             ranges_of(&task.to_string())?;
-            let task = TaskId(*task);
-            let dependency = Dependency {
-                first: task,
-                last: task,
-                kind: DependencyKind::Output(name.clone()),
-            };
-            found.push(TaskDependency::Common(dependency));
         }
+        found.extend(self.outputs());
         Ok(found)
     }
 }

@@ -1,11 +1,11 @@
 //! Options of commands that use the catalog.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::user_credentials;
+use muster_client::{find_master, joined, user_credentials};
 use muster_node::catalog::Client;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, NamedItem, Pattern};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
@@ -15,7 +15,8 @@ use crate::runtime::runtime;
 /// The addresses of the catalog.
 #[derive(Args, Clone, Debug)]
 pub struct CatalogAddressArgs {
-    /// Addresses of the catalog's replicas, by which masters, foremen and workers find each other
+    /// Addresses of the catalog's replicas, by which masters, foremen and workers find each other [default: those of the token
+    /// with which this host has joined]
     #[arg(
         long,
         value_name = "ADDR:PORT",
@@ -31,6 +32,29 @@ impl CatalogAddressArgs {
         let named = self.catalog.iter().filter(|address| !address.is_empty());
         let named: Vec<String> = named.cloned().collect();
         (!named.is_empty()).then_some(named)
+    }
+
+    /// Returns the replicas of the catalog and the other addresses for a token. `muster join` finds out what
+    /// answers at those that are `given`.
+    ///
+    /// # Errors
+    /// The state of this host's masters cannot be read.
+    pub fn token_addresses(
+        &self,
+        given: &[String],
+    ) -> Result<(Vec<String>, Vec<String>), CommandError> {
+        match given {
+            [] => Ok((
+                self.replicas().unwrap_or_default(),
+                find_master::advertised_by_masters_here()?,
+            )),
+            given => Ok((Vec::new(), given.to_vec())),
+        }
+    }
+
+    /// Returns the replicas that are named, or else those of the token with which the host of `keys` has joined.
+    pub fn replicas_or_joined(&self, keys: Option<&Path>) -> Option<Vec<String>> {
+        self.replicas().or_else(|| joined::catalog(keys))
     }
 }
 
@@ -57,7 +81,10 @@ impl CatalogClientArgs {
         action: impl AsyncFnOnce(&Client, Duration) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
         runtime()?.block_on(async {
-            let catalog = self.catalog.replicas().ok_or(NoCatalog)?;
+            let catalog = self
+                .catalog
+                .replicas_or_joined(self.keys.as_deref())
+                .ok_or(NoCatalog)?;
             let client = Client::new(catalog, Arc::new(user_credentials(self.keys.clone())?));
             let result = action(&client, self.time_limit()).await;
             client.close().await;

@@ -1,7 +1,7 @@
 //! Options of the standing processes: master, foreman, worker and catalog replica.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
@@ -69,13 +69,13 @@ impl DaemonArgs {
         Ok(given.map_or_else(dirs::keys, Ok)?)
     }
 
-    /// Returns the addresses by which this host has joined a federation; none if it has not.
+    /// Returns the masters and foremen by which this host has joined a federation; none if it has not.
     ///
     /// # Errors
     /// There is no directory for keys, or they cannot be read.
     pub fn addresses_of_join(&self) -> Result<Vec<String>, CommandError> {
         let joined = JoinedHost::open(&self.keys_dir()?)?;
-        Ok(joined.map_or_else(Vec::new, |joined| joined.address_texts()))
+        Ok(joined.map_or_else(Vec::new, |joined| joined.parents()))
     }
 
     /// Returns the same with another directory of keys.
@@ -91,6 +91,14 @@ impl DaemonArgs {
         if let Some(parent) = self.with_parent {
             exit_with_parent(parent)?;
             muster_store::forgo_durability();
+        } else {
+            let is_named =
+                |dir: &&PathBuf| dir.is_dir() && dirs::default_keys().ok().as_ref() != Some(*dir);
+            let named = self
+                .state_dir
+                .iter()
+                .chain([&keys_dir].into_iter().filter(is_named));
+            named.for_each(|dir| crate::task_protection::register_hidden_dir(dir));
         }
         Ok(DaemonOptions {
             state_dir,
@@ -149,12 +157,19 @@ pub struct DiscoveryArgs {
 }
 
 impl DiscoveryArgs {
+    /// Whether an option or a variable names the catalog.
+    pub fn is_given(&self) -> bool {
+        self.catalog.replicas().is_some()
+    }
+
     /// Returns the options of discovery, if there is a catalog.
-    pub fn discovery(&self) -> Option<Discovery> {
-        self.catalog.replicas().map(|catalog| Discovery {
-            catalog,
-            advertise: self.advertise.clone(),
-        })
+    pub fn discovery(&self, keys: &Path) -> Option<Discovery> {
+        self.catalog
+            .replicas_or_joined(Some(keys))
+            .map(|catalog| Discovery {
+                catalog,
+                advertise: self.advertise.clone(),
+            })
     }
 }
 

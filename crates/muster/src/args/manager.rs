@@ -22,14 +22,29 @@ pub struct ManagerListenArgs {
     /// File with a password that workers need as well
     #[arg(long, value_name = "FILE")]
     pub password: Option<PathBuf>,
-    /// HOST:PORT of the catalog
-    #[arg(short = 'C', long = "catalog-server", value_name = "ADDRESS")]
+    /// HOST:PORT of the catalog's replicas, with commas [default for --on: MUSTER_CATALOG, or those of this host's token]
+    #[arg(
+        short = 'C',
+        long = "catalog-server",
+        alias = "catalog",
+        value_name = "ADDRESS"
+    )]
     pub catalog: Option<String>,
     /// Give up a job that takes so many times longer than others, and run it elsewhere
-    #[arg(short = 'F', long = "wq-fast-abort", value_name = "FACTOR")]
+    #[arg(
+        short = 'F',
+        long = "wq-fast-abort",
+        alias = "fast-abort",
+        value_name = "FACTOR"
+    )]
     pub fast_abort: Option<f64>,
     /// How workers are chosen: fcfs, files, time
-    #[arg(short = 'W', long = "wq-schedule", value_name = "NAME")]
+    #[arg(
+        short = 'W',
+        long = "wq-schedule",
+        alias = "schedule",
+        value_name = "NAME"
+    )]
     pub schedule: Option<String>,
     /// Greater ones run first
     #[arg(

@@ -34,7 +34,7 @@ impl PersonArgs {
             return Ok(Some(OWNER.to_owned()));
         };
         let who = joined.credentials.peer();
-        match Role::PEOPLE.contains(&who.role) {
+        match who.role.is_person() || who.role == Role::Master {
             true => Ok(Some(who.name.clone())),
             false => Err(UnknownUser(who.role).into()),
         }

@@ -9,7 +9,7 @@ use super::ManagerListenArgs;
 /// Where jobs run.
 #[derive(Args, Clone, Debug)]
 pub struct PlaceArgs {
-    /// Where jobs run: local; wq, for workers that connect to this command; or slurm, sge or condor, which start them
+    /// Where jobs run: local; wq, for workers that connect to this command; or slurm, sge, pbs or condor, which start them
     #[arg(
         short = 'T',
         long,
@@ -18,8 +18,8 @@ pub struct PlaceArgs {
         overrides_with = "batch_type"
     )]
     batch_type: String,
-    /// Run the jobs at the running master of this project
-    #[arg(long, value_name = "PROJECT")]
+    /// Run the jobs at the running master of this project, or at ADDR:PORT
+    #[arg(long, alias = "master", value_name = "PROJECT")]
     on: Option<String>,
     /// Jobs that run on this host at a time [default: one for each core]
     #[arg(short = 'j', long, value_name = "N", overrides_with = "max_local")]
@@ -34,7 +34,7 @@ pub struct PlaceArgs {
     batch_options: Option<String>,
     /// Cores of this host that jobs may use
     #[arg(long, value_name = "N", hide = true)]
-    local_cores: Option<usize>,
+    pub local_cores: Option<usize>,
 }
 
 /// Options for debugging, without a meaning here.
@@ -62,7 +62,7 @@ impl PlaceArgs {
             "wq" | "work_queue" => Workers::External,
             // TaskVine's workers speak another protocol.
             "vine" => Workers::Local,
-            "slurm" | "sge" | "uge" | "condor" => Workers::Batch {
+            "slurm" | "sge" | "uge" | "pbs" | "condor" => Workers::Batch {
                 system: self.batch_type.clone(),
                 options: self.batch_options.clone(),
             },

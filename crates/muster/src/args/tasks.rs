@@ -7,8 +7,9 @@ use clap::Args;
 use muster_client::ensemble::{ArgumentOptions, EnsembleSpec};
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_client::task_options::values::{
-    SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_grace, parse_jobs, parse_memory,
-    parse_multiple, parse_name, parse_named_url, parse_time,
+    GpuAmount, SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace,
+    parse_jobs, parse_memory, parse_multiple, parse_name, parse_named_url, parse_resource,
+    parse_time,
 };
 use muster_client::task_options::{TaskHosts, TaskOptions};
 use muster_proto::Span;
@@ -79,7 +80,7 @@ pub struct TaskArgs {
         help_heading = "Arguments"
     )]
     arguments_per_task: Option<u16>,
-    /// Input file or directory, optionally under another name
+    /// Input file or directory, optionally under another name; a quoted pattern such as 'nt.*' names several
     #[arg(long = "input", value_name = "PATH[=NAME]", value_parser = os_text_parser(), help_heading = "Files")]
     inputs: Vec<String>,
     /// Input archive, tar or tar.gz, that is unpacked into a directory [default: its name without .tar]
@@ -115,10 +116,13 @@ pub struct TaskArgs {
     output_at_site: Vec<String>,
     /// Files by which the task goes on after an interruption, such as 'state*.chk'
     ///
-    /// They are saved when the worker leaves and tells the task to exit, and when the program ends with code 85. The next attempt
-    /// finds them, with the other outputs, wherever it runs.
+    /// They are saved when the task is told to exit (SIGTERM), and when the program ends with code 85. The next attempt finds
+    /// them wherever it runs, with all declared outputs and what the task has printed.
     #[arg(long, value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     checkpoint: Vec<String>,
+    /// Stop the task after this run time, save its checkpoint and continue it, so that a crash costs no more
+    #[arg(long, value_name = "TIME", value_parser = parse_time, requires = "checkpoint", help_heading = "Files")]
+    checkpoint_every: Option<Span>,
     /// Accept an output that was there before and that the task has not written
     #[arg(long, help_heading = "Files")]
     allow_unchanged: bool,
@@ -141,9 +145,15 @@ pub struct TaskArgs {
     /// Disk of each task, beyond its inputs; a task that uses more is ended
     #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = "Resources")]
     disk: Option<u64>,
-    /// GPUs of each task
-    #[arg(long, default_value_t = 0, help_heading = "Resources")]
-    gpus: u32,
+    /// GPUs of each task; with a fraction such as 0.25, tasks share one
+    #[arg(long, default_value = "0", value_parser = parse_gpus, help_heading = "Resources")]
+    gpus: GpuAmount,
+    /// Amount of a counted resource that each task occupies, such as a licence; may be repeated
+    ///
+    /// `muster worker --resource` gives it to a worker, `muster master --resource` to the whole project. Workers on this
+    /// host for this command alone take every task.
+    #[arg(long, value_name = "NAME=N", value_parser = parse_resource, help_heading = "Resources")]
+    resource: Vec<(String, u32)>,
     /// How much each task gets: what these options say (fixed); or what others of its category have used, the most of them (max),
     /// with the least left idle (min-waste), or with the most tasks at once (max-throughput). One that needs more runs again with
     /// more
@@ -158,7 +168,7 @@ pub struct TaskArgs {
     /// Run time limit; a task that runs longer fails
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
     time_limit: Option<Span>,
-    /// Time that a task has to exit after SIGTERM, at its time limit or when it is cancelled, before it is killed
+    /// Time that a task has to exit after SIGTERM, at its time limit, for a checkpoint or when it is cancelled, before it is killed
     /// [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = parse_grace, help_heading = "Scheduling")]
     grace: Option<Span>,
@@ -240,6 +250,11 @@ impl TaskArgs {
             || self.command.iter().any(|word| word.starts_with("::::"))
     }
 
+    /// Returns the texts of `--input`.
+    pub fn inputs(&self) -> &[String] {
+        &self.inputs
+    }
+
     /// Returns how many tasks of the array may run at once.
     pub fn array_limit(&self) -> Option<u32> {
         split_limit(self.array.as_deref()?).1
@@ -298,6 +313,7 @@ impl TaskArgs {
             output_on_failure: self.output_on_failure.clone(),
             output_at_site: self.output_at_site.clone(),
             checkpoint: self.checkpoint.clone(),
+            checkpoint_every: self.checkpoint_every,
             allow_unchanged: self.allow_unchanged,
             in_place: self.in_place,
             // On the command line it is an option of receiving, and may have placeholders.
@@ -306,6 +322,7 @@ impl TaskArgs {
             memory_bytes: self.memory.unwrap_or(0),
             disk_bytes: self.disk.unwrap_or(0),
             gpus: self.gpus,
+            resource: self.resource.iter().cloned().collect(),
             allocation: self.allocation,
             time_limit: self.time_limit,
             grace: self.grace,
@@ -389,11 +406,11 @@ mod tests {
     fn the_libraries_read_each_option_as_the_command_line_does() {
         let lines = [
             "input=a=b unpack=c software=d url=e=file:///f piece=g:1-2 output=h output-on-success=i \
-             output-on-failure=j output-at-site=k checkpoint=l allow-unchanged cores=0.5 memory=4096 \
+             output-on-failure=j output-at-site=k checkpoint=l checkpoint-every=1h allow-unchanged cores=0.5 memory=4096 \
              disk=2GB gpus=1 allocation=min-waste time-limit=1:30 grace=0 jobs=50% delay=1h30m \
              feature=m keep-failed=2-12 priority=-1 retries=2 category=n speculate algorithm=time \
              prefer=o env=P* env-all",
-            "cores=1 in-place fast-abort=1.5",
+            "cores=1 in-place fast-abort=1.5 gpus=0.25 resource=a=2 resource=b",
         ];
         for line in lines {
             let mut options = TaskOptions::default();

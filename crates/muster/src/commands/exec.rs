@@ -15,6 +15,7 @@ use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_client::result_places::ResultPlaces;
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
 use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmitOptions, submit_ensemble};
+use muster_client::task_options::values::{GpuAmount, parse_gpus};
 use muster_client::task_options::{PassedVariables, TaskOptions, select_variables};
 use muster_client::{ClientError, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
@@ -56,9 +57,9 @@ pub struct ExecArgs {
     /// Cores that it needs
     #[arg(long, default_value = "1", value_parser = parse_cores)]
     cores: u32,
-    /// GPUs that it needs
-    #[arg(long, default_value_t = 0)]
-    gpus: u32,
+    /// GPUs that it needs; with a fraction such as 0.25 it shares one
+    #[arg(long, default_value = "0", value_parser = parse_gpus)]
+    gpus: GpuAmount,
     /// Memory that it needs
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
@@ -124,7 +125,7 @@ impl ExecArgs {
                 settings: Template {
                     resources: Resources {
                         cores_milli: self.cores,
-                        gpus: self.gpus,
+                        gpus: self.gpus.devices,
                         memory_bytes: self.memory.unwrap_or(0),
                         ..Resources::default()
                     },
@@ -133,6 +134,7 @@ impl ExecArgs {
                         ..Policy::default()
                     },
                     environment: select_variables(&self.environment, passed),
+                    gpu_share_milli: self.gpus.share_milli,
                     streams: streams.paths.clone(),
                     in_place,
                     ..Template::default()

@@ -1,6 +1,5 @@
 //! `muster foreman`: runs the foreman of a site.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::thread;
 
@@ -8,6 +7,7 @@ use clap::Args;
 use muster_client::address::given_address;
 use muster_client::dirs;
 use muster_node::catalog::NamePattern;
+use muster_node::catalog::addresses::any_address;
 use muster_node::daemon::{self, ForemanOptions, UrlPolicy};
 use muster_node::pools::{PoolParent, keep_pools, pools_of};
 use muster_node::site_rules::{Weight, follow_rules};
@@ -15,7 +15,7 @@ use muster_proto::Role;
 use muster_proto::diagnostic::CommandError;
 
 use crate::args::values::{parse_name, parse_size};
-use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, NoParent};
+use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, NoCatalog, NoParent};
 use crate::defaults::{CACHE_BYTES, FOREMAN_PORT};
 use crate::pool_link::ClientLink;
 
@@ -35,7 +35,7 @@ pub struct ForemanArgs {
     parents: Vec<String>,
     /// Serve registered projects whose whole name matches this regular expression [default: all, unless --parent is
     /// given]
-    #[arg(long, value_name = "REGEX", requires = "catalog")]
+    #[arg(long, value_name = "REGEX")]
     projects: Option<NamePattern>,
     /// Name of the foreman [default: the one it had before, or one made of the host's]
     #[arg(long, value_parser = parse_name)]
@@ -43,6 +43,8 @@ pub struct ForemanArgs {
     /// Offer the files in a directory of this host to tasks, which name them as SITE:NAME/PATH
     #[arg(long, value_name = "NAME=DIR", value_parser = parse_data)]
     data: Vec<(String, PathBuf)>,
+    #[command(flatten)]
+    site_grace: crate::args::SiteGraceArgs,
     /// Give a project a larger part of the site than others, such as --weight genome=3
     #[arg(long, value_name = "PROJECT=N", value_parser = parse_weight)]
     weight: Vec<(String, Weight)>,
@@ -69,9 +71,13 @@ pub struct ForemanArgs {
 
 /// Runs a foreman until it is told to exit.
 pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
-    let discovery = args.discovery.discovery();
+    let discovery = args.discovery.discovery(&args.daemon.keys_dir()?);
     let mut parents = args.parents.clone();
-    if parents.is_empty() && discovery.is_none() {
+    if args.projects.is_some() && discovery.is_none() {
+        return Err(NoCatalog.into());
+    }
+    // The masters of a token need not be registered.
+    if parents.is_empty() && !args.discovery.is_given() && args.projects.is_none() {
         parents = args.daemon.addresses_of_join()?;
     }
     if parents.is_empty() && discovery.is_none() {
@@ -83,7 +89,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         None => dirs::state()?.join("foremen").join(&args.site),
     };
     let rules = follow_rules(state_dir.clone(), args.weight.clone())?;
-    let listen = SocketAddr::from(([0, 0, 0, 0], FOREMAN_PORT));
+    let listen = any_address(FOREMAN_PORT);
     let options = args.daemon.options(state_dir, Some(listen))?;
     let parents = parents.iter().map(|text| given_address(text));
     let projects = match &args.projects {
@@ -105,6 +111,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     daemon::run_foreman(&ForemanOptions {
         keeps_task_log: !args.daemon.is_embedded(),
         common: args.links.apply(options),
+        site_grace: args.site_grace.grace(),
         site: args.site.clone(),
         name: args.name.clone(),
         parents: parents.collect::<Result<_, _>>()?,

@@ -5,19 +5,20 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_client::{FileError, dirs};
+use muster_client::arguments::plain_text;
+use muster_client::{FileError, joined};
 use muster_node::daemon::host_name;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
-use muster_transport::clock::wall_ms;
-use muster_transport::identity::{InvalidToken, Token};
+use muster_transport::identity::{IdentityError, InvalidToken, Token};
 use muster_transport::keys::{JoinedHost, join_host};
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use crate::args::KeysArgs;
 use crate::args::values::parse_name;
 use crate::output::print;
+use crate::replace_keys::{check_replaceable, set_aside};
 
 /// Join a federation by the token that `muster key invite` has printed
 ///
@@ -50,12 +51,6 @@ enum CannotJoin {
          when asked, or use --token-file. Whoever has seen this one can use it, so ask for another"
     )]
     Visible,
-    #[error(
-        "this host has keys of its own in {}, and processes that use them. With --replace they are kept aside, and the host joins; or \
-         choose another directory by --keys",
-        .0.display()
-    )]
-    HasKeys(PathBuf),
 }
 
 impl Diagnostic for CannotJoin {
@@ -77,45 +72,113 @@ pub fn join(args: &JoinArgs) -> Result<ExitCode, CommandError> {
         .parse()
         .map_err(CannotJoin::Token)?;
     let dir = args.keys.dir()?;
-    set_aside(&dir, args.replace)?;
-    let name = args.name.clone().unwrap_or_else(own_name);
-    let joined = join_host(&dir, &token, (None, &name))?;
-    let peer = joined.peer();
-    let next = match peer.role {
+    check_replaceable(&dir, args.replace)?;
+    let joined = match &args.name {
+        Some(name) => join_as(&dir, &token, name)?,
+        None => join_with_free_name(&dir, &token)?,
+    };
+    let peer = joined.credentials.peer();
+    print(&format!(
+        "This host has joined as {peer}.\n{}\n",
+        next_step(&joined, &dir)
+    ))
+}
+
+/// The reason why one attempt to join has failed.
+enum JoinError {
+    Identity(IdentityError),
+    Other(CommandError),
+}
+
+impl From<IdentityError> for JoinError {
+    fn from(error: IdentityError) -> JoinError {
+        JoinError::Identity(error)
+    }
+}
+
+impl From<JoinError> for CommandError {
+    fn from(error: JoinError) -> CommandError {
+        match error {
+            JoinError::Identity(error) => error.into(),
+            JoinError::Other(error) => error,
+        }
+    }
+}
+
+fn join_as(dir: &Path, token: &Token, name: &str) -> Result<JoinedHost, JoinError> {
+    join_host(dir, token, name, || {
+        if dir.join("authority.key").exists() {
+            set_aside(dir).map_err(JoinError::Other)
+        } else {
+            Ok(())
+        }
+    })
+}
+
+/// Joins under the user's own name, with a number if another person has that.
+fn join_with_free_name(dir: &Path, token: &Token) -> Result<JoinedHost, JoinError> {
+    let own = own_name();
+    let mut joined = join_as(dir, token, &own);
+    for number in 2..=NUMBERED_NAMES_MAX {
+        if !matches!(&joined, Err(JoinError::Identity(IdentityError::Refused(refusal))) if refusal.is_name_taken())
+        {
+            break;
+        }
+        joined = join_as(dir, token, &format!("{own:.58}-{number}"));
+    }
+    joined
+}
+
+fn next_step(joined: &JoinedHost, dir: &Path) -> String {
+    let peer = joined.credentials.peer();
+    let project = || match &joined::projects(Some(dir))[..] {
+        [only] => format!("--project {only}"),
+        [] => joined
+            .parents()
+            .first()
+            .map_or("--project NAME".to_owned(), |address| {
+                format!("--master {address}")
+            }),
+        _ => "--project NAME".to_owned(),
+    };
+    match peer.role {
         Role::Foreman => format!("Start its foreman:  muster foreman --site {}", peer.site),
         Role::Worker => format!("Start a worker:  muster worker --site {}", peer.site),
         Role::Master => "Start a master:  muster master --project NAME".to_owned(),
-        Role::Catalog => "Start the replica:  muster catalog start --join ADDR:PORT".to_owned(),
-        Role::User | Role::Submitter => {
-            format!(
-                "Submit tasks:  muster submit --master {} PROGRAM",
-                token.addresses[0]
-            )
-        }
-        Role::Observer => format!(
-            "Look at the tasks:  muster status --master {}",
-            token.addresses[0]
+        Role::Catalog => format!(
+            "Start the replica:  muster catalog start{}",
+            site_option(&peer.site)
         ),
-    };
-    print(&format!("This host has joined as {peer}.\n{next}\n"))
+        Role::User | Role::Submitter => {
+            format!("Submit tasks:  muster submit {} PROGRAM", project())
+        }
+        Role::Observer => format!("Look at the tasks:  muster status {}", project()),
+    }
+}
+
+fn site_option(site: &str) -> String {
+    match site {
+        "home" => String::new(),
+        site => format!(" --site {site}"),
+    }
 }
 
 fn read_token(file: Option<&Path>) -> Result<String, CommandError> {
     let stdin = io::stdin();
     match file {
-        Some(path) if path.as_os_str() != "-" => {
-            Ok(fs::read_to_string(path).map_err(|source| FileError::new(path, source))?)
-        }
+        Some(path) if path.as_os_str() != "-" => Ok(plain_text(
+            &fs::read(path).map_err(|source| FileError::new(path, source))?,
+        )),
         None if stdin.is_terminal() => {
             eprint!("Token: ");
             io::stderr().flush().ok();
             Ok(read_hidden().map_err(|source| FileError::new("the terminal", source))?)
         }
         Some(_) | None => {
-            let mut text = String::new();
-            let read = stdin.take(TOKEN_BYTES_MAX).read_to_string(&mut text);
+            let mut text = Vec::new();
+            let read = stdin.take(TOKEN_BYTES_MAX).read_to_end(&mut text);
             read.map_err(|source| FileError::new("standard input", source))?;
-            Ok(text)
+            Ok(plain_text(&text))
         }
     }
 }
@@ -133,26 +196,6 @@ fn read_hidden() -> io::Result<String> {
     read.map(|_| text)
 }
 
-/// Keeps an authority aside that this host has. One that no process has used is of no value.
-fn set_aside(dir: &Path, is_wanted: bool) -> Result<(), CommandError> {
-    if !dir.join("authority.key").exists() {
-        // A host that has joined may be invited again.
-        JoinedHost::open(dir)?;
-        return Ok(());
-    }
-    let state = dirs::state()?;
-    let is_used = ["masters", "foremen", "workers", "catalog"]
-        .iter()
-        .any(|name| state.join(name).exists());
-    if is_used && !is_wanted {
-        return Err(CannotJoin::HasKeys(dir.to_owned()).into());
-    }
-    let aside = dir.with_extension(format!("until-{}", wall_ms() / 1_000));
-    fs::rename(dir, &aside).map_err(|source| FileError::new(dir, source))?;
-    eprintln!("The keys that this host had are in {}.", aside.display());
-    Ok(())
-}
-
 /// A name for this host that others are unlikely to have.
 fn own_name() -> String {
     let host = host_name();
@@ -160,6 +203,9 @@ fn own_name() -> String {
     let name = format!("{login}-{host}");
     if is_name(&name) { name } else { host }
 }
+
+/// The greatest number behind a name that was not chosen.
+const NUMBERED_NAMES_MAX: u32 = 50;
 
 /// A token has about 200 characters.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;

@@ -142,6 +142,17 @@ fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
         master::MasterEvent::SubmittedBy(first, last, name) => {
             event_json("submitted_by", &(first, last, name))
         }
+        master::MasterEvent::Received(task, made) => event_json("received", &(task, made)),
+        master::MasterEvent::Checkpointed(task, saved) => {
+            event_json("checkpointed", &(task, saved))
+        }
+        master::MasterEvent::AttemptFailed(task, number) => {
+            event_json("attempt_failed", &(task, number))
+        }
+        master::MasterEvent::Amended(amended) => event_json("amended", amended),
+        master::MasterEvent::OutputsDropped(tasks) => event_json("outputs_dropped", tasks),
+        master::MasterEvent::DataRead(digest, path) => event_json("data_read", &(digest, path)),
+        master::MasterEvent::Outdated(task, last) => event_json("outdated", &(task, last)),
         master::MasterEvent::Continued(task, saved) => event_json("continued", &(task, saved)),
     }
 }
@@ -155,6 +166,7 @@ fn of_foreman(event: &foreman::SpoolEvent) -> Result<Value, InvalidRecord> {
         foreman::SpoolEvent::Cleared(peer) => event_json("cleared", peer),
         foreman::SpoolEvent::Kept(master, files) => event_json("kept", &(master, files)),
         foreman::SpoolEvent::Freed(master, files) => event_json("freed", &(master, files)),
+        foreman::SpoolEvent::Project(project) => event_json("project", project),
         foreman::SpoolEvent::Process(master, epoch, process) => {
             event_json("process", &(master, epoch, process))
         }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use clap::Args;
 use muster_client::FileError;
 use muster_client::scratch::{Cleanup, command_scratch};
-use muster_client::{Client, DownloadTarget, OutcomeWatch};
+use muster_client::{Client, DownloadTarget, OutcomeStream};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::OUTPUT_CHUNK_BYTES_MAX;
 use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, RunResult};
 use muster_proto::task::FileRef;
+use muster_proto::task_record::TaskRecord;
 use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
 use muster_proto::{AttemptNo, RelPath, TaskId};
 use tokio::time::sleep;
@@ -22,6 +23,7 @@ use crate::args::{
 };
 use crate::output::stdout_error;
 use crate::runtime::runtime;
+use crate::task_list::TaskFilter;
 
 /// Print what a task has written so far, or all of it when it has ended
 #[derive(Args, Debug)]
@@ -64,7 +66,25 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         if task <= numbering.last_used {
             existing_tasks(&args.task, &name, &numbering)?;
         }
+        let mut is_continued = false;
+        let note = |record: &TaskRecord| {
+            is_continued = record.has_checkpoints;
+            Ok(())
+        };
+        if args.follow && client.keeps_submits() && task <= numbering.last_used {
+            TaskFilter::of(vec![(task, task)])
+                .for_each(&client, note)
+                .await?;
+        }
+        // Its submitter may take the outcome before this command asks for it.
+        let is_early = args.follow && client.keeps_submits() && task <= numbering.last_used;
         let mut reader = Reader {
+            outcomes: if is_early {
+                Some(client.follow(task).await?)
+            } else {
+                None
+            },
+            is_continued,
             client: &client,
             task,
             source,
@@ -91,6 +111,8 @@ fn not_one(text: &str) -> BadSelector {
 /// Prints a stream or file of one task, from its beginning to its end.
 struct Reader<'a> {
     client: &'a Client,
+    /// The subscription to its outcome.
+    outcomes: Option<OutcomeStream>,
     task: TaskId,
     source: OutputSource,
     /// The attempt whose output was printed last.
@@ -99,6 +121,8 @@ struct Reader<'a> {
     from: u64,
     /// Whether the last read found fewer bytes than were printed.
     is_shorter: bool,
+    /// Whether each attempt begins with the output of its checkpoint, which is printed already.
+    is_continued: bool,
 }
 
 /// Whether more output is available at once.
@@ -144,7 +168,7 @@ impl Reader<'_> {
         }
         if chunk.at < self.from {
             // The file was truncated, or removed because the task has ended; the next read tells.
-            if std::mem::replace(&mut self.is_shorter, true) {
+            if std::mem::replace(&mut self.is_shorter, true) && !self.is_continued {
                 self.from = 0;
             }
             return Ok(Progress::CaughtUp);
@@ -165,7 +189,7 @@ impl Reader<'_> {
         let is_another = self
             .attempt_no
             .replace(attempt_no)
-            .is_some_and(|last| last != attempt_no);
+            .is_some_and(|last| last != attempt_no && !self.is_continued);
         if is_another {
             self.from = 0;
             eprintln!("muster: {} runs again, attempt {attempt_no}", self.task);
@@ -195,12 +219,17 @@ impl Reader<'_> {
         }
     }
 
-    async fn outcome(&self) -> Result<Option<Outcome>, CommandError> {
-        let mut watch = OutcomeWatch::of(self.client, [(self.task, self.task)]);
-        Ok(watch
-            .next_outcomes()
-            .await?
-            .and_then(|mut found| found.pop()))
+    async fn outcome(&mut self) -> Result<Option<Outcome>, CommandError> {
+        let mut stream = match self.outcomes.take() {
+            Some(stream) => stream,
+            None => self.client.follow(self.task).await?,
+        };
+        while let Some(mut frame) = stream.next().await? {
+            if !frame.outcomes.is_empty() || frame.open == 0 {
+                return Ok(frame.outcomes.pop());
+            }
+        }
+        Ok(None)
     }
 
     fn complete_output<'r>(&self, ran: &'r RunResult) -> Option<CompleteOutput<'r>> {

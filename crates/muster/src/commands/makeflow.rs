@@ -2,6 +2,7 @@
 
 mod analyze;
 mod options;
+mod other_options;
 mod viz;
 
 use muster_client::FileError;
@@ -17,13 +18,14 @@ pub use viz::{VizArgs, viz};
 /// Runs or cleans a workflow.
 pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let options = args.options()?;
+    args.other.warn();
     if let Some(directory) = &args.change_directory {
         std::env::set_current_dir(directory).map_err(|source| FileError::new(directory, source))?;
     }
     let Some(what) = args.clean else {
         return run(&options, &TerminalReporter::default());
     };
-    let (makeflow, graph) = read_workflow(&options.file, &options.language)?;
+    let (makeflow, graph) = read_workflow(&options.file, &options.language, &options.log)?;
     let count = clean(&makeflow, &graph, &options.log, what.into())?;
     eprintln!("muster: removed {count} file(s)");
     Ok(ExitCode::Success)

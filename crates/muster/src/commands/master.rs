@@ -11,13 +11,15 @@ use std::time::Duration;
 use clap::Args;
 use muster_client::FileError;
 use muster_client::dirs;
+use muster_client::task_options::values::parse_resource;
+use muster_node::catalog::addresses::any_address;
 use muster_node::daemon::{self, DaemonError, MasterOptions};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::OPEN_TASKS_MAX;
 use muster_proto::wire::QueueSize;
 
 use crate::args::values::{parse_memory, parse_name};
-use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs};
+use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, counted_resources};
 
 /// Run a master, which owns a project's queue
 #[derive(Args, Debug)]
@@ -34,6 +36,14 @@ pub struct MasterArgs {
     /// Refuse submits when such tasks would take more memory [default: a quarter of what this process may use]
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     max_open_memory: Option<u64>,
+    /// Disk space for delivered outputs, which --input-from can still name; 0 keeps none [default: 1G]
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
+    output_cache: Option<u64>,
+    /// Amount of a counted resource that all tasks of the project share, such as licences; may be repeated
+    #[arg(long, value_name = "NAME=N", value_parser = parse_resource)]
+    resource: Vec<(String, u32)>,
+    #[command(flatten)]
+    site_grace: crate::args::SiteGraceArgs,
     /// Serve pages about the project at this address, as `muster web` does
     #[arg(long, value_name = "ADDR:PORT")]
     web: Option<SocketAddr>,
@@ -61,16 +71,24 @@ pub fn master(args: &MasterArgs) -> Result<(), CommandError> {
         fs::create_dir_all(&projects).map_err(|source| FileError::new(&projects, source))?;
         Some(projects.join(&args.project))
     };
-    let listen = SocketAddr::from(([0, 0, 0, 0], PORT));
+    let listen = any_address(PORT);
     let options = args.daemon.options(state_dir, Some(listen))?;
     if let Some(address) = args.web {
         serve_pages(&args.project, &options.keys_dir, address)?;
     }
+    let discovery = args.discovery.discovery(&options.keys_dir);
     daemon::run_master(&MasterOptions {
         keeps_event_log: register.is_some() || args.event_log,
         common: args.links.apply(options),
         project: args.project.clone(),
         takes_over: args.take_over,
+        resources: counted_resources(&args.resource)?,
+        site_grace: args.site_grace.grace(),
+        output_cache_bytes: args.output_cache.unwrap_or(if args.daemon.is_embedded() {
+            EMBEDDED_CACHE_BYTES
+        } else {
+            muster_proto::limits::OUTPUT_CACHE_BYTES
+        }),
         open_max: QueueSize {
             tasks: args.max_open_tasks,
             // A compaction of the journal holds two more copies of the tasks.
@@ -79,7 +97,7 @@ pub fn master(args: &MasterArgs) -> Result<(), CommandError> {
                 .unwrap_or_else(|| muster_node::host::memory_bytes() / 4),
         },
         register,
-        discovery: args.discovery.discovery(),
+        discovery,
     })?;
     Ok(())
 }
@@ -111,6 +129,8 @@ fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), Co
     Ok(())
 }
 
+/// The cache of outputs of an embedded federation, whose state may be on a small disk.
+const EMBEDDED_CACHE_BYTES: u64 = 64 << 20;
 /// Attempts to reach this master, and the time before each.
 const WEB_TRIES: u32 = 10;
 const WEB_WAIT: Duration = Duration::from_millis(500);

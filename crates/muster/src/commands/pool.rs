@@ -3,6 +3,7 @@
 //! These commands change and show the directories of pools below the state directory of a foreman, which keeps them.
 
 mod add;
+mod ec2;
 mod list;
 mod log;
 
@@ -12,18 +13,19 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use muster_client::{FileError, dirs};
+use muster_node::catalog::addresses::any_address;
 use muster_node::pools::{
     PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,
 };
-use muster_pool::{Definition, Desired, Job};
+use muster_pool::{Definition, Desired, Job, JobRequest};
+use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::{Resources, Role};
 use muster_store::DirLock;
 
 use crate::defaults::FOREMAN_PORT;
 use crate::output::print;
 
-/// Keep workers running on Slurm, Grid Engine, HTCondor, ssh hosts or this host, as many as waiting tasks can use
+/// Keep workers running on Slurm, PBS, Grid Engine, HTCondor, EC2, ssh hosts or this host, as many as waiting tasks can use
 #[derive(Subcommand, Debug)]
 pub enum PoolCommand {
     Add(Box<add::AddArgs>),
@@ -31,7 +33,7 @@ pub enum PoolCommand {
     Show(list::ShowArgs),
     /// Start no more workers; those that run stay
     Pause(PoolArgs),
-    /// Go on after a pause or a refusal
+    /// Go on after a pause or a refusal, and forget the limits that were learned from workers
     Resume(PoolArgs),
     Remove(RemoveArgs),
     /// Ask the batch system whether it would take a job, and show its answer
@@ -133,7 +135,7 @@ impl Site {
                 Some(keys) => keys.into(),
                 None => dirs::keys()?,
             },
-            listen: ([0, 0, 0, 0], FOREMAN_PORT).into(),
+            listen: any_address(FOREMAN_PORT),
             port_file: self.state_dir.join("port"),
         })
     }
@@ -238,15 +240,11 @@ fn ask_for_job(
         definition,
         excluded: Vec::new(),
     };
-    let shape = Resources {
-        cores_milli: definition.cores_milli.unwrap_or(1_000),
-        ..Resources::default()
-    };
     let hosts = definition.system.hosts().unwrap_or_default().into_iter();
     let hosts: Vec<Option<String>> = hosts.map(|host| Some(host.to_owned())).collect();
     let hosts = if hosts.is_empty() { vec![None] } else { hosts };
     let answers = hosts.into_iter().filter_map(|host| {
-        let job = Job::new(0, shape, host);
+        let job = Job::new(0, JobRequest::smallest(definition), host);
         trial(&submitter, &job).transpose()
     });
     answers.collect()

@@ -1,7 +1,8 @@
 //! `muster retry`: submits tasks again, under new numbers. Each task keeps its one outcome.
 //!
-//! On the host that submitted them, their files are read anew, so that a corrected script counts. Otherwise the master runs
-//! them with the files that it has kept.
+//! The master repeats a failed task as it has recorded it. On the host that submitted the task, its
+//! files are read again first, so that a corrected script counts. A task that the master has not
+//! kept is submitted again from here, with the variables and predecessors that its submit had.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::env;
@@ -30,8 +31,9 @@ use crate::task_list::TaskFilter;
 
 /// Submit tasks again, such as those that have failed
 ///
-/// In the directory where they were submitted, their files are read again, so that corrections count. From elsewhere, they get
-/// the files that the master has kept for a week. Prints the new ids.
+/// They keep their variables and predecessors, and tasks that have failed because of them run again too. On the computer that
+/// submitted them, their files are read again, so that corrections count. From elsewhere, they get the files that the master has
+/// kept for a week. Prints the new ids.
 #[derive(Args, Debug)]
 pub struct RetryArgs {
     /// failed (without those that run again already), cancelled, or tasks such as 17, 1-10, last or @fold
@@ -46,7 +48,7 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
     let name = args.master.name()?;
     let text = args.tasks.join(",");
     let filter = TaskFilter::parse(&text, &args.master)?;
-    let (master, submits, mut tasks) = args.master.with_client(async |client| {
+    let (retry, mut tasks) = args.master.with_client(async |client| {
         let numbering = client.numbering().await?;
         let (mut submits, submitted_again) = RememberedSubmits::of_master(&name).read(&numbering);
         let mut tasks = select(client, (&text, &filter), &name, &numbering).await?;
@@ -55,70 +57,235 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
                 record.retried_as.is_none() && !submitted_again.contains(task)
             });
         }
-        let ended = tasks.values().filter(|record| !is_open(record));
+        follow_retries(client, &mut tasks).await?;
+        tasks.retain(|task, record| {
+            if is_open(record) {
+                eprintln!(" {task} has not ended, so it is not submitted again");
+            }
+            !is_open(record)
+        });
+        let followers = if text == "failed" || tasks.is_empty() {
+            Vec::new()
+        } else {
+            add_followers(client, &args.master, &mut tasks).await?
+        };
         client
-            .check_room(QueueSize::of(ended.count() as u64, 0))
+            .check_room(QueueSize::of(tasks.len() as u64, 0))
             .await?;
         let selected = tasks.keys().map(|task| (*task, *task)).collect();
         submits.extend(RememberedSubmit::at_master(client, &selected).await?);
-        Ok((numbering.master, submits, tasks))
+        let (address, master, can_amend) = (&args.master, numbering.master, client.keeps_submits());
+        Ok((
+            Retry {
+                address,
+                name: &name,
+                master,
+                submits,
+                can_amend,
+                followers,
+            },
+            tasks,
+        ))
     })?;
-    tasks.retain(|task, record| {
-        let is_open = is_open(record);
-        if is_open {
-            eprintln!(" {task} has not ended, so it is not submitted again");
-        }
-        !is_open
-    });
     if tasks.is_empty() {
         eprintln!(" no such tasks");
         return Ok(ExitCode::Success);
     }
-    let submitted = submit_all_again(&submits, &tasks, (&args.master, &name));
-    args.master.with_client(async |client| {
-        let retried = retry_at_master((client, master), &name, &tasks, &submitted).await?;
-        report((client, master), &name, tasks, &retried)
-    })
+    let retried = retry.run(&tasks)?;
+    for follower in retry
+        .followers
+        .iter()
+        .filter(|task| !retried.contains_key(task))
+    {
+        tasks.remove(follower);
+    }
+    args.master
+        .with_client(async |client| report((client, retry.master), &name, tasks, &retried))
 }
 
-/// Submits those tasks again whose files can be read here. Returns their new numbers.
-fn submit_all_again(
-    submits: &[RememberedSubmit],
-    tasks: &BTreeMap<TaskId, TaskRecord>,
-    (master, name): (&MasterAddressArgs, &str),
-) -> BTreeMap<TaskId, TaskId> {
-    // A number is used anew by a new master, so the last submit counts.
-    let submit_of = |task: TaskId| submits.iter().rposition(|it| it.row(task).is_some());
-    let known = tasks
-        .keys()
-        .filter_map(|task| Some((submit_of(*task)?, *task)));
-    let known: Vec<(usize, TaskId)> = known.collect();
-    let mut submitted = BTreeMap::new();
-    // In the order of their numbers, so that a task follows those for which it waits.
-    for group in known
-        .chunk_by(|a, b| a.0 == b.0)
-        .flat_map(|it| it.chunks(RANGES_MAX))
-    {
-        let (mut again, mut has_waited) = (AgainTasks::default(), false);
-        for (_, task) in group {
-            if let Some(Failure::Dependency(first)) = tasks[task].failure {
+type Records = BTreeMap<TaskId, TaskRecord>;
+/// Tasks with their new numbers.
+type NewNumbers = BTreeMap<TaskId, TaskId>;
+
+/// A retry at one master.
+struct Retry<'a> {
+    address: &'a MasterAddressArgs,
+    name: &'a str,
+    master: MasterId,
+    /// The submits that this computer has made of the tasks.
+    submits: Vec<RememberedSubmit>,
+    /// Whether the master takes new files for the tasks that it has kept.
+    can_amend: bool,
+    /// The tasks that were not selected, and have failed because of those that were.
+    followers: Vec<TaskId>,
+}
+
+impl Retry<'_> {
+    /// Runs the tasks again, and those that have failed because of them.
+    fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
+        let is_kept = |record: &TaskRecord| {
+            self.can_amend && record.state == TaskState::Failed && record.retried_as.is_none()
+        };
+        let (kept, others): (Records, Records) = tasks
+            .clone()
+            .into_iter()
+            .partition(|(_, record)| is_kept(record));
+        let mut retried = NewNumbers::new();
+        // Predecessors have the smaller numbers, and come first.
+        let is_kept_first = tasks
+            .keys()
+            .next()
+            .is_some_and(|first| kept.contains_key(first));
+        let amended = self.read_again(&kept, Reading::Files);
+        if !is_kept_first {
+            self.submit_again(&others, &amended, &mut retried)?;
+        }
+        self.repeat(&kept, (&NewNumbers::new(), &amended), &mut retried)?;
+        let mut rest = if is_kept_first {
+            others
+        } else {
+            Records::new()
+        };
+        rest.extend(
+            kept.into_iter()
+                .filter(|(task, _)| !retried.contains_key(task)),
+        );
+        self.submit_again(&rest, &amended, &mut retried)?;
+        Ok(retried)
+    }
+
+    /// Submits tasks from here, and leaves those to the master for which that is impossible.
+    fn submit_again(
+        &self,
+        tasks: &Records,
+        amended: &NewNumbers,
+        retried: &mut NewNumbers,
+    ) -> Result<(), CommandError> {
+        let submitted = self.read_again(tasks, Reading::Tasks);
+        self.repeat(tasks, (&submitted, amended), retried)
+    }
+
+    fn repeat(
+        &self,
+        tasks: &Records,
+        read: (&NewNumbers, &NewNumbers),
+        retried: &mut NewNumbers,
+    ) -> Result<(), CommandError> {
+        if !tasks.is_empty() {
+            let repeat = async |client: &Client| {
+                retry_at_master((client, self.master), self.name, tasks, read).await
+            };
+            retried.extend(self.address.with_client(repeat)?);
+        }
+        Ok(())
+    }
+
+    /// Runs the commands of the submits for those tasks that were submitted here. Returns the tasks
+    /// for which that has worked, with their new numbers if they have got any.
+    fn read_again(&self, tasks: &Records, reading: Reading) -> NewNumbers {
+        // A number is used anew by a new master, so the last submit counts.
+        let submit_of = |task: TaskId| self.submits.iter().rposition(|it| it.row(task).is_some());
+        let known = tasks
+            .keys()
+            .filter_map(|task| Some((submit_of(*task)?, *task)));
+        let known: Vec<(usize, TaskId)> = known.collect();
+        let (are_kept, mut read) = (reading == Reading::Files, NewNumbers::new());
+        // In the order of their numbers, so that a task follows those for which it waits.
+        for group in known
+            .chunk_by(|a, b| a.0 == b.0)
+            .flat_map(|it| it.chunks(RANGES_MAX))
+        {
+            let submit = &self.submits[group[0].0];
+            let mut again = AgainTasks {
+                are_kept,
+                ..AgainTasks::default()
+            };
+            for (_, task) in group {
                 // The master runs it again together with the task that has prevented it.
-                if tasks.contains_key(&first) && !submitted.contains_key(&first) {
-                    continue;
+                let follows = matches!(tasks[task].failure, Some(Failure::Dependency(first)) if tasks.contains_key(&first) && !read.contains_key(&first));
+                if are_kept || !follows {
+                    again.tasks.insert(*task);
                 }
-                has_waited = true;
             }
-            again.tasks.insert(*task);
+            let waits =
+                |word: &String| word.starts_with("--after") || word.starts_with("--input-from");
+            if !are_kept && submit.arguments.iter().any(waits) {
+                again.replaced.clone_from(&read);
+            }
+            if !again.tasks.is_empty() {
+                read.extend(parse_pairs(&run_submit(
+                    submit,
+                    &again,
+                    self.address,
+                    self.name,
+                )));
+            }
         }
-        if has_waited {
-            again.replaced.clone_from(&submitted);
+        read
+    }
+}
+
+/// What the command of a submit sends again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reading {
+    /// Only the files, for tasks that the master has kept.
+    Files,
+    /// New tasks.
+    Tasks,
+}
+
+/// Adds the tasks that have failed because of the selected ones, and returns them.
+async fn add_followers(
+    client: &Client,
+    master: &MasterAddressArgs,
+    tasks: &mut Records,
+) -> Result<Vec<TaskId>, CommandError> {
+    let mut prevented = Records::new();
+    let add = |record: &TaskRecord| {
+        if matches!(record.failure, Some(Failure::Dependency(_))) && record.retried_as.is_none() {
+            prevented.insert(record.task, record.clone());
         }
-        if !again.tasks.is_empty() {
-            let printed = submit_again(&submits[group[0].0], &again, master, name);
-            submitted.extend(parse_pairs(&printed));
+        Ok(())
+    };
+    TaskFilter::parse("failed", master)?
+        .for_each(client, add)
+        .await?;
+    let mut followers = Vec::new();
+    for (task, record) in prevented {
+        if matches!(record.failure, Some(Failure::Dependency(first)) if tasks.contains_key(&first))
+            && tasks.insert(task, record).is_none()
+        {
+            followers.push(task);
         }
     }
-    submitted
+    Ok(followers)
+}
+
+/// Replaces each task whose last retry has failed too by that retry, which its followers wait for.
+async fn follow_retries(client: &Client, tasks: &mut Records) -> Result<(), CommandError> {
+    let retry_of = |(task, record): (&TaskId, &TaskRecord)| Some((record.retried_as?, *task));
+    // The selected task that each retry stands for.
+    let mut open: NewNumbers = tasks.iter().filter_map(retry_of).collect();
+    while !open.is_empty() {
+        let mut next = NewNumbers::new();
+        let follow = |record: &TaskRecord| {
+            match (open.get(&record.task), record.retried_as) {
+                (Some(selected), Some(new)) if new > record.task => {
+                    next.insert(new, *selected);
+                }
+                (Some(selected), None) if record.state == TaskState::Failed => {
+                    tasks.remove(selected);
+                    tasks.insert(record.task, record.clone());
+                }
+                _ => {}
+            }
+            Ok(())
+        };
+        let retries = open.keys().map(|task| (*task, *task)).collect();
+        TaskFilter::of(retries).for_each(client, follow).await?;
+        open = next;
+    }
+    Ok(())
 }
 
 fn is_open(record: &TaskRecord) -> bool {
@@ -150,8 +317,8 @@ async fn retry_at_master(
     (client, master): (&Client, MasterId),
     name: &str,
     tasks: &BTreeMap<TaskId, TaskRecord>,
-    submitted: &BTreeMap<TaskId, TaskId>,
-) -> Result<Vec<(TaskId, TaskId)>, CommandError> {
+    (submitted, amended): (&NewNumbers, &NewNumbers),
+) -> Result<NewNumbers, CommandError> {
     let mut earlier = SubmittedTasks::read(master)?;
     let mut recorder = SubmitRecorder::begin(client, name, master)?;
     recorder.hold_results();
@@ -164,12 +331,15 @@ async fn retry_at_master(
     selected.extend(others.map(|task| (*task, None)));
     let Some(retried) = client.retry(&selected).await? else {
         // A master of wire version 1 has only those that were submitted from here.
-        return Ok(submitted.clone().into_iter().collect());
+        return Ok(submitted.clone());
     };
-    let mut kept = TaskSet::default();
+    let (mut added, mut kept) = (TaskSet::default(), TaskSet::default());
     for &(task, new) in &retried {
         let is_known = tasks.get(&task).is_some_and(|it| it.retried_as.is_some());
-        if !is_known && !submitted.contains_key(&task) && kept.insert(new) {
+        if !is_known && !submitted.contains_key(&task) && added.insert(new) {
+            if !amended.contains_key(&task) {
+                kept.insert(new);
+            }
             let dir = earlier.output_dir(client, task)?;
             let described = earlier.description(client, task);
             recorder.describe(described.map(|(_, it)| it.clone()).unwrap_or_default());
@@ -181,7 +351,7 @@ async fn retry_at_master(
         eprintln!(" {kept}: with the files that the master has kept");
     }
     // It may be asked for one task twice: by its number, and as one that waited for another.
-    Ok(BTreeMap::from_iter(retried).into_iter().collect())
+    Ok(BTreeMap::from_iter(retried))
 }
 
 /// Prints the new numbers, and what to send for tasks that the master has not kept.
@@ -189,7 +359,7 @@ fn report(
     (client, master): (&Client, MasterId),
     name: &str,
     mut tasks: BTreeMap<TaskId, TaskRecord>,
-    retried: &[(TaskId, TaskId)],
+    retried: &NewNumbers,
 ) -> Result<ExitCode, CommandError> {
     let (mut before, mut new) = (BTreeSet::new(), BTreeSet::new());
     for (task, again) in retried {
@@ -198,7 +368,10 @@ fn report(
             eprintln!(" {task} runs again as {again} already");
             continue;
         }
-        before.insert(*task);
+        // A task may have failed at once, before its predecessor was submitted again.
+        if !new.remove(task) {
+            before.insert(*task);
+        }
         new.insert(*again);
     }
     let partial = tasks.values().filter(|record| record.is_partial);
@@ -241,7 +414,7 @@ fn parse_pairs(printed: &str) -> BTreeMap<TaskId, TaskId> {
 
 /// Runs the command of a submit for some of its tasks, and returns what it printed. What it does not submit is left to the
 /// master.
-fn submit_again(
+fn run_submit(
     submit: &RememberedSubmit,
     again: &AgainTasks,
     master: &MasterAddressArgs,

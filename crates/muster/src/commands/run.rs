@@ -41,7 +41,9 @@ use crate::args::{
 use crate::args::{EventSource, LAST_RUN, read_history};
 use crate::host_capacity::HostCapacity;
 use crate::output::write_page;
-use crate::output::{UnmatchedPatterns, describe_notes, describe_unplaced, run_on_done};
+use crate::output::{
+    UnmatchedPatterns, UnsentFiles, describe_notes, describe_unplaced, run_on_done,
+};
 use crate::runtime::{Interrupt, runtime};
 
 use crate::submitted::TaskRows;
@@ -190,13 +192,17 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         }
         return Ok(with_skipped_failures(ExitCode::Success, skipped_failures));
     }
-    ensemble.wait_for(args.dependencies()?);
+    ensemble.wait_for(args.dependencies()?)?;
     if args.shuf {
         ensemble.shuffle();
     }
     let runtime = runtime()?;
     let patterns = UnmatchedPatterns::of_spec(&spec);
+    let unsent = UnsentFiles::new(&args.tasks, &ensemble);
     let exit = runtime.block_on(execute(args, ensemble, job_log, patterns));
+    if !args.quiet && matches!(exit, Ok(ExitCode::Failed)) {
+        eprint!("{}", unsent.hint());
+    }
     // Does not wait for a file that is still being hashed.
     runtime.shutdown_background();
     let exit = with_skipped_failures(exit?, skipped_failures);
@@ -490,13 +496,16 @@ impl RunArgs {
         let capacity = HostCapacity::of_this_host();
         let plan = capacity.plan(ensemble.resources(), self.sites, self.workers)?;
         let all = plan.workers;
-        let slots = ensemble.has_slot().then_some(all);
+        let cores_of_task = ensemble.resources().cores_milli.div_ceil(1_000).max(1);
+        let slots = ensemble
+            .has_slot()
+            .then_some(all * plan.cores_per_worker / cores_of_task);
         let jobs = self.tasks.jobs.or(self.tasks.array_limit());
         let plan = match jobs.map(|jobs| jobs.min(JOBS_HERE_MAX)).or(slots) {
             // One worker of each site runs so many tasks.
             Some(jobs) => FederationPlan {
                 workers: plan.sites,
-                cores_per_worker: plan.cores_per_worker * jobs.div_ceil(plan.sites),
+                cores_per_worker: cores_of_task * jobs.div_ceil(plan.sites),
                 ..plan
             },
             None => plan,

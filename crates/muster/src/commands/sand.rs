@@ -27,7 +27,7 @@ pub enum SandCommand {
 /// Pack reads, for `muster sand filter` and `muster sand align`
 #[derive(Args, Debug)]
 pub struct CompressArgs {
-    /// Reads in FASTA [default: standard input]
+    /// Reads in FASTA, perhaps gzipped [default: standard input]
     input: Option<PathBuf>,
     /// The packed reads [default: standard output]
     output: Option<PathBuf>,
@@ -55,7 +55,13 @@ pub fn run(command: &SandCommand) -> Result<ExitCode, CommandError> {
 
 fn compress(args: &CompressArgs) -> Result<ExitCode, CommandError> {
     let name_part = (args.first_name || args.second_name).then_some(usize::from(args.second_name));
-    let count = sand::compress(args.input.as_deref(), args.output.as_deref(), name_part)?;
+    let (count, renamed) =
+        sand::compress(args.input.as_deref(), args.output.as_deref(), name_part)?;
+    if renamed > 0 {
+        eprintln!(
+            "muster: warning: {renamed} read(s) have the name of an earlier one up to the first space, and got /2, /3 and so on behind it"
+        );
+    }
     if !args.quiet {
         eprintln!("{count} sequences compressed.");
     }

@@ -9,6 +9,7 @@ mod systemd;
 
 use std::fs::File;
 use std::io;
+use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 
 use clap::{ArgMatches, Args, Subcommand};
@@ -19,21 +20,22 @@ use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
 use rustix::process::{Pid, Signal, kill_process};
 
-use self::definition::Definition;
+use self::definition::{Definition, OtherHost, Whereabouts};
 use crate::output::{print, shell_quote};
 
 /// Keep a master, foreman or catalog replica running on this host
 #[derive(Subcommand, Debug)]
 pub enum Service {
     Install(InstallArgs),
-    Remove(NameArgs),
+    Remove(RemoveArgs),
     List(ListArgs),
-    Start(NameArgs),
+    Start(StartArgs),
 }
 
 /// Start a master, foreman or catalog replica now, at each boot, and again whenever it has ended
 ///
-/// Uses systemd's user units, or else the crontab. The service has the present directory and the variables that begin with MUSTER_.
+/// Uses systemd's user units if these may outlive a logout, or else the crontab. The service has the present directory, PATH, and
+/// the variables of Muster, of proxies, of batch systems and for the directories of XDG.
 #[derive(Args, Debug)]
 pub struct InstallArgs {
     /// The command: `master`, `foreman` or `catalog start`, and its options
@@ -52,9 +54,22 @@ pub struct ListArgs {}
 
 /// Stop a service, and do not start it again
 #[derive(Args, Debug)]
-pub struct NameArgs {
+pub struct RemoveArgs {
     /// The service, as `muster service list` names it
     name: String,
+    /// Remove the files of a service of another host; no process is stopped
+    #[arg(long)]
+    force: bool,
+}
+
+/// Run a service in this process, unless it runs already; systemd and cron use this
+#[derive(Args, Debug)]
+pub struct StartArgs {
+    /// The service, as `muster service list` names it
+    name: String,
+    /// The directory of the services [default: the one in the state directory]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
 }
 
 impl Service {
@@ -62,9 +77,9 @@ impl Service {
     pub fn run(&self, command_line: clap::Command) -> Result<ExitCode, CommandError> {
         match self {
             Service::Install(args) => install(args, command_line),
-            Service::Remove(args) => remove(&args.name),
+            Service::Remove(args) => remove(args),
             Service::List(ListArgs {}) => list(),
-            Service::Start(args) => Err(definition::open(&args.name)?.start()),
+            Service::Start(args) => Err(definition::open(&args.name, args.dir.as_deref())?.start()),
         }
     }
 }
@@ -77,10 +92,18 @@ enum Manager {
 
 impl Manager {
     fn find() -> Result<Manager, CommandError> {
-        match (systemd::is_available(), cron::is_available()) {
-            (true, _) => Ok(Manager::Systemd),
-            (false, true) => Ok(Manager::Cron),
-            (false, false) => Err(NoManager.into()),
+        let has_systemd = systemd::is_available();
+        if has_systemd && systemd::outlives_logout() {
+            Ok(Manager::Systemd)
+        } else if has_systemd && systemd::enable_linger() {
+            eprintln!("muster: your services now outlive your logout (loginctl enable-linger)");
+            Ok(Manager::Systemd)
+        } else if cron::is_available() {
+            Ok(Manager::Cron)
+        } else if has_systemd {
+            Ok(Manager::Systemd)
+        } else {
+            Err(NoManager.into())
         }
     }
 }
@@ -90,6 +113,11 @@ fn install(args: &InstallArgs, command_line: clap::Command) -> Result<ExitCode, 
     let parsed = command_line.try_get_matches_from(words);
     let parsed = parsed.unwrap_or_else(|error| error.exit());
     let name = name_of(&parsed).ok_or(NoDaemon)?;
+    if let Ok(known) = definition::open(&name, None)
+        && let Whereabouts::Elsewhere(host) = known.whereabouts()?
+    {
+        return Err(OtherHost { name, host }.into());
+    }
     let manager = Manager::find()?;
     let definition = Definition::new(&name, &args.words)?;
     definition.save()?;
@@ -133,18 +161,25 @@ fn start_detached(definition: &Definition) -> Result<(), CommandError> {
     let log = log.map_err(|source| FileError::new(&path, source))?;
     let errors = log.try_clone().map_err(DaemonError::System)?;
     let mut command = Command::new(definition.program());
-    command.args(["service", "start", definition.name()]);
+    command.args(definition.start_words());
     command.stdin(Stdio::null()).stdout(log).stderr(errors);
     command.spawn().map_err(DaemonError::System)?;
     Ok(())
 }
 
-fn remove(name: &str) -> Result<ExitCode, CommandError> {
-    let definition = definition::open(name)?;
+fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
+    let definition = definition::open(&args.name, None)?;
+    if let (Whereabouts::Elsewhere(host), false) = (definition.whereabouts()?, args.force) {
+        return Err(OtherHost {
+            name: args.name.clone(),
+            host,
+        }
+        .into());
+    }
     systemd::remove(&definition)?;
     cron::remove(&definition)?;
     definition.disable()?;
-    if let Some(pid) = definition.running()? {
+    if let Whereabouts::Process(pid) = definition.whereabouts()? {
         let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
         // It may have ended just now.
         pid.map(|pid| kill_process(pid, Signal::TERM));
@@ -157,10 +192,11 @@ fn remove(name: &str) -> Result<ExitCode, CommandError> {
 fn list() -> Result<ExitCode, CommandError> {
     let mut table = TextTable::new([Left; 3]);
     table.row([&"service", &"state", &"command"]);
-    for definition in definition::all()? {
-        let state = match definition.running()? {
-            Some(pid) => format!("runs as process {pid}"),
-            None => "does not run".to_owned(),
+    for definition in definition::all(None)? {
+        let state = match definition.whereabouts()? {
+            Whereabouts::Process(pid) => format!("runs as process {pid}"),
+            Whereabouts::Stopped => "does not run".to_owned(),
+            Whereabouts::Elsewhere(host) => format!("belongs to {host}"),
         };
         let command = format!("muster {}", shell_quote(definition.words()));
         table.row([&definition.name(), &state, &command]);

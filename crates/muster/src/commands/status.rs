@@ -128,6 +128,9 @@ fn status_table(project: &str, status: &StatusReply) -> String {
     for (cause, count) in status.losses.iter().filter(|(_, count)| *count > 0) {
         text += &format!("lost   {count} {}\n", escape_control(cause));
     }
+    for (protection, workers) in &status.protection {
+        text += &format!("keys   {workers} worker(s) {}\n", protection.describe());
+    }
     for note in &status.notes {
         text += &format!("note   {}\n", escape_control(note));
     }

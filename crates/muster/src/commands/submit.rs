@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use muster_client::arguments::PlaceholderText;
-use muster_client::ensemble::Ensemble;
+use muster_client::ensemble::{Ensemble, EnsembleSpec, TaskDependency};
 use muster_client::in_place::MarkerLifetime;
 use muster_client::result_places::ResultPlaces;
 use muster_client::sandbox_path::local_path;
@@ -35,9 +35,12 @@ use crate::error::SystemError;
 use crate::output::{print, stdout_error};
 use crate::receive::{self, Selection};
 use crate::runtime::runtime;
-use crate::submitted::{LastSubmit, RememberedSubmit, TaskRows};
-use again::{own_arguments, pair_with_new, remember_arguments, select_again, table_digest};
+use crate::submitted::{LastSubmit, RememberedSubmit, SubmitContext, TaskRows};
+use again::{
+    EarlierTasks, own_arguments, pair_with_new, remember_arguments, select_again, table_digest,
+};
 
+use crate::output::UnsentFiles;
 use crate::submitted::AgainTasks;
 
 /// Submit tasks to a running master and print their ids
@@ -66,26 +69,42 @@ pub struct SubmitArgs {
 pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let in_place = args.tasks.mark_directory(MarkerLifetime::Queue)?;
     let (_marker, in_place) = in_place.unzip();
-    let spec = args.tasks.spec(TaskHosts::Others, in_place);
+    let mut spec = args.tasks.spec(TaskHosts::Others, in_place);
     let name = args.master.name()?;
+    let read = |it: &AgainTasks| {
+        args.master
+            .with_client(async |client| EarlierTasks::read(client, &name, &it.tasks).await)
+    };
+    let earlier = args.again.as_ref().map(read).transpose()?;
+    let recorded = earlier.as_ref().and_then(EarlierTasks::context);
+    let Some(context) = context_of(args, (&spec, &name), recorded)? else {
+        return Ok(ExitCode::Success);
+    };
+    spec.settings.environment.clone_from(&context.environment);
     let mut ensemble = Ensemble::new(&spec)?;
-    let mut dependencies = args.after.dependencies(&args.master, &name)?;
-    if let Some(again) = args.again.as_ref().filter(|_| !dependencies.is_empty()) {
-        if again.precede_any(&dependencies) {
-            // The master knows the real ones, and runs the tasks again itself.
-            return Ok(ExitCode::Success);
-        }
+    let mut dependencies = context.predecessors.clone();
+    dependencies.extend(args.after.outputs());
+    if let Some(again) = args
+        .again
+        .as_ref()
+        .filter(|it| !it.are_kept && !dependencies.is_empty())
+    {
         let redirect = async |client: &Client| again.redirect(client, dependencies).await;
         dependencies = args.master.with_client(redirect)?;
     }
-    ensemble.wait_for(dependencies);
+    ensemble.wait_for(dependencies)?;
     let table = args.tasks.has_table().then(|| table_digest(&ensemble));
-    let again = match &args.again {
-        Some(tasks) => select_again(&mut ensemble, (&tasks.tasks, table), (&args.master, &name))?,
-        None => Vec::new(),
-    };
-    if args.again.is_some() && again.is_empty() {
-        return Ok(ExitCode::Success);
+    let again = earlier.map_or_else(Vec::new, |earlier| {
+        select_again(&mut ensemble, earlier, table)
+    });
+    match &args.again {
+        Some(_) if again.is_empty() => return Ok(ExitCode::Success),
+        Some(tasks) if tasks.are_kept => {
+            args.master
+                .with_client(async |client| again::amend(client, ensemble, again).await)?;
+            return Ok(ExitCode::Success);
+        }
+        Some(_) | None => {}
     }
     let output_dir = os_text::encode(args.receive.output_dir().as_os_str().as_encoded_bytes());
     let output_dir = ensemble.parse_placeholders(&output_dir);
@@ -102,7 +121,53 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
         description,
         again,
         table,
+        context,
     };
+    let unsent = UnsentFiles::new(&args.tasks, &ensemble);
+    let exit = run(&submission, ensemble)?;
+    if args.wait && exit == ExitCode::Failed {
+        eprint!("{}", unsent.hint());
+    }
+    Ok(exit)
+}
+
+/// Returns the variables and predecessors of the tasks: those of this moment, or for a retry the
+/// recorded ones. None if a retry cannot know them. The master then repeats the tasks, if it can.
+fn context_of(
+    args: &SubmitArgs,
+    (spec, name): (&EnsembleSpec, &str),
+    recorded: Option<SubmitContext>,
+) -> Result<Option<SubmitContext>, CommandError> {
+    let environment = spec.settings.environment.clone();
+    match &args.again {
+        Some(_) if recorded.is_some() => return Ok(recorded),
+        Some(again) if again.are_kept => {
+            return Ok(Some(SubmitContext {
+                environment,
+                predecessors: Vec::new(),
+            }));
+        }
+        Some(_) if spec.options.reads_environment() => return Ok(None),
+        Some(_) | None => {}
+    }
+    let mut predecessors = args.after.dependencies(&args.master, name)?;
+    if args
+        .again
+        .as_ref()
+        .is_some_and(|again| again.precede_any(&predecessors))
+    {
+        return Ok(None);
+    }
+    predecessors.retain(|it| !matches!(it, TaskDependency::Common(it) if it.output().is_some()));
+    Ok(Some(SubmitContext {
+        environment,
+        predecessors,
+    }))
+}
+
+/// Submits the tasks, and waits for them if told to.
+fn run(submission: &Submission<'_>, ensemble: Ensemble) -> Result<ExitCode, CommandError> {
+    let args = submission.args;
     let places = ResultPlaces::begin(args.receive.output_dir());
     let runtime = runtime()?;
     let exit = runtime.block_on(async {
@@ -143,6 +208,7 @@ struct Submission<'a> {
     again: Vec<TaskId>,
     /// The digest of its rows, if they come from a file.
     table: Option<u64>,
+    context: SubmitContext,
 }
 
 impl Submission<'_> {
@@ -154,7 +220,7 @@ impl Submission<'_> {
         mut ensemble: Ensemble,
     ) -> Result<(Vec<TaskRange>, usize), CommandError> {
         let (name, is_again) = (&self.name, !self.again.is_empty());
-        let arguments = own_arguments(name, is_again);
+        let arguments = own_arguments(is_again);
         let (options, has_note) = self.begin(client, &mut ensemble, &arguments)?;
         let ensemble = Arc::new(ensemble);
         let mut recorder = SubmitRecorder::begin(client, name, master)?;
@@ -185,8 +251,12 @@ impl Submission<'_> {
         };
         let last = client.identify(*last);
         if !has_note
-            && let Err(error) =
-                remember_arguments((name, arguments), (&ensemble, &rows), last, &self.again)
+            && let Err(error) = remember_arguments(
+                (name, (arguments, self.context.clone())),
+                (&ensemble, &rows),
+                last,
+                &self.again,
+            )
         {
             tracing::warn!(%error, "muster retry will not be able to submit these tasks again");
         }
@@ -196,7 +266,7 @@ impl Submission<'_> {
             LastSubmit::write(client, (name, master), &ranges)?;
             print_submitted(self.args, &ranges)?;
         }
-        if let Some(command) = &self.args.on_done {
+        if let Some(command) = self.args.on_done.as_ref().filter(|_| !is_again) {
             submit_last(client, command, &ranges).await?;
         }
         Ok((ranges, submitted?))
@@ -226,12 +296,12 @@ impl Submission<'_> {
         if self.again.is_empty() {
             LastSubmit::write_key(client, &self.name, key)?;
         }
-        let begins = RememberedSubmit::note(&signer, arguments, self.table);
+        let begins = RememberedSubmit::note(&signer, (arguments, &self.context), self.table);
         let has_note = begins.is_some();
         Ok((
             SubmitOptions {
                 begins,
-                has_digests: false,
+                ..SubmitOptions::default()
             },
             has_note,
         ))

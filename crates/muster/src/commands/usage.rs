@@ -135,8 +135,8 @@ impl Column {
 
 impl Sum {
     fn add(&mut self, task: &SiteTask) {
-        self.tasks += 1;
-        self.failed += u64::from(!task.is_done);
+        self.tasks += u64::from(!task.is_interrupted);
+        self.failed += u64::from(!task.is_done && !task.is_interrupted);
         self.core_s += task.wall.as_secs_f64() * f64::from(task.cores_milli) / 1e3;
         self.cpu_s += task.cpu.as_secs_f64();
     }

@@ -5,51 +5,63 @@ mod timed_exit;
 use std::collections::BTreeSet;
 use std::env;
 use std::fs::{self, DirBuilder};
-use std::os::unix::fs::DirBuilderExt;
+use std::io::{self, Write as _};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
 use muster_client::FileError;
 use muster_client::address::given_address;
-use muster_client::dirs;
 use muster_client::scratch::{Cleanup, Scratch};
+use muster_client::task_options::values::parse_resource;
+use muster_client::{dirs, joined};
 use muster_node::catalog::NamePattern;
-use muster_node::daemon::{self, DaemonError, Discovery, FileSource, ParentSource, WorkerOptions};
+use muster_node::daemon::{
+    self, DaemonError, DaemonOptions, Discovery, FileSource, ParentSource, WorkerOptions,
+};
 use muster_node::host::{self, gpu_features, host_features};
+use muster_node::task_runner::TaskProtection;
 use muster_node::task_runner::{EnvSource, Gpus};
 use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_proto::fit::usable_time;
+use muster_proto::limits::WORKER_DISK_BYTES;
 use muster_proto::served_people::ServedPeople;
-use muster_proto::{Resources, Span};
+use muster_proto::{Resources, Span, Time};
 use muster_store::DirLock;
+use muster_transport::certificates::redeem_worker_token;
 use muster_transport::clock::Clock;
-use muster_transport::identity::{Credentials, IdentityError};
+use muster_transport::identity::{Credentials, IdentityError, Token};
+use muster_transport::keys::block_on;
 
 use crate::args::values::{parse_cores, parse_memory, parse_name, parse_size, parse_span};
-use crate::args::{CatalogAddressArgs, DaemonArgs, LinkArgs, NoParent, PersonArgs};
+use crate::args::{
+    CatalogAddressArgs, DaemonArgs, LinkArgs, NoParent, PersonArgs, counted_resources,
+};
 use crate::defaults::{CACHE_BYTES, KEPT_SANDBOXES};
+use crate::task_protection::ProtectionArgs;
 
 /// Run a worker, which runs tasks on this host
 #[derive(Args, Debug)]
 pub struct WorkerArgs {
-    /// The foreman or master to take work from [default: a foreman of its site, or else the master of a project that
-    /// the catalog knows]
+    /// The foreman or master to take work from; several of its addresses have commas between them [default: a foreman of its
+    /// site, or else the master of a project that the catalog knows]
     #[arg(value_name = "ADDR:PORT")]
     parent: Option<String>,
     /// A file with the worker's certificate and key, which a pool has issued, instead of the federation's keys
     #[arg(long, value_name = "FILE")]
     identity: Option<PathBuf>,
+    /// A file with a pool's one-time token, by which the worker gets the file of --identity from its foreman
+    #[arg(long, value_name = "FILE", requires_all = ["identity", "parent"], hide = true)]
+    token_file: Option<PathBuf>,
     #[command(flatten)]
     catalog: CatalogAddressArgs,
     /// Without a foreman at its site, work for a project whose whole name matches this regular expression [default:
     /// any]
-    #[arg(
-        long,
-        value_name = "REGEX",
-        requires = "catalog",
-        conflicts_with = "parent"
-    )]
+    #[arg(long, value_name = "REGEX", conflicts_with = "parent")]
     project: Option<NamePattern>,
     /// Name of the worker's site
     #[arg(long, value_name = "NAME", default_value = "home", value_parser = parse_name)]
@@ -69,6 +81,9 @@ pub struct WorkerArgs {
     /// GPUs to use [default: those of the batch job, or all]
     #[arg(long, value_name = "N")]
     gpus: Option<u32>,
+    /// Amount of a counted resource that this worker has, such as licences or cards; may be repeated
+    #[arg(long, value_name = "NAME=N", value_parser = parse_resource)]
+    resource: Vec<(String, u32)>,
     /// Take tasks that need this feature, such as a licence or an installed program; may be repeated. The level of the
     /// processor, as in x86-64-v3, the C library, as in glibc-2.36, and the generation of a GPU, as in sm_80 or gfx90a, are
     /// known without it
@@ -99,6 +114,12 @@ pub struct WorkerArgs {
     /// Exit after so long without a task, such as 10m [default: never]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     idle_timeout: Option<Span>,
+    /// Count no time as idle while the parent is connected: a pool ends the job
+    #[arg(long, hide = true, requires = "idle_timeout")]
+    stay_while_connected: bool,
+    /// Exit after so long without a connection to the parent, even while tasks run [default: never]
+    #[arg(long, value_name = "TIME", value_parser = parse_span)]
+    parent_timeout: Option<Span>,
     /// Exit within this time, such as 4h, and take no task that would last longer [default: the rest of a Slurm job's time]
     #[arg(long, value_name = "TIME", value_parser = parse_span)]
     time_limit: Option<Span>,
@@ -111,6 +132,8 @@ pub struct WorkerArgs {
     state_below: Option<PathBuf>,
     #[command(flatten)]
     person: PersonArgs,
+    #[command(flatten)]
+    protection: ProtectionArgs,
     #[command(flatten)]
     links: LinkArgs,
     #[command(flatten)]
@@ -136,13 +159,11 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         Some(dir) => (dir.clone(), daemon::lock_state_dir(dir)?),
         None => lock_free_state_dir()?,
     };
-    if let Some(timeout) = args.idle_timeout {
-        timed_exit::exit_when_idle(Duration::from_micros(timeout.0));
-    }
+    muster_executor::save_address_space();
     let ends = args.time_left().map(|left| clock.now() + left);
-    if let Some(ends) = ends {
-        timed_exit::exit_at(clock, ends);
-    }
+    let parent = args.parent()?;
+    let identity = args.identity(&parent)?;
+    let has_parent = args.start_timers(clock, ends);
     let gpus = Gpus::detect(args.gpus);
     let executable = env::current_exe().map_err(DaemonError::System)?;
     let mut fork_server = Command::new(executable);
@@ -153,22 +174,19 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
             .unwrap_or_else(|| host::cores().saturating_mul(1_000)),
         gpus: gpus.count(),
         memory_bytes: args.memory.unwrap_or_else(host::memory_bytes),
-        disk_bytes: args.disk.unwrap_or(DISK_BYTES),
+        disk_bytes: args.disk.unwrap_or(WORKER_DISK_BYTES),
     };
-    let options = match &args.identity {
-        // It needs no keys, and its job may have no home directory.
-        Some(_) => args
-            .daemon
-            .options_with_keys(PathBuf::new(), state_dir, None)?,
-        None => args.daemon.options(state_dir, None)?,
-    };
+    let (options, protection) = args.daemon_options(state_dir, &parent)?;
     daemon::run_worker(WorkerOptions {
+        protection,
         common: args.links.apply(options),
         lock,
         site: args.site.clone(),
         name: args.name.clone(),
-        identity: args.identity()?,
-        parent: args.parent()?,
+        identity,
+        has_parent,
+        counted: counted_resources(&args.resource)?,
+        parent,
         shape,
         cache_bytes_max: args.cache.unwrap_or(CACHE_BYTES),
         source: args.file_source,
@@ -194,12 +212,64 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
 }
 
 impl WorkerArgs {
+    /// Returns the options that all daemons have, and the limits of this worker's tasks.
+    fn daemon_options(
+        &self,
+        state_dir: PathBuf,
+        parent: &ParentSource,
+    ) -> Result<(DaemonOptions, Option<TaskProtection>), CommandError> {
+        let mut options = match &self.identity {
+            // It needs no keys, and its job may have no home directory.
+            Some(_) => self
+                .daemon
+                .options_with_keys(PathBuf::new(), state_dir, None)?,
+            None => self.daemon.options(state_dir, None)?,
+        };
+        let serves_one_command = self.inherit_environment && self.daemon.is_embedded();
+        let protection = (!serves_one_command)
+            .then(|| {
+                self.protection
+                    .protection(&options, self.identity.as_deref())
+            })
+            .transpose()?;
+        if let (Some(address), None) = (parent.given_addresses().first(), &self.identity)
+            && let Some(keys) = joined::keys_for_local_worker(&options.keys_dir, *address)
+        {
+            options.keys_dir = keys;
+        }
+        Ok((options, protection))
+    }
+
     /// Returns the time until the worker begins to leave, if it has a limit.
     fn time_left(&self) -> Option<Span> {
         // An embedded federation ends with its command.
-        let of_job = || host::job_time_left().filter(|_| !self.daemon.is_embedded());
-        let left = self.time_limit.or_else(of_job)?;
-        Some(Span(left.0 - LEAVING.0.min(left.0 / 10)))
+        let of_job = (!self.daemon.is_embedded())
+            .then(host::job_time_left)
+            .flatten();
+        self.time_limit
+            .into_iter()
+            .chain(of_job)
+            .min()
+            .map(usable_time)
+    }
+
+    /// Starts the timers that end the worker. Returns the flag by which they learn of its parent, if they need one.
+    fn start_timers(&self, clock: Clock, ends: Option<Time>) -> Option<Arc<AtomicBool>> {
+        let has_parent = Arc::new(AtomicBool::new(false));
+        if let Some(timeout) = self.idle_timeout {
+            let (stays, has_parent) = (self.stay_while_connected, Arc::clone(&has_parent));
+            timed_exit::exit_after(timeout, move || {
+                stays && has_parent.load(Ordering::Relaxed) || timed_exit::has_task()
+            });
+        }
+        if let Some(timeout) = self.parent_timeout {
+            let has_parent = Arc::clone(&has_parent);
+            timed_exit::exit_after(timeout, move || has_parent.load(Ordering::Relaxed));
+        }
+        if let Some(ends) = ends {
+            timed_exit::exit_at(clock, ends);
+        }
+        (self.stay_while_connected || self.parent_timeout.is_some()).then_some(has_parent)
     }
 
     /// Returns the features that were given, and those of the host.
@@ -218,10 +288,13 @@ impl WorkerArgs {
     }
 
     /// Reads the identity that was issued for this worker, if there is one.
-    fn identity(&self) -> Result<Option<Credentials>, CommandError> {
+    fn identity(&self, parent: &ParentSource) -> Result<Option<Credentials>, CommandError> {
         let Some(path) = &self.identity else {
             return Ok(None);
         };
+        if let Some(token_file) = self.token_file.as_ref().filter(|_| !path.exists()) {
+            self.fetch_identity(token_file, parent, path)?;
+        }
         let text = fs::read_to_string(path).map_err(|source| FileError::new(path, source))?;
         let credentials = Credentials::from_pem(&text).map_err(|error| IdentityError::Damaged {
             path: path.clone(),
@@ -230,16 +303,50 @@ impl WorkerArgs {
         Ok(Some(credentials))
     }
 
+    /// Gets the identity from the foreman by a token, and writes it to `path`.
+    fn fetch_identity(
+        &self,
+        token_file: &Path,
+        parent: &ParentSource,
+        path: &Path,
+    ) -> Result<(), CommandError> {
+        let token = fs::read_to_string(token_file)
+            .and_then(|text| text.parse::<Token>().map_err(io::Error::other));
+        let token = token.map_err(|source| FileError::new(token_file, source))?;
+        let patience = Duration::from_micros(self.parent_timeout.unwrap_or(TOKEN_PATIENCE).0);
+        let pem = block_on(redeem_worker_token(
+            &token,
+            &parent.given_addresses(),
+            patience,
+        ))??;
+        let file = fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(path);
+        Ok(file
+            .and_then(|mut file| file.write_all(pem.as_bytes()))
+            .map_err(|source| FileError::new(path, source))?)
+    }
+
     /// Returns the parent's address, or how to find a parent in the catalog.
     fn parent(&self) -> Result<ParentSource, CommandError> {
         if let Some(parent) = &self.parent {
-            return Ok(ParentSource::Address(given_address(parent)?));
+            return Ok(ParentSource::Address(
+                parent
+                    .split(',')
+                    .map(given_address)
+                    .collect::<Result<_, _>>()?,
+            ));
         }
-        let catalog = self.catalog.replicas();
+        let catalog = self
+            .catalog
+            .replicas_or_joined(self.daemon.keys_dir().ok().as_deref());
         if catalog.is_none()
+            && self.project.is_none()
             && let Some(parent) = self.daemon.addresses_of_join()?.first()
         {
-            return Ok(ParentSource::Address(given_address(parent)?));
+            return Ok(ParentSource::Address(vec![given_address(parent)?]));
         }
         let option = "the ADDR:PORT of a foreman or master";
         let discovery = Discovery {
@@ -302,11 +409,8 @@ impl Diagnostic for TooManyWorkers {
 /// The hidden first argument of the process that forks the supervisors of a worker's slots.
 pub const FORK_SERVER: &str = "__fork-server";
 
-/// The time that a worker with a time limit keeps for leaving, or a tenth of a shorter limit. Told to exit, it needs up to ten
-/// seconds.
-const LEAVING: Span = Span::secs(20);
-/// The default disk of a worker. It is not reserved.
-const DISK_BYTES: u64 = 100 << 30;
+/// The time for which a worker asks for its identity by a token, unless it has a `--parent-timeout`.
+const TOKEN_PATIENCE: Span = Span::secs(300);
 /// Workers of one user on one host that may run without `--state-dir`.
 const WORKERS_PER_HOST_MAX: u32 = 1_024;
 

@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
+use muster_client::arguments::plain_text;
 use serde_json::Value;
 
 /// Writes options as this program reads them: `-cTYPE`, and those of a file behind `--argv`.
@@ -12,6 +13,11 @@ pub fn expand_arguments(words: Vec<OsString>) -> Vec<OsString> {
     let mut words = words.into_iter();
     while let Some(word) = words.next() {
         let text = word.to_str().unwrap_or_default();
+        // Their values may look like options.
+        if ["-B", "--batch-options", "--docker-opt", "--singularity-opt"].contains(&text) {
+            expanded.extend([word].into_iter().chain(words.next()));
+            continue;
+        }
         let file = match text.strip_prefix("--argv") {
             Some("") => words.next(),
             Some(value) => value.strip_prefix('=').map(OsString::from),
@@ -31,7 +37,7 @@ pub fn expand_arguments(words: Vec<OsString>) -> Vec<OsString> {
 fn options_of_file(file: &PathBuf, depth: usize) -> Vec<OsString> {
     let unreadable = || vec![OsString::from(format!("--argv-of-{}", file.display()))];
     let read = fs::read(file).ok().filter(|_| depth < ARGV_DEPTH_MAX);
-    let value = read.and_then(|text| serde_json::from_slice::<Value>(&text).ok());
+    let value = read.and_then(|text| serde_json::from_str::<Value>(&plain_text(&text)).ok());
     let Some(Value::Object(options)) = value else {
         return unreadable();
     };

@@ -29,6 +29,7 @@ pub fn item_json(value: &Value) -> Map<String, Json> {
             "site": grant.site,
             "name": grant.name,
         }),
+        Value::Claim(claim) => json!({ "master": claim.master.to_string(), "person": claim.owner }),
         Value::Revocation(why) => json!({ "why": why }),
         Value::Weight(weight) => json!({ "weight": f64::from(*weight) / 1_000.0 }),
         Value::Setting(bytes) => match std::str::from_utf8(bytes) {

@@ -30,6 +30,9 @@ pub fn outcome_json(
         "stdout": String::from_utf8_lossy(&stdout),
         "stderr": String::from_utf8_lossy(&stderr),
     });
+    if let Some(mixed) = &outcome.mixed_input {
+        line["warning"] = json!(mixed.to_string());
+    }
     if let Some(command) = command {
         line["command"] = json!(command);
     }
@@ -43,9 +46,7 @@ pub fn outcome_json(
         if ran.measured.disk_bytes > 0 {
             line["disk_bytes_max"] = json!(ran.measured.disk_bytes);
         }
-        let is_single = |output: &&ReturnedFile| {
-            output.location.is_kept() && output.location != OutputLocation::Packed
-        };
+        let is_single = |output: &&ReturnedFile| output.location.is_written_file();
         let outputs = ran.outputs.iter().filter(is_single);
         let outputs = outputs.map(|output| os_text::display(output.name.as_str()).into_owned());
         line["outputs"] = json!(

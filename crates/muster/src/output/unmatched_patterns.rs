@@ -10,7 +10,6 @@ use muster_client::submitted_tasks::OutputPatterns;
 use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory};
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
-use muster_proto::task::OutputLocation;
 use muster_report::escape::escape_control;
 
 /// The patterns of one submit that no outcome has matched yet.
@@ -82,7 +81,7 @@ impl UnmatchedPatterns {
         let names = ran
             .outputs
             .iter()
-            .filter(|output| output.location.is_kept() && output.location != OutputLocation::Packed)
+            .filter(|output| output.location.is_written_file())
             .map(|output| &output.name)
             .chain(&written.packed_entries);
         self.patterns.retain_mut(|pattern| {

@@ -282,6 +282,9 @@ impl<'a> Receiver<'a> {
         out.flush()?;
         let mut err = io::stderr().lock();
         written.stderr.write_to(&mut err)?;
+        if let Some(mixed) = &outcome.mixed_input {
+            writeln!(err, " warning for {}: {mixed}", outcome.task)?;
+        }
         if !outcome.is_done() {
             let site = escape_control(&outcome.site);
             let at = if site.is_empty() { "" } else { " at " };

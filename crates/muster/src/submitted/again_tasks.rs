@@ -20,10 +20,12 @@ pub struct AgainTasks {
     /// Other tasks that this retry has submitted, with their new numbers. The master does not know
     /// these pairs yet.
     pub replaced: BTreeMap<TaskId, TaskId>,
+    /// Whether the master has kept them, and only gets their files anew.
+    pub are_kept: bool,
 }
 
-/// Ranges of tasks, and runs of pairs: the first task, its new number, their count.
-type Argument = (Vec<TaskRange>, Vec<(u64, u64, u64)>);
+/// Ranges of tasks, and runs of pairs: the first task, its new number, their count. Then `are_kept`.
+type Argument = (Vec<TaskRange>, Vec<(u64, u64, u64)>, bool);
 
 impl AgainTasks {
     /// Returns the value of the option.
@@ -37,7 +39,7 @@ impl AgainTasks {
                 Some(_) | None => runs.push((task.0, new.0, 1)),
             }
         }
-        let argument: Argument = (self.tasks.ranges().collect(), runs);
+        let argument: Argument = (self.tasks.ranges().collect(), runs, self.are_kept);
         serde_json::to_string(&argument).expect("numbers have a form in JSON")
     }
 
@@ -46,17 +48,18 @@ impl AgainTasks {
     /// # Errors
     /// `retry` has not written it.
     pub fn parse(text: &str) -> Result<AgainTasks, serde_json::Error> {
-        let (ranges, runs): Argument = serde_json::from_str(text)?;
+        let (ranges, runs, are_kept): Argument = serde_json::from_str(text)?;
         let pairs =
             |(task, new, count)| (0..count).map(move |n| (TaskId(task + n), TaskId(new + n)));
         Ok(AgainTasks {
+            are_kept,
             tasks: ranges.into_iter().collect(),
             replaced: runs.into_iter().flat_map(pairs).collect(),
         })
     }
 
     /// Whether these cannot be the tasks' dependencies, because some are not older than they are.
-    /// `last` and `all` mean other tasks now than at the submit.
+    /// `last` and `all` mean other tasks now than at a submit of an earlier release.
     pub fn precede_any(&self, dependencies: &[TaskDependency]) -> bool {
         let is_later = |last: TaskId| self.tasks.ranges().next().is_some_and(|it| it.0 <= last);
         dependencies.iter().any(|dependency| match dependency {

@@ -9,6 +9,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
+use muster_client::ensemble::TaskDependency;
 use muster_client::signer::Signer;
 use muster_client::{Client, ClientError, dirs};
 use muster_proto::limits::SUBMIT_NOTE_BYTES_MAX;
@@ -44,6 +45,9 @@ pub struct RememberedSubmit {
     /// Its last task; none if a release without incarnations has submitted it.
     #[serde(default)]
     last: Option<TaskIdentity>,
+    /// What its arguments meant then; none if an earlier release has submitted it.
+    #[serde(default)]
+    pub context: Option<SubmitContext>,
     /// Its key, if the master keeps it.
     #[serde(skip)]
     pub key: Option<SubmitKey>,
@@ -52,13 +56,26 @@ pub struct RememberedSubmit {
     pub table: Option<u64>,
 }
 
+/// What the arguments of a submit took from the time at which it was typed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubmitContext {
+    /// The variables of its tasks.
+    pub environment: Vec<(String, String)>,
+    /// The tasks that its options `--after...` selected.
+    pub predecessors: Vec<TaskDependency>,
+}
+
 impl RememberedSubmit {
     /// Returns the note for a submit with these arguments in the current directory; none if they
     /// are too long.
-    pub fn note(signer: &Signer, arguments: &[String], table: Option<u64>) -> Option<Vec<u8>> {
+    pub fn note(
+        signer: &Signer,
+        (arguments, context): (&[String], &SubmitContext),
+        table: Option<u64>,
+    ) -> Option<Vec<u8>> {
         let directory = env::current_dir().ok()?;
         let directory = os_text::encode(directory.as_os_str().as_encoded_bytes());
-        let note = signer.seal(&serde_json::to_vec(&(directory, arguments, table)).ok()?);
+        let note = signer.seal(&serde_json::to_vec(&(directory, arguments, table, context)).ok()?);
         (note.len() <= SUBMIT_NOTE_BYTES_MAX).then_some(note)
     }
 
@@ -90,7 +107,7 @@ impl RememberedSubmit {
                     .chain([(task, first.max(task))]),
             );
             let note = signer.unseal(&record.note).map(serde_json::from_slice);
-            if let Some(Ok((directory, arguments, table))) = note {
+            if let Some(Ok((directory, arguments, table, context))) = note {
                 let runs = record.runs.iter().map(|it| (it.first.0, it.row, it.count));
                 let (runs, key) = (runs.collect(), Some(record.key));
                 submits.push(RememberedSubmit {
@@ -98,6 +115,7 @@ impl RememberedSubmit {
                     arguments,
                     runs,
                     last: None,
+                    context: Some(context),
                     key,
                     table,
                 });
@@ -135,7 +153,7 @@ impl RememberedSubmits {
     /// The disk.
     pub fn add(
         &self,
-        arguments: Vec<String>,
+        (arguments, context): (Vec<String>, SubmitContext),
         rows: &TaskRows,
         last: Option<TaskIdentity>,
         row_of: impl Fn(u64) -> u64,
@@ -160,6 +178,7 @@ impl RememberedSubmits {
             arguments,
             runs,
             last,
+            context: Some(context),
             key: None,
             table: None,
         };

@@ -1,8 +1,9 @@
 //! Resolves addresses, and determines those to advertise.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use muster_proto::limits::ADDRESSES_MAX;
+use muster_transport::endpoint::remember_host_name;
 use tokio::net::lookup_host;
 
 /// Resolves addresses in order; invalid ones are left out.
@@ -12,24 +13,28 @@ pub async fn resolve(texts: &[String]) -> Vec<SocketAddr> {
         if let Ok(address) = text.parse() {
             addresses.push(address);
         } else if let Ok(found) = lookup_host(text.as_str()).await {
-            addresses.extend(found);
+            addresses.extend(found.inspect(|address| remember_host_name(text, *address)));
         }
     }
     addresses
 }
 
 /// Returns the addresses that a process listening at `local` advertises: the address itself, or, if it is
-/// unspecified, those by which the host reaches `far` and the internet.
+/// unspecified, those by which the host reaches `far` and the internet. Without such a route, those
+/// of its interfaces.
 ///
 /// Sends nothing: the operating system only looks up its routes.
 pub fn advertised_addresses(local: SocketAddr, far: &[SocketAddr]) -> Vec<String> {
     if !local.ip().is_unspecified() {
         return vec![local.to_string()];
     }
-    // An address reserved for documentation (RFC 5737) stands for the default route.
+    // Addresses reserved for documentation (RFC 5737, RFC 3849) stand for the default routes.
     let world = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), 9));
+    let world_v6 = local
+        .is_ipv6()
+        .then(|| SocketAddr::from((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), 9)));
     let mut addresses = Vec::new();
-    for far in far.iter().chain([&world]) {
+    for far in far.iter().chain([&world]).chain(&world_v6) {
         if let Some(ip) = local_ip_towards(*far) {
             let address = SocketAddr::new(ip, local.port()).to_string();
             if !addresses.contains(&address) && addresses.len() < ADDRESSES_MAX {
@@ -38,8 +43,71 @@ pub fn advertised_addresses(local: SocketAddr, far: &[SocketAddr]) -> Vec<String
         }
     }
     if addresses.is_empty() {
-        addresses.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), local.port()).to_string());
+        addresses.extend(
+            interface_addresses(local)
+                .iter()
+                .take(ADDRESSES_MAX)
+                .map(ToString::to_string),
+        );
     }
+    if addresses.is_empty() {
+        addresses.push(near_address(local).to_string());
+    }
+    addresses
+}
+
+/// Returns the addresses at which the nodes of a cluster may reach a process that listens at
+/// `local`. A head node often has a network for them beside the outer one.
+pub fn addresses_for_nodes(local: SocketAddr) -> Vec<String> {
+    let mut addresses = advertised_addresses(local, &[]);
+    let others = interface_addresses(local)
+        .into_iter()
+        .filter(|_| local.ip().is_unspecified());
+    for other in others.map(|address| address.to_string()) {
+        if !addresses.contains(&other) && addresses.len() < ADDRESSES_MAX {
+            addresses.push(other);
+        }
+    }
+    addresses
+}
+
+/// Returns the address at which this host reaches a process that listens at `local`.
+pub fn near_address(mut local: SocketAddr) -> SocketAddr {
+    if local.ip().is_unspecified() {
+        let has_v6 = local.is_ipv6() && std::net::UdpSocket::bind((Ipv6Addr::LOCALHOST, 0)).is_ok();
+        local.set_ip(if has_v6 {
+            Ipv6Addr::LOCALHOST.into()
+        } else {
+            Ipv4Addr::LOCALHOST.into()
+        });
+    }
+    local
+}
+
+/// Returns the address for all interfaces: that of IPv4, unless the host has only IPv6.
+pub fn any_address(port: u16) -> SocketAddr {
+    let any_v6 = SocketAddr::from((Ipv6Addr::UNSPECIFIED, port));
+    let own = interface_addresses(any_v6);
+    if !own.is_empty() && own.iter().all(SocketAddr::is_ipv6) {
+        any_v6
+    } else {
+        SocketAddr::from((Ipv4Addr::UNSPECIFIED, port))
+    }
+}
+
+/// Returns the addresses of this host that others can use, IPv4 first. A socket of IPv6 takes both kinds.
+fn interface_addresses(local: SocketAddr) -> Vec<SocketAddr> {
+    let is_usable = |ip: &IpAddr| match ip {
+        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+        IpAddr::V6(ip) => local.is_ipv6() && !ip.is_loopback() && !ip.is_unicast_link_local(),
+    };
+    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let ips = interfaces
+        .iter()
+        .map(if_addrs::Interface::ip)
+        .filter(is_usable);
+    let mut addresses: Vec<SocketAddr> = ips.map(|ip| SocketAddr::new(ip, local.port())).collect();
+    addresses.sort_by_key(SocketAddr::is_ipv6);
     addresses
 }
 
@@ -54,7 +122,7 @@ pub fn is_own_address(address: SocketAddr, port: u16) -> bool {
 fn local_ip_towards(far: SocketAddr) -> Option<IpAddr> {
     let unspecified: IpAddr = match far {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = std::net::UdpSocket::bind(SocketAddr::new(unspecified, 0)).ok()?;
     socket.connect(far).ok()?;

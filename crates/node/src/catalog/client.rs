@@ -435,6 +435,7 @@ fn refusal_reason(refusal: Refusal) -> String {
         Refusal::NotAllowed => "this role may not do that",
         Refusal::Malformed => "a name or a value is not well-formed or too long",
         Refusal::Outdated => "a newer process of the same name has registered",
+        Refusal::NeedsUpgrade => "not all replicas are of a release that knows this command",
         Refusal::Full => "there is no room for more names",
         Refusal::UnknownSession => "the session is not known any more",
         Refusal::AlreadySuperseded => "the session has gone on",

@@ -8,7 +8,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_proto::catalog::{RequestError, Response};
+use muster_proto::catalog::{
+    CommandReply, Filter, Freshness, KeyKind, Pattern, Query, Refusal, RequestError, Response,
+    Value,
+};
+use muster_proto::legacy::LAST_VERSION;
 use muster_proto::wire::{CatalogCancel, CatalogOperation, CatalogRequest, CloseCode, Frame};
 use muster_proto::{Peer, Role, Span, Time};
 use quinn::SendStream;
@@ -21,6 +25,7 @@ use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Link, LinkKind, dial};
 use muster_transport::frames::{FrameReader, LinkSide, exchange_hello};
 use muster_transport::identity::Credentials;
+use muster_transport::keys::KnownReplicas;
 use muster_transport::tasks::Tasks;
 
 /// A request with its deadline and reply channel.
@@ -48,6 +53,8 @@ pub(super) struct ClientConnection {
     requests: mpsc::Receiver<PendingRequest>,
     /// The configured replicas.
     replicas: Vec<String>,
+    /// Where a host that has joined remembers them. Its clients follow changes of the membership.
+    known: Option<KnownReplicas>,
     /// The replica that was connected last.
     last_replica: usize,
     /// The addresses of the leader; tried once, before any other.
@@ -59,6 +66,8 @@ pub(super) struct ClientConnection {
     /// The time-out of the next dial.
     dial_timeout: Duration,
     last_error: String,
+    /// The wire version of the connection.
+    version: u16,
 }
 
 struct SentRequest {
@@ -82,6 +91,7 @@ impl ClientConnection {
         requests: mpsc::Receiver<PendingRequest>,
     ) -> ClientConnection {
         ClientConnection {
+            known: KnownReplicas::of(&credentials, &replicas),
             credentials,
             clock,
             requests,
@@ -92,6 +102,7 @@ impl ClientConnection {
             sent: BTreeMap::new(),
             next_request: 1,
             dial_timeout: DIAL_MIN,
+            version: 0,
             last_error: "no replica was tried yet".to_owned(),
         }
     }
@@ -209,9 +220,11 @@ impl ClientConnection {
         &mut self,
         (mut sending, mut frames): (SendStream, FrameReader),
     ) -> ConnectionClosed {
+        self.version = frames.version();
         let mut bytes = Vec::new();
         let mut look = interval(TIMEOUT_CHECK_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut next_listing = self.ask_for_members(&mut bytes);
         for request in std::mem::take(&mut self.unsent) {
             self.send_request(request, &mut bytes);
         }
@@ -242,6 +255,9 @@ impl ClientConnection {
                     }
                 },
                 _ = look.tick() => {
+                    if self.clock.now() >= next_listing {
+                        next_listing = self.ask_for_members(&mut bytes);
+                    }
                     if self.has_timed_out(&mut bytes) {
                         self.last_error = "a replica does not answer".to_owned();
                         return ConnectionClosed::ConnectionLost;
@@ -251,12 +267,66 @@ impl ClientConnection {
         }
     }
 
+    /// Asks for the members, if this client follows them. Returns the time of the next question.
+    fn ask_for_members(&self, bytes: &mut Vec<u8>) -> Time {
+        if self.known.is_some() {
+            let query = Query::List {
+                filter: Filter {
+                    kind: KeyKind::Member,
+                    names: Pattern::All,
+                },
+                after: None,
+                limit: MEMBERS_MAX,
+            };
+            let operation = CatalogOperation::Query(query, Freshness::Stale);
+            Frame::from(CatalogRequest {
+                id: MEMBERS_REQUEST,
+                timeout: MEMBERS_INTERVAL,
+                operation,
+            })
+            .encode(bytes);
+        }
+        self.clock.now() + MEMBERS_INTERVAL
+    }
+
+    fn learn_members(&mut self, response: Response) {
+        let (Response::Found(page), Some(known)) = (response, &self.known) else {
+            return;
+        };
+        // A replica that is joining knows none yet.
+        if page.items.is_empty() {
+            return;
+        }
+        let addresses = page.items.into_iter().flat_map(|named| {
+            if let Value::Member(member) = named.item.value {
+                member.addresses
+            } else {
+                Vec::new()
+            }
+        });
+        for address in known.update(addresses) {
+            self.replicas
+                .extend((!self.replicas.contains(&address)).then_some(address));
+        }
+    }
+
     fn send_request(&mut self, request: PendingRequest, bytes: &mut Vec<u8>) {
         let PendingRequest {
             operation,
             deadline,
             reply,
         } = request;
+        if matches!(&operation, CatalogOperation::Command(_, command) if command.version() > 1)
+            && self.version <= LAST_VERSION
+        {
+            // Such a replica would close the connection.
+            reply
+                .send(Ok(Response::Applied(CommandReply::Refused(
+                    Refusal::NeedsUpgrade,
+                ))))
+                .ok();
+            return;
+        }
         let request = self.next_request;
         self.next_request += 1;
         let timeout = deadline.since(self.clock.now());
@@ -272,6 +342,10 @@ impl ClientConnection {
     /// Passes on a response. Returns false if the client should switch to another replica: this one is not the
     /// leader, or has no quorum.
     fn handle_response(&mut self, request: u64, response: Response) -> bool {
+        if request == MEMBERS_REQUEST {
+            self.learn_members(response);
+            return true;
+        }
         let is_useless = match &response {
             Response::Error(RequestError::NotLeader { hint }) => {
                 self.leader_hint = hint
@@ -329,7 +403,7 @@ impl ClientConnection {
     }
 }
 
-async fn connect_to(
+pub(super) async fn connect_to(
     address: SocketAddr,
     credentials: &Credentials,
 ) -> Result<(Link, (SendStream, FrameReader)), String> {
@@ -361,6 +435,11 @@ pub(super) fn to_span(patience: Duration) -> Span {
     Span(u64::try_from(patience.as_micros()).unwrap_or(u64::MAX))
 }
 
+/// The number of the request for the members. Those of callers begin with 1.
+const MEMBERS_REQUEST: u64 = 0;
+const MEMBERS_INTERVAL: Span = Span::secs(5);
+/// More than a catalog has.
+const MEMBERS_MAX: u32 = 32;
 /// The first time-out of a dial. QUIC repeats a lost first packet only after a second, and clients of a replica that
 /// has just started would wait that long.
 const DIAL_MIN: Duration = Duration::from_millis(300);

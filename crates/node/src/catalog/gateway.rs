@@ -264,7 +264,11 @@ fn make_record(named: &NamedItem, age: Span) -> Record {
             "addresses": member.addresses,
             "owner": member.peer.to_string(),
         }),
-        Value::Token(_) | Value::Revocation(_) | Value::Weight(_) | Value::Setting(_) => json!({}),
+        Value::Token(_)
+        | Value::Revocation(_)
+        | Value::Weight(_)
+        | Value::Setting(_)
+        | Value::Claim(_) => json!({}),
     };
     let mut record = if let serde_json::Value::Object(record) = value {
         record

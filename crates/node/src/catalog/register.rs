@@ -3,60 +3,168 @@
 use std::time::Duration;
 
 use muster_proto::Span;
-use muster_proto::catalog::{Command, Key, Refusal, Value};
+use muster_proto::catalog::{Command, Freshness, Key, ProjectClaim, Refusal, Value};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{CatalogError, Client};
 
+/// How a project asks for its name.
+#[derive(Clone, Debug)]
+pub struct Claim {
+    /// The project.
+    pub project: ProjectClaim,
+    /// Whether it takes the name from an earlier project of its owner.
+    pub replaces: bool,
+    /// Whether another master was running under the name, which may not have claimed it.
+    pub waits_for_name: bool,
+}
+
+impl Claim {
+    /// Returns the command that registers or renews the name.
+    pub fn command(&self, key: Key, value: Value) -> Command {
+        Command::Claim {
+            key,
+            value,
+            lease: LEASE,
+            claim: self.project.clone(),
+            replaces: self.replaces,
+        }
+    }
+}
+
 /// Registers `key` with the current value of `values`, renews it and updates changes. Ends when the sender of
 /// `values` is dropped, and then removes the registration.
 ///
 /// Retries after every error: until the catalog is reachable again, or the name is free. Logs each new error once.
-pub async fn keep_registered(client: Client, key: Key, mut values: watch::Receiver<Value>) {
+pub async fn keep_registered(client: Client, key: Key, values: watch::Receiver<Value>) {
+    keep_claimed(client, key, None, values).await;
+}
+
+/// Does the same. With a claim, it binds the name to a project as soon as the catalog can do that.
+pub async fn keep_claimed(
+    client: Client,
+    key: Key,
+    claim: Option<Claim>,
+    mut values: watch::Receiver<Value>,
+) {
+    let mut registration = Registration {
+        client,
+        key,
+        claim,
+        is_registered: false,
+        told: None,
+    };
     let mut said = None;
-    let mut is_registered = false;
-    let mut told: Option<Value> = None;
     loop {
-        let value = values.borrow_and_update().clone();
-        let event = (told.as_ref() != Some(&value)).then(|| value.clone());
-        let command = if is_registered {
-            let (key, value) = (key.clone(), event);
-            Command::Renew { key, value }
-        } else {
-            let (key, value, lease) = (key.clone(), value.clone(), LEASE);
-            Command::Register { key, value, lease }
-        };
-        let pause = match client.command(command, REGISTER_TIMEOUT).await {
-            Ok(_) => {
-                if !is_registered {
-                    tracing::info!(name = %key.name, "registered with the catalog");
+        let (value, was_registered) = (
+            values.borrow_and_update().clone(),
+            registration.is_registered,
+        );
+        let name = registration.key.name.clone();
+        let pause = match registration.update(value).await {
+            Ok(()) => {
+                if !was_registered {
+                    tracing::info!(%name, "registered with the catalog");
                 }
-                (is_registered, told, said) = (true, Some(value), None);
+                said = None;
                 RENEW_INTERVAL
             }
             // The lease has expired meanwhile.
-            Err(CatalogError::Refused(Refusal::NotFound)) if is_registered => {
-                is_registered = false;
-                continue;
-            }
+            Err(CatalogError::Refused(Refusal::NotFound)) if was_registered => continue,
             Err(why) => {
-                is_registered = is_registered && !matches!(why, CatalogError::Refused(_));
                 if said.as_ref() != Some(&why) {
-                    tracing::warn!(name = %key.name, %why, "cannot register with the catalog; trying again");
+                    tracing::warn!(%name, %why, "cannot register with the catalog; trying again");
                     said = Some(why);
                 }
-                told = None;
                 RETRY_PAUSE
             }
         };
         if wait_for_change(&mut values, pause).await {
-            break;
+            return registration.remove().await;
         }
     }
-    if is_registered {
-        client
-            .command(Command::Remove { key }, REMOVE_TIMEOUT)
+}
+
+struct Registration {
+    client: Client,
+    key: Key,
+    claim: Option<Claim>,
+    is_registered: bool,
+    /// The value that the catalog has.
+    told: Option<Value>,
+}
+
+impl Registration {
+    async fn update(&mut self, value: Value) -> Result<(), CatalogError> {
+        let sent = self.send(&value).await;
+        self.is_registered =
+            sent.is_ok() || self.is_registered && !matches!(sent, Err(CatalogError::Refused(_)));
+        self.told = sent.is_ok().then_some(value);
+        if let Some(claim) = self.claim.as_mut().filter(|_| sent.is_ok()) {
+            (claim.replaces, claim.waits_for_name) = (false, false);
+        }
+        sent
+    }
+
+    async fn send(&self, value: &Value) -> Result<(), CatalogError> {
+        let key = self.key.clone();
+        if let Some(claim) = &self.claim {
+            if claim.waits_for_name
+                && self
+                    .client
+                    .get(key.clone(), Freshness::Linearizable, REGISTER_TIMEOUT)
+                    .await?
+                    .0
+                    .is_some()
+            {
+                return Err(CatalogError::Refused(Refusal::OwnedByOther));
+            }
+            match self
+                .client
+                .command(claim.command(key.clone(), value.clone()), REGISTER_TIMEOUT)
+                .await
+            {
+                Err(CatalogError::Refused(Refusal::NeedsUpgrade)) => {}
+                claimed => return claimed.map(drop),
+            }
+        }
+        let command = if self.is_registered {
+            Command::Renew {
+                key,
+                value: (self.told.as_ref() != Some(value)).then(|| value.clone()),
+            }
+        } else {
+            Command::Register {
+                key,
+                value: value.clone(),
+                lease: LEASE,
+            }
+        };
+        self.client
+            .command(command, REGISTER_TIMEOUT)
+            .await
+            .map(drop)
+    }
+
+    /// Removes the name. If the catalog does not answer, its lease ends it.
+    async fn remove(self) {
+        if !self.is_registered {
+            return;
+        }
+        if let Some(claim) = self.claim {
+            let release = Command::Release {
+                key: self.key.clone(),
+                master: claim.project.master,
+            };
+            if self.client.command(release, REMOVE_TIMEOUT).await
+                != Err(CatalogError::Refused(Refusal::NeedsUpgrade))
+            {
+                return;
+            }
+        }
+        self.client
+            .command(Command::Remove { key: self.key }, REMOVE_TIMEOUT)
             .await
             .ok();
     }

@@ -112,7 +112,7 @@ enum Requester {
 /// The reason why the driver woke up.
 enum ReplicaWake {
     Link(Box<CatalogLinkEvent>),
-    LocalRequest(LocalRequest),
+    LocalRequest(Box<LocalRequest>),
     Journal,
     Deadline,
     Stop,
@@ -179,7 +179,7 @@ impl Replica {
                 ReplicaWake::Journal
             }
             Some(event) = self.link_events.recv(), if !is_full => ReplicaWake::Link(Box::new(event)),
-            Some(local) = self.local_requests.recv(), if !is_full => ReplicaWake::LocalRequest(local),
+            Some(local) = self.local_requests.recv(), if !is_full => ReplicaWake::LocalRequest(Box::new(local)),
             () = &mut self.stop => ReplicaWake::Stop,
             () = sleep(nap) => ReplicaWake::Deadline,
         })

@@ -13,11 +13,13 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::{DaemonError, DaemonOptions, open_listener, report_ready, runtime, state};
-use crate::catalog::addresses::{advertised_addresses, is_own_address, resolve};
+use crate::catalog::addresses::{advertised_addresses, any_address, is_own_address, resolve};
+use crate::catalog::command_version::raise_when_upgraded;
 use crate::catalog::replica::{self, ReplicaResources};
 use crate::catalog::{CatalogError, Client, gateway};
 use crate::driver::listen_for_shutdown;
 use muster_transport::clock::Clock;
+use muster_transport::endpoint::trust_exchange::keep_exchanging;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::keep_renewed;
 use muster_transport::tasks::Tasks;
@@ -66,7 +68,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
     };
     let credentials = Arc::new(state::load_or_issue_identity(common, &wanted, &[])?);
     runtime()?.block_on(async {
-        let address = common.listen.unwrap_or(LISTEN_DEFAULT);
+        let address = common.listen.unwrap_or_else(|| any_address(CATALOG_PORT));
         let listener = open_listener(common, address, &credentials, &ROLES)?;
         let address = listener.local_address();
         let addresses = match &options.advertise[..] {
@@ -85,8 +87,7 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         let catalog = CatalogReplica::new(clock.now(), config, events);
         let catalog = catalog.map_err(|_| DaemonError::Misfit(common.state_dir.clone()))?;
         let stop = listen_for_shutdown().map_err(DaemonError::System)?;
-        let mut tasks = Tasks::new();
-        tasks.spawn("certificate", keep_renewed((*credentials).clone()));
+        let mut tasks = start_upkeep(options, &credentials, address).await;
         if !join.is_empty() {
             let client = Client::new(join, Arc::clone(&credentials));
             let own = Member {
@@ -117,6 +118,27 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
         drop((tasks, requests, port_file));
         halt.map_or(Ok(()), report_halt)
     })
+}
+
+/// Starts the tasks that keep the replica's certificate, trusted keys and command version current.
+async fn start_upkeep(
+    options: &CatalogOptions,
+    credentials: &Arc<Credentials>,
+    address: SocketAddr,
+) -> Tasks {
+    let mut tasks = Tasks::new();
+    tasks.spawn("certificate", keep_renewed((**credentials).clone()));
+    for other in resolve(&[&options.join[..], &options.known].concat()).await {
+        if !is_own_address(other, address.port()) {
+            credentials.add_parent(other);
+        }
+    }
+    tasks.spawn("trusted keys", keep_exchanging((**credentials).clone()));
+    tasks.spawn(
+        "command version",
+        raise_when_upgraded(address, Arc::clone(credentials)),
+    );
+    tasks
 }
 
 fn report_halt(halt: HaltReason) -> Result<(), DaemonError> {
@@ -247,11 +269,6 @@ async fn join_step(client: &Client, own: &Member) -> Result<JoinStep, CatalogErr
     Ok(JoinStep::Progressed)
 }
 
-/// The default listen address.
-const LISTEN_DEFAULT: SocketAddr = SocketAddr::V4(std::net::SocketAddrV4::new(
-    std::net::Ipv4Addr::UNSPECIFIED,
-    CATALOG_PORT,
-));
 /// The default port, as in the Work Queue family.
 pub const CATALOG_PORT: u16 = 9097;
 /// Entries after which a snapshot replaces them: some seconds of full load.

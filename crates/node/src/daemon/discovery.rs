@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Discovery, state};
 use crate::catalog::addresses::{advertised_addresses, resolve};
-use crate::catalog::register::keep_registered;
+use crate::catalog::register::{Claim, keep_claimed};
 use crate::catalog::watch::{KnownItems, watch_items};
 use crate::catalog::{Client, NamePattern};
 use crate::driver::{Parent, Parents};
@@ -34,12 +34,14 @@ impl CatalogSession {
     pub(super) fn announce(
         &mut self,
         client: &Client,
-        key: Key,
+        (key, claim): (Key, Option<Claim>),
         value: Value,
     ) -> watch::Sender<Value> {
         let (sender, values) = watch::channel(value);
-        self.register_tasks
-            .spawn("announcer", keep_registered(client.clone(), key, values));
+        self.register_tasks.spawn(
+            "announcer",
+            keep_claimed(client.clone(), key, claim, values),
+        );
         self.values = Some(sender.clone());
         sender
     }
@@ -331,6 +333,7 @@ async fn parent_of(item: &Item) -> Option<Parent> {
             | Value::Revocation(_)
             | Value::Weight(_)
             | Value::Setting(_)
+            | Value::Claim(_)
             | Value::Member(_),
             _,
         ) => return None,
@@ -351,6 +354,10 @@ pub(super) async fn open(
     local: Option<SocketAddr>,
 ) -> (Client, Vec<String>) {
     let client = Client::new(discovery.catalog.clone(), Arc::clone(credentials));
+    // Replicas pass on requests for certificates, and the list of trusted keys.
+    for address in resolve(&discovery.catalog).await {
+        credentials.add_parent(address);
+    }
     let told = match (&discovery.advertise[..], local) {
         ([], Some(local)) => advertised_addresses(local, &resolve(&discovery.catalog).await),
         ([], None) => Vec::new(),

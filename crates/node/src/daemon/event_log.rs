@@ -464,6 +464,7 @@ mod tests {
                 attempts: 0,
                 site: Arc::default(),
                 output_dir: None,
+                mixed_input: None,
             };
             let argv = Argv::new(&["echo", "\u{7f}"]).expect("words");
             let template = Template {

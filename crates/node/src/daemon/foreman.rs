@@ -27,7 +27,6 @@ use crate::driver::{
 use muster_transfer::StoreHandle;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
-use muster_transport::keys::keep_reserve;
 use muster_transport::tasks::Tasks;
 
 /// Options of a foreman.
@@ -37,6 +36,8 @@ pub struct ForemanOptions {
     pub common: DaemonOptions,
     /// Whether it logs who ran what at the site.
     pub keeps_task_log: bool,
+    /// How long the tasks of a disconnected site below it stay there.
+    pub site_grace: super::SiteGrace,
     /// The site that it schedules.
     pub site: String,
     /// Its name. By default the one it had before, or one made from the host's name.
@@ -96,6 +97,7 @@ async fn pass_on_rules(
             mut site,
             projects: projects_now,
         } = rules.borrow_and_update().clone();
+        site.projects = projects_now.for_tasks();
         projects.send_replace(projects_now);
         let of_site = std::mem::take(&mut site.weights);
         site.weights = weights_of(&weights.borrow_and_update());
@@ -156,6 +158,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     let clock = Clock::start();
     let spool = open_state::<Spool>(&common.state_dir, JournalHistory::Compacted)?;
     let credentials = load_identity(options)?;
+    credentials.redeem_tokens_of(crate::pools::pools_of(&common.state_dir));
     let (store, files) = state::open_store(&common.state_dir)?;
     let host_share = common.host_share(&store, &credentials);
     let config = ForemanConfig {
@@ -166,15 +169,16 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         wall: clock.wall_start(),
         has_task_log: options.keeps_task_log,
     };
-    let foreman = Foreman::new(clock.now(), config, files, spool.events).with_pool_table();
+    let foreman = Foreman::new(clock.now(), config, files, spool.events)
+        .with_pool_table()
+        .with_site(options.site.clone())
+        .with_site_grace(options.site_grace.clone());
     runtime()?.block_on(async {
-        let acceptor = open_acceptor(common, &credentials, &RELATIONS)?;
+        let acceptor = open_acceptor(common, &credentials, &RELATIONS, None)?;
         let shutdown = listen_for_shutdown().map_err(DaemonError::System)?;
         let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
         let _port_file = report_ready(common, &credentials, listener)?;
         let mut tasks = Tasks::new();
-        let reserve = keep_reserve(credentials.clone(), common.keys_dir.clone());
-        tasks.spawn("reserve of certificates", reserve);
         let (inputs, local_inputs) = mpsc::channel(LOCAL_INPUTS_MAX);
         let address = acceptor
             .as_ref()
@@ -211,7 +215,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
             local_inputs,
             shutdown,
             is_drained: Foreman::is_drained,
-            drain_timeout: DRAIN_TIMEOUT,
+            drain_timeout: |_| DRAIN_TIMEOUT,
         };
         driver::run(foreman, setup).await?;
         session.leave().await;
@@ -276,7 +280,11 @@ fn register(
         })
     };
     let kind = KeyKind::Foreman;
-    let values = session.announce(client, Key { kind, name }, place(&SiteCapacity::default()));
+    let values = session.announce(
+        client,
+        (Key { kind, name }, None),
+        place(&SiteCapacity::default()),
+    );
     Observer::publishing(OBSERVE_INTERVAL, values, move |foreman: &Foreman| {
         place(&foreman.capacity())
     })

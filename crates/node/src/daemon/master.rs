@@ -8,26 +8,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_master::{DurableState, Master, MasterConfig};
-use muster_proto::catalog::{Freshness, Key, KeyKind, Project, Value};
+use muster_proto::catalog::{Project, ProjectClaim, Value};
 use muster_proto::machine::Relation;
-use muster_proto::wire::{CloseCode, QueueSize};
+use muster_proto::wire::QueueSize;
 use muster_proto::{Epoch, Lsn, MasterId, Role};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::compacting_journal::{JournalHistory, open_state};
 use super::discovery::{self, CatalogSession};
 use super::event_log::{self, EventLog, EventLogHandle};
+use super::project_name::{self, Registered};
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, OBSERVE_INTERVAL, open_acceptor,
     report_ready, runtime, state,
 };
 use crate::catalog::Client;
-use crate::catalog::addresses::resolve;
+use crate::catalog::register::Claim;
 use crate::driver::{self, DriverConfig, Observer, Parents, listen_for_shutdown};
 use muster_transfer::StoreHandle;
 use muster_transport::clock::{Clock, wall_ms};
-use muster_transport::endpoint::{LinkKind, dial};
 use muster_transport::identity::Credentials;
 
 /// Options of a master.
@@ -47,6 +47,12 @@ pub struct MasterOptions {
     pub takes_over: bool,
     /// The limit of open tasks.
     pub open_max: QueueSize,
+    /// How long the tasks of a disconnected site stay there.
+    pub site_grace: super::SiteGrace,
+    /// Disk space for delivered outputs that later tasks may need.
+    pub output_cache_bytes: u64,
+    /// The counted resources that all tasks of the project share.
+    pub resources: muster_proto::counted::Counted,
 }
 
 /// Is ready when a master has to stop.
@@ -102,7 +108,7 @@ impl Drop for AddressFile {
 /// See [`DaemonError`].
 pub fn run_master(options: &MasterOptions) -> Result<(), DaemonError> {
     let shutdown = || listen_for_shutdown().map_err(DaemonError::System);
-    run(options, shutdown, |_| {})
+    run(options, MasterKind::Daemon, shutdown, |_| {})
 }
 
 /// Runs a master on the calling thread of a program that does other things as well, until `shutdown` is ready. No
@@ -115,43 +121,71 @@ pub fn run_embedded_master(
     shutdown: impl Future<Output = ()> + Send + 'static,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), DaemonError> {
-    run(options, || Ok(Box::pin(shutdown) as ShutdownFuture), ready)
+    run(
+        options,
+        MasterKind::Embedded,
+        || Ok(Box::pin(shutdown) as ShutdownFuture),
+        ready,
+    )
+}
+
+/// What a master does if its name is in use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MasterKind {
+    /// It does not start.
+    Daemon,
+    /// It serves its program, and registers when the name is free.
+    Embedded,
+}
+
+impl MasterKind {
+    fn runtime(self) -> Result<tokio::runtime::Runtime, DaemonError> {
+        match self {
+            Self::Daemon => runtime(),
+            Self::Embedded => super::embedded_runtime(),
+        }
+    }
 }
 
 fn run(
     options: &MasterOptions,
+    kind: MasterKind,
     shutdown: impl FnOnce() -> Result<ShutdownFuture, DaemonError>,
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), DaemonError> {
     let common = &options.common;
     state::create_dir(&common.state_dir)?;
     let clock = Clock::start();
-    // A master without a register serves one command.
-    let history = match options.register {
-        Some(_) => JournalHistory::CompactedAfterSync(common.state_dir.join(event_log::FILE_NAME)),
-        None => JournalHistory::Whole,
-    };
-    let known = open_state::<DurableState>(&common.state_dir, history)?;
+    let known = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
     let wanted = state::WantedIdentity {
         role: Role::Master,
         site: "home",
         name: Some(&options.project),
     };
     let credentials = state::load_or_issue_identity(common, &wanted, &[])?;
+    let owner = state::project_owner(common)?;
     let (store, files) = state::open_store(&common.state_dir)?;
     let event_log = open_event_log(options)?;
     let mut config = master_config(options, clock, event_log.as_ref(), known.compacted)?;
-    runtime()?.block_on(async {
-        let acceptor = open_acceptor(common, &credentials, &RELATIONS)?;
+    kind.runtime()?.block_on(async {
+        let acceptor = open_acceptor(common, &credentials, &RELATIONS, Some(&owner))?;
         let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
         let address = listener.map(|listener| listener.local_address());
         let credentials = Arc::new(credentials);
         let catalog = open_catalog(options, &credentials, address).await?;
         if options.takes_over {
-            let client = catalog.as_ref().map(|(client, _)| client);
-            config.take_over = Some(prepare_take_over(client, &credentials).await);
+            config.take_over = Some(prepare_take_over(catalog.as_ref()).await);
         }
-        let master = Master::new(clock.now(), config, files, known.events).with_pool_table();
+        let master = Master::new(clock.now(), config, files, known.events);
+        let master =
+            configure(master, clock, options).with_project(options.project.clone(), owner.clone());
+        let mut session = CatalogSession::default();
+        let mut observer = None;
+        if let Some(catalog) = catalog {
+            let registered =
+                catalog.register(&mut session, (&options.project, owner), &master, kind);
+            observer = Some(registered.await?);
+        }
         report_skipped_tasks(&master);
         let address_file =
             AddressFile::write(options.register.clone(), address, &common.state_dir)?;
@@ -165,10 +199,6 @@ fn run(
         let (listed, local_inputs) = mpsc::channel(LISTS_MAX);
         let (effects, log_thread) =
             EventLogHandle::start(event_log, listed).map_err(DaemonError::System)?;
-        let mut session = CatalogSession::default();
-        let observer = catalog.map(|(client, addresses)| {
-            register(&mut session, &client, &options.project, addresses, &master)
-        });
         let setup = DriverConfig {
             clock,
             credentials,
@@ -184,7 +214,7 @@ fn run(
             local_inputs,
             shutdown,
             is_drained: Master::is_drained,
-            drain_timeout: DRAIN_TIMEOUT,
+            drain_timeout: |_| DRAIN_TIMEOUT,
         };
         driver::run(master, setup).await?;
         session.leave().await;
@@ -193,6 +223,16 @@ fn run(
         drop((port_file, address_file));
         Ok(())
     })
+}
+
+fn journal_history(options: &MasterOptions) -> JournalHistory {
+    // A master without a register serves one command.
+    match options.register {
+        Some(_) => {
+            JournalHistory::CompactedAfterSync(options.common.state_dir.join(event_log::FILE_NAME))
+        }
+        None => JournalHistory::Whole,
+    }
 }
 
 /// Returns the settings of the state machine, without those of a take-over.
@@ -214,6 +254,15 @@ fn master_config(
     })
 }
 
+/// Applies the options that are no part of a master's start.
+fn configure(master: Master, clock: Clock, options: &MasterOptions) -> Master {
+    master
+        .with_pool_table()
+        .with_site_grace(clock.now(), options.site_grace.clone())
+        .with_output_cache(options.output_cache_bytes)
+        .with_resources(options.resources.clone())
+}
+
 /// Opens the event log, if there is one.
 fn open_event_log(options: &MasterOptions) -> Result<Option<EventLog>, DaemonError> {
     let dir = &options.common.state_dir;
@@ -226,30 +275,39 @@ fn open_event_log(options: &MasterOptions) -> Result<Option<EventLog>, DaemonErr
     })
 }
 
-/// Returns a client of the catalog, if one is known, and the addresses to register there.
+/// The catalog as a master uses it.
+struct MasterCatalog {
+    client: Client,
+    /// The addresses to register.
+    addresses: Vec<String>,
+    /// What had the project's name at the start.
+    registered: Registered,
+}
+
+/// Opens the catalog, if one is known.
 async fn open_catalog(
     options: &MasterOptions,
     credentials: &Arc<Credentials>,
     address: Option<SocketAddr>,
-) -> Result<Option<(Client, Vec<String>)>, DaemonError> {
+) -> Result<Option<MasterCatalog>, DaemonError> {
     let Some(discovery) = &options.discovery else {
         return Ok(None);
     };
     let (client, addresses) = discovery::open(discovery, credentials, address).await;
-    if !options.takes_over {
-        refuse_second_copy(&client, credentials, &addresses).await?;
-    }
-    Ok(Some((client, addresses)))
+    let registered =
+        project_name::look_up(&client, credentials, &addresses, options.takes_over).await?;
+    Ok(Some(MasterCatalog {
+        client,
+        addresses,
+        registered,
+    }))
 }
 
 /// Returns the greatest epoch that the replaced master is known to have had.
-async fn prepare_take_over(catalog: Option<&Client>, credentials: &Credentials) -> Epoch {
+async fn prepare_take_over(catalog: Option<&MasterCatalog>) -> Epoch {
     // The epoch follows the seconds of the clock, and the next take-over must get a greater one.
     sleep(Duration::from_millis(1_000 - wall_ms() % 1_000)).await;
-    let Some(client) = catalog else {
-        return Epoch(0);
-    };
-    let replaced = find_registered(client, credentials).await;
+    let replaced = catalog.and_then(|catalog| catalog.registered.project.as_ref());
     replaced.map_or(Epoch(0), |project| project.epoch)
 }
 
@@ -267,82 +325,56 @@ fn report_skipped_tasks(master: &Master) {
     }
 }
 
-/// Returns the catalog's entry of the project, if the catalog answers and has one.
-async fn find_registered(client: &Client, credentials: &Credentials) -> Option<Project> {
-    let key = Key {
-        kind: KeyKind::Project,
-        name: credentials.peer().name.clone(),
-    };
-    let found = client.get(key, Freshness::Linearizable, ANSWER_TIMEOUT);
-    let Value::Project(project) = found.await.ok()?.0?.value else {
-        return None;
-    };
-    Some(project)
-}
-
-/// Looks for another process that is registered for the project and runs. If it has a copy of the state, the one that is registered stays.
-/// Of masters with states of their own, the later one replaces the other in the catalog.
-async fn refuse_second_copy(
-    client: &Client,
-    credentials: &Credentials,
-    addresses: &[String],
-) -> Result<(), DaemonError> {
-    let Some(other) = find_registered(client, credentials).await else {
-        return Ok(());
-    };
-    if other
-        .addresses
-        .iter()
-        .any(|address| addresses.contains(address))
-    {
-        return Ok(());
-    }
-    for address in resolve(&other.addresses).await {
-        let dialled = dial(address, credentials, LinkKind::Control, &[Role::Master]);
-        let Ok(Ok(link)) = timeout(ANSWER_TIMEOUT, dialled).await else {
-            continue;
+impl MasterCatalog {
+    /// Registers the project, and updates the entry as its tasks change.
+    async fn register(
+        self,
+        session: &mut CatalogSession,
+        (name, owner): (&str, String),
+        master: &Master,
+        kind: MasterKind,
+    ) -> Result<Observer<Master>, DaemonError> {
+        let MasterCatalog {
+            client,
+            addresses,
+            registered,
+        } = self;
+        let claim = Claim {
+            project: ProjectClaim {
+                master: master.state().master,
+                owner,
+            },
+            replaces: !registered.is_running,
+            waits_for_name: registered.is_running,
         };
-        link.close(CloseCode::Done);
-        if link.has_key_of(credentials) {
-            return Err(DaemonError::OtherCopy(address.to_string()));
+        let project = move |master: &Master| describe(master, &addresses);
+        if kind == MasterKind::Daemon {
+            registered
+                .claim(&client, name, (&claim, project(master)))
+                .await?;
         }
-        tracing::warn!(%address, "another master of this project runs there. The catalog names the later one");
-        return Ok(());
+        let values = session.announce(
+            &client,
+            (project_name::key_of(name), Some(claim)),
+            project(master),
+        );
+        Ok(Observer::publishing(OBSERVE_INTERVAL, values, project))
     }
-    Ok(())
 }
 
-/// How long a master waits for the catalog at its start, and then for another process.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Registers the project, and updates the entry as its tasks change.
-fn register(
-    session: &mut CatalogSession,
-    client: &Client,
-    project: &str,
-    addresses: Vec<String>,
-    master: &Master,
-) -> Observer<Master> {
-    let key = Key {
-        kind: KeyKind::Project,
-        name: project.to_owned(),
-    };
-    let project = move |master: &Master| {
-        let counts = master.counts();
-        let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-        let (open, slots) = (counts.waiting + counts.leased, master.slots());
-        Value::Project(Project {
-            addresses: addresses.clone(),
-            epoch: master.epoch(),
-            waiting: counts.waiting,
-            running: counts.leased,
-            done: counts.accounted,
-            slots: to_u32(slots),
-            wanted: to_u32(open.saturating_sub(slots)),
-            capacity: to_u32(open),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-        })
-    };
-    let values = session.announce(client, key, project(master));
-    Observer::publishing(OBSERVE_INTERVAL, values, project)
+fn describe(master: &Master, addresses: &[String]) -> Value {
+    let counts = master.counts();
+    let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+    let (open, slots) = (counts.waiting + counts.leased, master.slots());
+    Value::Project(Project {
+        addresses: addresses.to_vec(),
+        epoch: master.epoch(),
+        waiting: counts.waiting,
+        running: counts.leased,
+        done: counts.accounted,
+        slots: to_u32(slots),
+        wanted: to_u32(open.saturating_sub(slots)),
+        capacity: to_u32(open),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    })
 }

@@ -14,13 +14,14 @@ use rustix::fs::StatVfsMountFlags;
 use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::rng::mix;
+use muster_proto::served_people::OWNER;
 use muster_proto::task::FileRef;
 use muster_proto::{Lsn, Peer, Role};
 use muster_store::{ContentStore, Journal, Limits};
 
 use super::{DaemonError, DaemonOptions};
 use muster_transport::identity::Credentials;
-use muster_transport::keys::Keys;
+use muster_transport::keys::{Keys, recover};
 
 /// Bytes of a journal's segment.
 const SEGMENT_BYTES: u64 = 64 << 20;
@@ -83,20 +84,22 @@ pub(super) fn load_or_issue_identity(
     parents: &[SocketAddr],
 ) -> Result<Credentials, DaemonError> {
     let keys = Keys::open(&common.keys_dir)?;
-    let with_sources = |credentials: Credentials| match &keys {
-        Keys::Authority(_) => credentials.renewed_by(&common.keys_dir),
-        Keys::Joined(joined) => {
-            let known = joined.addresses();
-            let known = known.iter().chain(parents);
-            known.for_each(|address| credentials.add_parent(*address));
-            credentials
-        }
+    let with_sources = |credentials: Credentials| {
+        let credentials = keys.look_after(&common.keys_dir, credentials);
+        parents
+            .iter()
+            .for_each(|address| credentials.add_parent(*address));
+        credentials
     };
     if let Some(known) = Credentials::load(&common.state_dir)?
         && known.federation() == keys.federation()
         && wanted.matches(known.peer())
     {
-        return Ok(with_sources(known));
+        let known = with_sources(known);
+        if let Err(error) = recover(&known) {
+            tracing::warn!(%error, "peers refuse this certificate, and there is no other yet; trying again");
+        }
+        return Ok(known);
     }
     let name = wanted
         .name
@@ -109,6 +112,24 @@ pub(super) fn load_or_issue_identity(
     let credentials = keys.issue(&peer, parents)?;
     credentials.save(&common.state_dir)?;
     Ok(with_sources(credentials))
+}
+
+/// Returns the owner of a master's project. The first start records the person of these keys, and a
+/// copy of the state keeps that.
+pub(super) fn project_owner(common: &DaemonOptions) -> Result<String, DaemonError> {
+    let path = common.state_dir.join("owner");
+    if let Ok(text) = fs::read_to_string(&path)
+        && muster_proto::peer::is_name(text.trim())
+    {
+        return Ok(text.trim().to_owned());
+    }
+    let owner = Keys::open(&common.keys_dir)?
+        .person()
+        .unwrap_or(OWNER)
+        .to_owned();
+    // With a full disk, the next start records it.
+    write_atomically(&path, &format!("{owner}\n")).ok();
+    Ok(owner)
 }
 
 /// A name that begins like `name` and that no other process has.

@@ -1,10 +1,13 @@
 //! Runs a worker.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use muster_proto::counted::Counted;
 use muster_proto::limits::RUNS_MAX;
 use muster_proto::machine::Relation;
 use muster_proto::served_people::ServedPeople;
@@ -22,12 +25,12 @@ use crate::catalog::NamePattern;
 use crate::driver::{
     self, DriverConfig, DriverError, GivenAddress, Observer, Parent, Parents, listen_for_shutdown,
 };
-use crate::task_runner::{BaseEnv, EnvSource, Gpus, RESULTS_DIR, TaskRunner};
+use crate::task_runner::{BaseEnv, EnvSource, Gpus, RESULTS_DIR, TaskProtection, TaskRunner};
 use muster_executor::{Confinement, ForkServer, ForkServerConfig};
 use muster_transfer::{SitePeers, StoreHandle};
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
-use muster_transport::keys::refresh_given;
+use muster_transport::keys::recover;
 use muster_transport::tasks::Tasks;
 
 /// Options of a worker.
@@ -47,6 +50,10 @@ pub struct WorkerOptions {
     pub parent: ParentSource,
     /// The resources that it offers.
     pub shape: Resources,
+    /// Its counted resources.
+    pub counted: Counted,
+    /// Is kept set while its parent is connected, if the caller wants to know that.
+    pub has_parent: Option<Arc<AtomicBool>>,
     /// Bytes of its cache beyond what running and waiting tasks need.
     pub cache_bytes_max: u64,
     /// The source of large files.
@@ -65,6 +72,8 @@ pub struct WorkerOptions {
     pub features: BTreeSet<String>,
     /// Whether tasks may run in a user namespace, where this process is not allowed to make other ones.
     pub user_namespace: bool,
+    /// The limits of its tasks' access to files; none for a worker of one command.
+    pub protection: Option<TaskProtection>,
     /// The environment variables that tasks inherit from it.
     pub env_source: EnvSource,
     /// The place where copies of failed tasks' sandboxes are kept.
@@ -93,22 +102,39 @@ impl WorkerOptions {
 /// The source of the address of a worker's parent.
 #[derive(Clone, Debug)]
 pub enum ParentSource {
-    /// The foreman or master at this address.
-    Address(GivenAddress),
+    /// The foreman or master at these addresses, which are tried in turn. There is at least one.
+    Address(Vec<GivenAddress>),
     /// The catalog names a foreman of its site, or else the master of one of these projects.
     Catalog(Discovery, NamePattern),
 }
 
 impl ParentSource {
+    /// Returns the addresses that were given.
+    pub fn given_addresses(&self) -> Vec<SocketAddr> {
+        match self {
+            ParentSource::Address(given) => given.iter().map(|it| it.address).collect(),
+            ParentSource::Catalog(..) => Vec::new(),
+        }
+    }
+
     /// Returns the parents to dial, and an observer that publishes when the worker is idle.
     async fn connect(
         self,
         session: &mut CatalogSession,
         credentials: &Arc<Credentials>,
     ) -> (Parents, Option<Observer<Worker>>) {
+        let (addresses, roles) = (self.given_addresses(), [Role::Foreman, Role::Master]);
         match self {
-            ParentSource::Address(address) => {
-                let parent = Parent::named(&address, &[Role::Foreman, Role::Master]);
+            ParentSource::Address(given) => {
+                let parent = match &given[..] {
+                    [only] => Parent::named(only, &roles),
+                    _ => Parent {
+                        addresses,
+                        roles: roles.into(),
+                        peer: None,
+                        name: None,
+                    },
+                };
                 (Parents::fixed(vec![parent]), None)
             }
             ParentSource::Catalog(discovery, projects) => {
@@ -182,7 +208,13 @@ fn start_fork_server(options: &WorkerOptions) -> Result<ForkServer, DaemonError>
     let mut again = Command::new(command.get_program());
     // Tasks can read the environment of the process that starts them.
     again.args(command.get_args()).env_clear();
-    ForkServer::start(again, config).map_err(DaemonError::System)
+    let fork_server = ForkServer::start(again, config).map_err(DaemonError::System)?;
+    if !muster_executor::limits_memory() {
+        tracing::info!(
+            "this worker may make no cgroups, so it measures the memory of tasks instead of limiting it"
+        );
+    }
+    Ok(fork_server)
 }
 
 /// Runs a worker until it is told to stop. If another process has its name, because both were given one or have copies of one
@@ -210,12 +242,13 @@ pub fn run_worker(options: WorkerOptions) -> Result<(), DaemonError> {
 }
 
 fn load_identity(options: &WorkerOptions, name: Option<&str>) -> Result<Credentials, DaemonError> {
-    let parents = match &options.parent {
-        ParentSource::Address(given) => vec![given.address],
-        ParentSource::Catalog(..) => Vec::new(),
-    };
+    let parents = options.parent.given_addresses();
     if let Some(given) = &options.identity {
-        return Ok(refresh_given(given.clone(), &parents)?);
+        parents
+            .iter()
+            .for_each(|address| given.add_parent(*address));
+        recover(given)?;
+        return Ok(given.clone());
     }
     let wanted = state::WantedIdentity {
         role: Role::Worker,
@@ -223,6 +256,26 @@ fn load_identity(options: &WorkerOptions, name: Option<&str>) -> Result<Credenti
         name,
     };
     state::load_or_issue_identity(&options.common, &wanted, &parents)
+}
+
+/// Returns an observer that also keeps `has_parent` up to date.
+fn observe_parent(
+    mut other: Option<Observer<Worker>>,
+    has_parent: Option<Arc<AtomicBool>>,
+) -> Option<Observer<Worker>> {
+    let Some(has_parent) = has_parent else {
+        return other;
+    };
+    let observe = move |worker: &Worker| {
+        has_parent.store(worker.has_parent(), Ordering::Relaxed);
+        if let Some(other) = &mut other {
+            (other.observe)(worker);
+        }
+    };
+    Some(Observer {
+        interval: OBSERVE_INTERVAL,
+        observe: Box::new(observe),
+    })
 }
 
 /// Runs a worker with this identity.
@@ -239,7 +292,9 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
         people: options.people.clone(),
         features: options.features.clone(),
     };
-    let worker = Worker::new(config, files);
+    let worker = Worker::new(config, files)
+        .with_resources(options.counted.clone())
+        .with_protection(options.protection.as_ref().map(|it| it.access.protection));
     let base_env = BaseEnv::new(&options.site, options.env_source);
     let fork_server = start_fork_server(options)?;
     runtime()?.block_on(async {
@@ -250,6 +305,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
                 (Role::User, Relation::User),
                 (Role::Observer, Relation::User),
             ],
+            None,
         )?;
         let shutdown = listen_for_shutdown().map_err(DaemonError::System)?;
         let _port_file = report_ready(
@@ -271,18 +327,21 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             link_rate: common.link_rate,
             parents,
             acceptor,
-            observer,
+            observer: observe_parent(observer, options.has_parent.clone()),
             effects: TaskRunner::new(
                 fork_server,
                 base_env,
                 (options.gpus.clone(), options.processors()),
                 Tasks::new(),
                 results,
-            ),
+            )
+            .with_protection(options.protection.clone()),
             local_inputs,
             shutdown,
             is_drained: Worker::is_drained,
-            drain_timeout: DRAIN_TIMEOUT,
+            drain_timeout: |worker| {
+                DRAIN_TIMEOUT + std::time::Duration::from_micros(worker.saving_time().0)
+            },
         };
         driver::run(worker, setup).await?;
         session.leave().await;

@@ -10,7 +10,7 @@ use muster_proto::limits::{CHILDREN_MAX, INPUTS_PER_TURN_MAX};
 use muster_proto::machine::{FetchResult, Gate, Input, Machine, Output, Record, Relation, Urgency};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{CloseCode, Frame};
-use muster_proto::{LinkId, Lsn, Time};
+use muster_proto::{LinkId, Lsn, Role, Time};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -26,6 +26,8 @@ use muster_transfer::fetch_queue::{FetchBatch, FetchQueue};
 use muster_transfer::store_handle::WaitingPeer;
 use muster_transfer::{ConnectionPool, StoreHandle};
 use muster_transport::clock::Clock;
+use muster_transport::endpoint::trust_exchange::keep_exchanging;
+use muster_transport::identity::Credentials;
 use muster_transport::keys::keep_renewed;
 use muster_transport::tasks::Tasks;
 
@@ -47,6 +49,7 @@ pub(super) struct Driver<M, L, E, C, H> {
     submit_guard: SubmitGuard,
     store: StoreHandle,
     connections: Arc<ConnectionPool>,
+    credentials: Arc<Credentials>,
     inputs: Inputs<L>,
     shutdown: Shutdown<M>,
     observer: Option<Observer<M>>,
@@ -70,7 +73,7 @@ struct Inputs<L> {
 struct Shutdown<M> {
     signal: Pin<Box<dyn Future<Output = ()> + Send>>,
     is_drained: fn(&M) -> bool,
-    drain_timeout: Duration,
+    drain_timeout: fn(&M) -> Duration,
     /// The time at which to stop even if the machine is not drained. Set when it has been told to drain.
     deadline: Option<Time>,
     /// Tells the link tasks to open no more links.
@@ -119,6 +122,10 @@ where
         let mut transfers = Tasks::new();
         let renewal = keep_renewed((*context.credentials).clone());
         transfers.spawn("certificate", renewal);
+        let credentials = Arc::clone(&context.credentials);
+        if credentials.peer().role != Role::Worker {
+            transfers.spawn("trusted keys", keep_exchanging((*credentials).clone()));
+        }
         let mut link_tasks = Tasks::new();
         let parents = reconnect::maintain_parents(context.clone(), setup.parents);
         link_tasks.spawn("parents", parents);
@@ -140,6 +147,7 @@ where
             submit_guard: SubmitGuard::default(),
             store: setup.store,
             connections,
+            credentials,
             inputs: Inputs {
                 events,
                 event_sender: sender,
@@ -241,7 +249,8 @@ where
                 }
             }
             WakeReason::Shutdown => {
-                self.shutdown.deadline = Some(self.clock.now() + span(self.shutdown.drain_timeout));
+                self.shutdown.deadline =
+                    Some(self.clock.now() + span((self.shutdown.drain_timeout)(&self.machine)));
                 tracing::info!("shutting down");
                 self.handle(Input::Drain);
             }
@@ -330,8 +339,9 @@ where
             self.remove_link(older);
             self.handle_queued();
         }
-        if self.links.len() >= LINKS_MAX || self.shutdown.deadline.is_some() {
-            let is_leaving = self.shutdown.deadline.is_some();
+        // A process that leaves may still have results for its parent.
+        let is_leaving = self.shutdown.deadline.is_some() && new_link.relation != Relation::Parent;
+        if self.links.len() >= LINKS_MAX || is_leaving {
             new_link.link.close(if is_leaving {
                 CloseCode::Leaving
             } else {
@@ -421,6 +431,7 @@ where
             return;
         }
         if let Frame::StatusReply(reply) = &mut frame {
+            status::add_certificates(reply, &self.credentials);
             status::fill_status(
                 reply,
                 &self.links,

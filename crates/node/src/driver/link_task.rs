@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use muster_proto::certificates::as_project_owner;
 use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::wire::{CloseCode, Frame};
 use muster_proto::{LinkId, Peer, Role};
@@ -76,6 +77,7 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             _ = context.shutting_down.wait_for(|is_set| *is_set) => None,
         };
         let Some(link) = link else { break };
+        let link = with_rights(link, acceptor.owner.as_deref());
         let role = link.peer().role;
         let relation = acceptor
             .relations
@@ -111,6 +113,14 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
     timeout(close_timeout, acceptor.listener.close(CloseCode::Leaving))
         .await
         .ok();
+}
+
+/// Gives a submitter the rights of an owner in a project of their own.
+fn with_rights(link: Link, owner: Option<&str>) -> Link {
+    match as_project_owner(link.peer(), owner) {
+        Some(peer) => link.with_peer(peer),
+        None => link,
+    }
 }
 
 impl LinkContext {

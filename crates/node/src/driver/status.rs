@@ -2,12 +2,14 @@
 
 use std::fs;
 
-use muster_proto::Time;
-use muster_proto::wire::{LinkStatus, StatusReply};
+use muster_proto::wire::{ExplainReply, LinkStatus, StatusReply};
+use muster_proto::{Span, Time};
 
 use super::link_table::LinkTable;
 use muster_transfer::ConnectionPool;
+use muster_transport::clock::wall_ms;
 use muster_transport::endpoint::{Carrier, Link};
+use muster_transport::identity::Credentials;
 
 /// Adds memory, traffic, and the journal's error, which the state machine does not know.
 pub(super) fn fill_status(
@@ -45,6 +47,28 @@ pub(super) fn fill_status(
             .notes
             .push(format!("the journal cannot be written: {why}"));
     }
+}
+
+/// Adds when the certificates of this process and its host expire, and what holds up their renewal.
+pub(super) fn add_certificates(reply: &mut StatusReply, credentials: &Credentials) {
+    let report = credentials.report();
+    let left = Span(
+        report
+            .expires_ms
+            .saturating_sub(wall_ms())
+            .saturating_mul(1_000),
+    );
+    reply.certificates_left = Some(
+        reply
+            .certificates_left
+            .map_or(left, |below| below.min(left)),
+    );
+    // A parent passes on only the first notes of a site.
+    let notes = report
+        .notes
+        .into_iter()
+        .map(|note| ExplainReply::line(note.replace(char::is_control, " ")));
+    reply.notes.splice(..0, notes);
 }
 
 /// Says what is unusual about the way to a peer; nothing about an ordinary one.

@@ -86,9 +86,19 @@ fn try_run(
     // A command may leave processes behind that keep a pipe open.
     let (mut stdout, mut stderr) = (tempfile::tempfile()?, tempfile::tempfile()?);
     let program = real_program(program, environment.get("PATH").map(String::as_str))?;
-    let mut child = Command::new(program)
-        .args(args)
-        .envs(environment)
+    let mut command = Command::new(program);
+    command.args(args).envs(environment);
+    let names = std::env::vars_os()
+        .map(|(name, _)| name)
+        .chain(environment.keys().map(Into::into));
+    for name in names.filter(|name| {
+        FILTERS
+            .iter()
+            .any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
+    }) {
+        command.env_remove(name);
+    }
+    let mut child = command
         .stdin(input)
         .stdout(stdout.try_clone()?)
         .stderr(stderr.try_clone()?)
@@ -111,14 +121,23 @@ fn try_run(
 }
 
 fn text_of(file: &mut File) -> io::Result<String> {
+    if file.metadata()?.len() > OUTPUT_BYTES_MAX {
+        // A part of a list would make jobs count as ended.
+        return Err(io::Error::other(format!(
+            "it has printed more than {} MiB",
+            OUTPUT_BYTES_MAX >> 20
+        )));
+    }
     let mut bytes = Vec::new();
     file.rewind()?;
     file.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// The variables that select or change what commands list and cancel begin with these.
+const FILTERS: [&str; 3] = ["SQUEUE_", "SCANCEL_", "SINFO_"];
 /// Schedulers of large clusters may take long; one that takes longer has a fault.
 const TIMEOUT: Duration = Duration::from_secs(45);
 const STEP: Duration = Duration::from_millis(20);
-/// A line of 200 bytes for each of 100 000 jobs.
-const OUTPUT_BYTES_MAX: u64 = 20 << 20;
+/// A description of 6 kB for each of 20 000 jobs.
+const OUTPUT_BYTES_MAX: u64 = 128 << 20;

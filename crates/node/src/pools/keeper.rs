@@ -2,22 +2,25 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
 
-use muster_pool::{BatchSystem, Definition, Desired, Job, Listing, Plan, Pool};
-use muster_proto::Role;
+use muster_pool::systems::ListCommand;
+use muster_pool::{
+    BatchSystem, Definition, Desired, Job, JobRequest, ListedJob, Listing, Plan, Pool,
+};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::Pools;
+use muster_proto::{Role, Span};
 use muster_store::{DirLock, FileError, create_private};
-use muster_transport::clock::wall_ms;
+use muster_transport::clock::{Clock, wall_ms};
 
+use super::job_output::explain_starts;
 use super::site_state::{SiteAnswer, SiteState};
 use super::{PoolDir, Ran, Submitter, excluded_nodes, run_command, trial};
-use crate::catalog::addresses::advertised_addresses;
+use crate::catalog::addresses::{addresses_for_nodes, near_address};
 use crate::runtime::runtime;
 use crate::site_rules::RulesFile;
 
@@ -50,25 +53,21 @@ impl PoolParent {
 
     /// The address at which this host reaches it.
     pub fn near_address(&self) -> SocketAddr {
-        let mut address = self.address();
-        if address.ip().is_unspecified() {
-            address.set_ip([127, 0, 0, 1].into());
-        }
-        address
+        near_address(self.address())
     }
 
-    /// The address at which workers of a pool reach it.
+    /// The addresses at which workers of a pool reach it, with commas between them.
     pub fn parent_for(&self, definition: &Definition) -> String {
         let address = self.address();
+        let with_port = |given: &str| match given.trim_matches(['[', ']']).parse::<IpAddr>() {
+            Ok(ip) => SocketAddr::new(ip, address.port()).to_string(),
+            Err(_) if given.contains(':') => given.to_owned(),
+            Err(_) => format!("{given}:{}", address.port()),
+        };
         match &definition.parent {
-            Some(parent) if parent.contains(':') => parent.clone(),
-            Some(host) => format!("{host}:{}", address.port()),
+            Some(given) => Vec::from_iter(given.split(',').map(with_port)).join(","),
             None if definition.system == BatchSystem::Local => self.near_address().to_string(),
-            None => {
-                let known = advertised_addresses(address, &[]);
-                let first = known.into_iter().next();
-                first.unwrap_or_else(|| self.near_address().to_string())
-            }
+            None => addresses_for_nodes(address).join(","),
         }
     }
 }
@@ -103,13 +102,14 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
         if is_over() {
             return;
         }
-        thread::park_timeout(INTERVAL);
+        pause();
     };
     let site_state = SharedSite::default();
     let mut keepers: BTreeMap<PathBuf, thread::JoinHandle<()>> = BTreeMap::new();
     let Ok(runtime) = runtime() else {
         return tracing::error!("pools are not kept: the system refuses a runtime");
     };
+    let mut failures = Failures::default();
     while !is_over() {
         keepers.retain(|_, keeper| !keeper.is_finished());
         for dir in PoolDir::all(&parent.pools) {
@@ -127,19 +127,59 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
             if let Some(Ok(rules)) = rules {
                 lock(&site_state).jobs_max = rules.jobs;
             }
-            runtime.block_on(update(parent, &site_state, &mut link));
+            if failures.is_due() {
+                failures.note(runtime.block_on(update(parent, &site_state, &mut link)));
+            }
         }
-        thread::park_timeout(INTERVAL);
+        pause();
     }
 }
 
 /// Asks the foreman for its tasks and workers.
-async fn update(parent: &PoolParent, site_state: &SharedSite, link: &mut impl ParentLink) {
+async fn update(
+    parent: &PoolParent,
+    site_state: &SharedSite,
+    link: &mut impl ParentLink,
+) -> Result<(), CommandError> {
     let room = lock(site_state).room(wall_ms());
-    let pools = lock(site_state).summaries(&parent.site);
-    match link.ask(parent, room, pools).await {
-        Ok(answer) => lock(site_state).update(wall_ms(), answer),
-        Err(error) => tracing::debug!(%error, "the foreman does not answer the pools"),
+    let pools = lock(site_state).summaries(wall_ms(), &parent.site);
+    let answer = link.ask(parent, room, pools).await?;
+    lock(site_state).update(wall_ms(), answer);
+    Ok(())
+}
+
+/// The back-off of questions that the foreman has not answered, for example for lack of a certificate.
+#[derive(Default)]
+struct Failures {
+    in_a_row: u32,
+    /// Intervals until the next question.
+    wait: u32,
+}
+
+impl Failures {
+    fn is_due(&mut self) -> bool {
+        self.wait = self.wait.saturating_sub(1);
+        self.wait == 0
+    }
+
+    fn note(&mut self, result: Result<(), CommandError>) {
+        let Err(error) = result else {
+            return *self = Failures::default();
+        };
+        self.in_a_row += 1;
+        if self.in_a_row == QUICK_TRIES {
+            tracing::warn!(%error, "pools start no workers: they cannot ask for tasks; trying again");
+        }
+        self.wait = 1 << self.in_a_row.saturating_sub(QUICK_TRIES).min(5);
+    }
+}
+
+/// Waits for an interval. A request for a certificate may have unparked this thread.
+fn pause() {
+    let clock = Clock::start();
+    let until = clock.now() + INTERVAL;
+    while clock.now() < until {
+        thread::park_timeout(clock.until(until));
     }
 }
 
@@ -173,7 +213,9 @@ fn try_keep(
         let now = wall_ms();
         let plan = lock(site_state).plan(now, &definition, &mut pool);
         carry_out(parent, dir, &definition, &mut pool, &plan)?;
-        dir.log(&definition, &pool.take_events())?;
+        let events = pool.take_events();
+        explain_starts(dir, &definition, &mut pool, &events);
+        dir.log(&definition, &events)?;
         if !pool.is_like(&before) {
             dir.store(&definition, &pool)?;
         }
@@ -185,7 +227,7 @@ fn try_keep(
         if is_over {
             return dir.delete(&definition);
         }
-        thread::park_timeout(INTERVAL);
+        pause();
     }
     Ok(())
 }
@@ -223,7 +265,7 @@ fn carry_out(
     for (numbers, at_once) in [(&plan.cancel, false), (&plan.kill, true)] {
         let named = |number: &u64| Some((definition.job_name(*number), pool.jobs.get(number)?));
         let jobs: Vec<(String, &Job)> = numbers.iter().filter_map(named).collect();
-        for command in definition.system.cancel(&jobs, at_once) {
+        for command in definition.system.cancel(definition, &jobs, at_once) {
             let Ran { command, code, .. } = run_command(&command, &definition.environment);
             tracing::info!(pool = definition.name, command, code, "cancelled jobs");
         }
@@ -235,17 +277,20 @@ fn carry_out(
     Ok(())
 }
 
-/// Submits a job. Before the first one, asks the batch system whether it would take it.
+/// Submits a job. Before the first one, and before one that asks for more than the smallest, asks
+/// the batch system whether it would take it: a refusal is then known at once.
 fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
     let name = &submitter.definition.name;
     let Some(job) = pool.jobs.get(&number).cloned() else {
         return;
     };
-    if !submitter.dir.is_tried() {
+    let is_larger = job.request() != JobRequest::smallest(submitter.definition)
+        && submitter.definition.system == BatchSystem::Slurm;
+    if !submitter.dir.is_tried() || is_larger {
         match trial(submitter, &job).map(|ran| ran.map(|ran| ran.result().map(drop))) {
             Ok(Some(Err(refusal))) => {
                 tracing::warn!(pool = name, %refusal, "the batch system refuses jobs");
-                return pool.refused(wall_ms(), number, &refusal);
+                return pool.refused(wall_ms(), submitter.definition, number, &refusal);
             }
             Ok(Some(Ok(())) | None) => submitter.dir.mark_tried(),
             Err(error) => tracing::warn!(pool = name, %error, "no trial job"),
@@ -260,13 +305,21 @@ fn submit(submitter: &Submitter<'_>, pool: &mut Pool, number: u64) {
 fn list(definition: &Definition, pool: &Pool) -> Result<Listing, String> {
     let system = &definition.system;
     let mut listing = Listing::default();
-    for (host, command) in system.list(definition, rustix::process::geteuid().as_raw()) {
-        let ran = run_command(&command, &definition.environment);
+    for ListCommand {
+        line,
+        host,
+        cluster,
+    } in system.list(definition, &pool.jobs, rustix::process::geteuid().as_raw())
+    {
+        let ran = run_command(&line, &definition.environment);
         let jobs = ran
             .result()
             .and_then(|printed| system.listed(definition, &pool.jobs, printed));
         match (jobs, host) {
-            (Ok(jobs), _) => listing.jobs.extend(jobs),
+            (Ok(jobs), _) => listing.jobs.extend(jobs.into_iter().map(|job| ListedJob {
+                cluster: cluster.clone(),
+                ..job
+            })),
             (Err(_), Some(host)) => {
                 listing.silent_hosts.insert(host);
             }
@@ -277,4 +330,7 @@ fn list(definition: &Definition, pool: &Pool) -> Result<Listing, String> {
 }
 
 /// The time between two looks at tasks, workers and definitions.
-const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL: Span = Span::secs(1);
+
+/// Questions without a back-off: a foreman that starts does not listen yet.
+const QUICK_TRIES: u32 = 5;

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_pool::{Definition, Desired, Plan, Pool, WallMs, WorkerUse};
-use muster_proto::limits::POOLS_MAX;
-use muster_proto::wire::{PoolSummary, PoolTime, Pools, WaitingTasks};
+use muster_pool::{Definition, Desired, Job, Plan, Pool, WallMs, WorkerUse};
+use muster_proto::fit::WorkerLimits;
+use muster_proto::limits::{POOL_NOTES_MAX, POOLS_MAX};
+use muster_proto::wire::{PoolNote, PoolSummary, PoolTime, Pools, WaitingTasks};
 
 /// The tasks and workers of a site, and its pools.
 #[derive(Debug, Default)]
@@ -14,6 +15,7 @@ pub struct SiteState {
     workers: BTreeMap<String, WorkerUse>,
     waiting: Vec<WaitingTasks>,
     drained: BTreeSet<String>,
+    samples: Vec<(String, WorkerLimits)>,
     pools: BTreeMap<String, (Definition, Pool)>,
     /// The most jobs that the site allows all pools together.
     pub jobs_max: Option<u32>,
@@ -24,11 +26,17 @@ impl SiteState {
     /// cancels jobs, if it is paused or being removed.
     pub fn plan(&mut self, now: WallMs, definition: &Definition, pool: &mut Pool) -> Plan {
         let is_fresh = now.saturating_sub(self.seen_ms) < FRESH_MS;
+        if !is_fresh {
+            pool.jobs
+                .values_mut()
+                .for_each(|job| job.was_unobserved = true);
+        }
         if !is_fresh && definition.desired == Desired::Running {
             return Plan::default();
         }
         if is_fresh {
             pool.observe(now, definition, &self.workers);
+            pool.learn(now, definition, &self.samples);
             pool.drained_hosts.clone_from(&self.drained);
         }
         let mut waiting = self.waiting.clone();
@@ -42,7 +50,9 @@ impl SiteState {
         let allowed = Definition {
             max_workers: self.jobs_max.map_or(definition.max_workers, |jobs_max| {
                 let left = jobs_max.saturating_sub(u32::try_from(jobs).unwrap_or(u32::MAX));
-                definition.max_workers.min(left)
+                definition
+                    .max_workers
+                    .min(left.saturating_mul(definition.workers_per_job()))
             }),
             ..definition.clone()
         };
@@ -60,8 +70,7 @@ impl SiteState {
     /// The number of workers that all pools can still start, those on their way included.
     pub fn room(&self, now: WallMs) -> u32 {
         let room = |(definition, pool): &(Definition, Pool)| {
-            let connected = pool.jobs.values().filter(|job| job.connected_ms.is_some());
-            let connected = u32::try_from(connected.count()).unwrap_or(u32::MAX);
+            let connected = pool.jobs.values().map(Job::connected_workers).sum();
             match definition.desired == Desired::Running && !pool.hold.is_on(now) {
                 true => definition.max_workers.saturating_sub(connected),
                 false => 0,
@@ -70,8 +79,8 @@ impl SiteState {
         self.pools.values().map(room).fold(0, u32::saturating_add)
     }
 
-    /// Returns the queued jobs and the time of each pool.
-    pub fn summaries(&self, site: &str) -> Pools {
+    /// Returns the queued jobs and the time of each pool, and why pools start no workers.
+    pub fn summaries(&self, now: WallMs, site: &str) -> Pools {
         let pools = self.pools.iter().take(POOLS_MAX).map(|(name, (_, pool))| {
             let time = pool.time();
             let queued = pool.jobs.values().filter(|job| job.is_queued());
@@ -90,7 +99,44 @@ impl SiteState {
         });
         Pools {
             pools: pools.collect(),
+            notes: self.notes(now, site),
         }
+    }
+
+    /// Returns a note for each pool that starts no workers at all, and for each kind of waiting
+    /// tasks for which none starts any.
+    fn notes(&self, now: WallMs, site: &str) -> Vec<PoolNote> {
+        let describe =
+            |name: &str, reason: &str| format!("pool {name} at {site} starts no worker: {reason}");
+        let mut notes = Vec::new();
+        for (name, (definition, pool)) in &self.pools {
+            notes.extend(
+                pool.obstacle(now, definition)
+                    .map(|reason| PoolNote::new(None, &describe(name, &reason))),
+            );
+        }
+        for tasks in &self.waiting {
+            let is_known = notes
+                .iter()
+                .any(|note| note.tasks.is_some() && note.concerns(tasks));
+            let is_open = |(definition, pool): &&(Definition, Pool)| {
+                definition.desired == Desired::Running && !pool.hold.is_on(now)
+            };
+            let open = self.pools.values().filter(is_open);
+            let reasons: Option<Vec<String>> = open
+                .map(|(definition, pool)| {
+                    Some(describe(
+                        &definition.name,
+                        &pool.refusal(now, definition, tasks)?,
+                    ))
+                })
+                .collect();
+            if let Some(reasons) = reasons.filter(|reasons| !is_known && !reasons.is_empty()) {
+                notes.push(PoolNote::new(Some(tasks), &reasons.join("; ")));
+            }
+        }
+        notes.truncate(POOL_NOTES_MAX);
+        notes
     }
 
     /// Notes what the foreman has answered.
@@ -99,6 +145,7 @@ impl SiteState {
         self.workers = answer.workers;
         self.waiting = answer.waiting;
         self.drained = answer.drained;
+        self.samples = answer.samples;
     }
 }
 
@@ -111,6 +158,8 @@ pub struct SiteAnswer {
     pub waiting: Vec<WaitingTasks>,
     /// The hosts that are drained.
     pub drained: BTreeSet<String>,
+    /// The latest jobs, each with what its worker has offered.
+    pub samples: Vec<(String, WorkerLimits)>,
 }
 
 /// The time for which an answer of the foreman counts.

@@ -9,10 +9,11 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use muster_pool::systems::Submission;
-use muster_pool::{BatchSystem, Definition, Job, JobFiles, job_script};
+use muster_pool::{BatchSystem, Definition, Job, JobFiles, JobId, job_script};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Peer, Role};
 use muster_store::{FileError, create_private};
+use muster_transport::identity::{Credentials, issue_worker_token};
 use muster_transport::keys::Keys;
 
 use super::{PoolDir, PoolParent, Ran, run_command};
@@ -36,11 +37,12 @@ struct Prepared {
     script: String,
     identity: String,
     version: String,
+    machine: String,
 }
 
 impl Submitter<'_> {
     /// Submits a job. Returns its number, or what went wrong.
-    pub fn submit(&self, number: u64, job: &Job) -> Result<String, String> {
+    pub fn submit(&self, number: u64, job: &Job) -> Result<JobId, String> {
         let prepared = self
             .prepare(number, job)
             .map_err(|error| error.to_string())?;
@@ -82,6 +84,7 @@ impl Submitter<'_> {
             script: &prepared.script,
             identity: &prepared.identity,
             excluded: &self.excluded,
+            machine: &prepared.machine,
         }
     }
 
@@ -96,7 +99,12 @@ impl Submitter<'_> {
             None => create_private(&place),
         };
         made.map_err(|source| FileError::new(&place, source))?;
-        let program = self.program()?;
+        let is_instance = matches!(definition.system, BatchSystem::Ec2(_));
+        let program = if is_instance {
+            PathBuf::new()
+        } else {
+            self.program()?
+        };
         let version = program.file_name().unwrap_or_default().to_string_lossy();
         let version = version.trim_start_matches("muster-").to_owned();
         let system = &definition.system;
@@ -109,17 +117,30 @@ impl Submitter<'_> {
             site: self.parent.site.clone(),
             parent: self.parent.parent_for(definition),
             directory: text_of(&place),
+            hidden: [&self.parent.keys, &self.dir.place(definition)]
+                .into_iter()
+                .filter_map(|path| Some(text_of(&std::path::absolute(path).ok()?)))
+                .collect(),
             program,
             identity,
             name,
         };
-        let credentials = self.identity(&files.name)?;
+        // A trial starts no worker.
+        let identity = if number == TRIAL {
+            String::new()
+        } else {
+            self.issue_identities(&place, &files.name, job)?
+        };
         let script = job_script(definition, job, &files);
         let prepared = Prepared {
             files,
             script,
-            identity: credentials,
+            identity,
             version,
+            machine: rustix::system::uname()
+                .machine()
+                .to_string_lossy()
+                .into_owned(),
         };
         self.write_files(&place, job, &prepared)
             .map_err(|source| FileError::new(&place, source))?;
@@ -127,15 +148,15 @@ impl Submitter<'_> {
     }
 
     fn write_files(&self, place: &Path, job: &Job, prepared: &Prepared) -> io::Result<()> {
-        let write = |name: &str, text: &str, mode: u32| {
-            let path = place.join(name);
-            fs::write(&path, text)?;
-            fs::set_permissions(&path, fs::Permissions::from_mode(mode))
-        };
+        let write =
+            |name: &str, text: &str, mode: u32| write_private(&place.join(name), text, mode);
         write(SCRIPT, &prepared.script, 0o700)?;
         // Its host has a copy of its own.
-        if !matches!(self.definition.system, BatchSystem::Ssh { .. }) {
-            write(IDENTITY, "", 0o600)?;
+        if !matches!(
+            self.definition.system,
+            BatchSystem::Ssh { .. } | BatchSystem::Ec2(_)
+        ) && self.definition.nodes.is_none()
+        {
             write(IDENTITY, &prepared.identity, 0o600)?;
         }
         let submission = self.submission(job, prepared);
@@ -161,18 +182,48 @@ impl Submitter<'_> {
         Ok(())
     }
 
-    /// Issues the identity of one worker. It is valid as long as the job can be.
-    fn identity(&self, name: &str) -> Result<String, CommandError> {
+    /// Issues the identities of a job's workers. Those of several nodes are written to `place`.
+    /// Returns that of a single worker, or for an instance the token by which it gets it.
+    fn issue_identities(
+        &self,
+        place: &Path,
+        name: &str,
+        job: &Job,
+    ) -> Result<String, CommandError> {
         let keys = Keys::open(&self.parent.keys)?;
+        let Some(nodes) = self.definition.nodes else {
+            let identity = self.identity(&keys, name, job)?;
+            return Ok(if let BatchSystem::Ec2(_) = self.definition.system {
+                issue_worker_token(self.dir.path(), &identity)?.to_string()
+            } else {
+                identity.to_pem()
+            });
+        };
+        for node in 0..nodes {
+            let (identity, path) = (
+                self.identity(&keys, &format!("{name}.{node}"), job)?,
+                place.join(format!("{IDENTITY}.{node}")),
+            );
+            write_private(&path, &identity.to_pem(), 0o600)
+                .map_err(|source| FileError::new(&path, source))?;
+        }
+        Ok(String::new())
+    }
+
+    /// Issues the identity of one worker. It is valid as long as the job can be.
+    fn identity(&self, keys: &Keys, name: &str, job: &Job) -> Result<Credentials, CommandError> {
         let peer = Peer {
             role: Role::Worker,
             site: self.parent.site.clone(),
             name: name.to_owned(),
         };
-        let runs = self.definition.time_limit_ms.unwrap_or(UNLIMITED_MS);
+        let runs = job
+            .time_limit_ms
+            .or(self.definition.time_limit_ms)
+            .unwrap_or(UNLIMITED_MS);
         let life = Duration::from_millis(self.definition.queue_time_ms + runs);
         let parent = [self.parent.near_address()];
-        Ok(keys.issue_for(&peer, life, &parent)?.to_pem())
+        Ok(keys.issue_for(&peer, life, &parent)?)
     }
 
     /// Returns a copy of this program that jobs see, and that stays when the program is replaced.
@@ -208,7 +259,10 @@ pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Ve
         letters.all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
     };
     let drained: Vec<String> = drained.iter().filter(is_plain).cloned().collect();
-    let command = definition.system.nodes().filter(|_| !drained.is_empty());
+    let command = definition
+        .system
+        .nodes(definition)
+        .filter(|_| !drained.is_empty());
     let Some(command) = command else {
         return drained;
     };
@@ -223,10 +277,16 @@ pub fn excluded_nodes(definition: &Definition, drained: &BTreeSet<String>) -> Ve
 
 /// Asks the batch system whether it would take a job. None if it has no such command.
 pub fn trial(submitter: &Submitter<'_>, job: &Job) -> Result<Option<Ran>, CommandError> {
-    let prepared = submitter.prepare(0, job)?;
+    let prepared = submitter.prepare(TRIAL, job)?;
     let submission = submitter.submission(job, &prepared);
     let command = submitter.definition.system.trial(&submission);
-    let ran = command.map(|command| run_command(&command, &submitter.definition.environment));
+    let mut ran = command.map(|command| run_command(&command, &submitter.definition.environment));
+    if let Some(ran) = ran
+        .as_mut()
+        .filter(|ran| submitter.definition.system.is_consent(&ran.stderr))
+    {
+        ran.code = Some(0);
+    }
     fs::remove_dir_all(&prepared.files.directory).ok();
     Ok(ran)
 }
@@ -245,6 +305,13 @@ pub fn describe(ran: &Ran) -> String {
     )
 }
 
+/// Writes a file that others cannot read at any time.
+fn write_private(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    fs::write(path, "")?;
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+    fs::write(path, text)
+}
+
 fn text_of(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
@@ -253,6 +320,8 @@ fn text_of(path: &Path) -> String {
 pub const SUBMISSION: &str = "submission";
 /// The file with the script of a job.
 pub const SCRIPT: &str = "script";
+/// The number of the job of a trial.
+const TRIAL: u64 = 0;
 const IDENTITY: &str = "identity";
 /// The user as whom HTCondor runs jobs of root.
 const NOBODY: u32 = 65_534;

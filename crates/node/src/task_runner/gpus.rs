@@ -1,67 +1,137 @@
-//! Gives each run graphics processors of its own.
+//! The GPUs of a worker, and the variables that name some of them to a program.
 
-use std::env;
 use std::fs;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::Path;
 
-use super::free_numbers::FreeNumbers;
+use crate::host::{is_batch_job, variable};
+
+/// Names the workers that divide the devices of a host, where no batch system does.
+const GROUP: &str = "MUSTER_GPU_GROUP";
+const CUDA: &str = "CUDA_VISIBLE_DEVICES";
+const ROCR: &str = "ROCR_VISIBLE_DEVICES";
+/// On AMD's devices these count among those that [`ROCR`] has left.
+const AFTER_ROCR: [&str; 3] = [CUDA, "HIP_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
+/// What batch systems tell a job without GPUs: Slurm, and HTCondor.
+const NO_DEVICE: [&str; 4] = ["", "-1", "NoDevFiles", "10000"];
 
 /// The graphics processors of a worker, as the variables name them by which programs are told which ones to use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Gpus {
     /// Each variable with a name for each device.
     variables: Vec<(&'static str, Vec<String>)>,
+    /// The variables that number the devices of a run from 0.
+    relative: Vec<&'static str>,
 }
 
 impl Gpus {
     /// Finds the graphics processors that this process may use: those of its batch job, or else all of the host.
     ///
-    /// `wanted` is their number if the user has given one.
+    /// `wanted` is their number if the user has given one. It cannot exceed what the job is told.
     pub fn detect(wanted: Option<u32>) -> Gpus {
-        let variable = |name: &str| env::var(name).ok();
-        Gpus::of(&variable, Path::new("/dev")).with_count(wanted)
+        let devices = Path::new("/dev");
+        let all = Gpus::of(&variable, devices, None);
+        match variable(GROUP).zip(wanted).filter(|_| all.count() > 0) {
+            Some((group, wanted)) => all.claim(&group, wanted),
+            None => Gpus::of(&variable, devices, wanted),
+        }
     }
 
-    fn of(variable: &impl Fn(&str) -> Option<String>, devices: &Path) -> Gpus {
-        let given = VARIABLES.map(|name| Some((name, names(&variable(name)?))));
-        let given: Vec<(&'static str, Vec<String>)> = given.into_iter().flatten().collect();
-        if !given.is_empty() {
-            let count = given.iter().map(|(_, names)| names.len()).min();
-            return Gpus { variables: given }.with_count(count.and_then(|n| u32::try_from(n).ok()));
+    /// Returns at most `wanted` devices that no other process of a group has on this host. An abstract
+    /// socket marks each until the process ends.
+    fn claim(mut self, group: &str, wanted: u32) -> Gpus {
+        let bind = |at: &usize| {
+            let address = SocketAddr::from_abstract_name(format!("muster-gpu-{group}-{at}"));
+            address
+                .and_then(|it| UnixDatagram::bind_addr(&it))
+                .map(std::mem::forget)
+                .is_ok()
+        };
+        let own = Vec::from_iter(
+            (0..self.count() as usize)
+                .filter(bind)
+                .take(wanted as usize),
+        );
+        for (_, names) in &mut self.variables {
+            *names = own
+                .iter()
+                .filter_map(|at| names.get(*at).cloned())
+                .collect();
         }
-        let count = |prefix: &str| {
-            let entries = fs::read_dir(devices.join(prefix).parent().unwrap_or(devices));
-            let last = prefix.rsplit('/').next().unwrap_or(prefix);
-            let names = entries.into_iter().flatten().flatten();
-            let numbers = names.filter_map(|entry| {
-                let name = entry.file_name().into_string().ok()?;
-                name.strip_prefix(last)?.parse::<u32>().ok()
-            });
-            numbers.count()
+        self
+    }
+
+    fn of(variable: &impl Fn(&str) -> Option<String>, devices: &Path, wanted: Option<u32>) -> Gpus {
+        let (nvidia, has_amd) = (
+            count_devices(devices, "nvidia"),
+            devices.join("kfd").exists(),
+        );
+        let has_nvidia_program = || {
+            std::env::split_paths(&variable("PATH").unwrap_or_default())
+                .any(|dir| dir.join("nvidia-smi").exists())
         };
-        let [cuda, rocr] = VARIABLES;
-        let found = match (count("nvidia"), devices.join("kfd").exists()) {
-            (0, true) => (rocr, count("dri/renderD")),
-            (nvidia, _) => (cuda, nvidia),
+        let is_amd = nvidia == 0 && (has_amd || variable(ROCR).is_some() && !has_nvidia_program());
+        let mut gpus = Gpus::given(variable, is_amd);
+        if let Some(given) = gpus
+            .variables
+            .iter()
+            .map(|(_, names)| names.len() as u32)
+            .min()
+        {
+            let most = if is_batch_job(variable) {
+                given
+            } else {
+                u32::MAX
+            };
+            return gpus.with_count(wanted.map_or(given, |wanted| wanted.min(most)));
+        }
+        let (names, found): (&[&str], _) = match (is_amd, nvidia) {
+            (true, _) => (&[ROCR], count_devices(&devices.join("dri"), "renderD")),
+            (false, 0) => (&[CUDA, ROCR], 0),
+            (false, _) => (&[CUDA], nvidia),
         };
-        match found {
-            (_, 0) => Gpus::default(),
-            (name, count) => Gpus {
-                variables: vec![(name, (0..count).map(|number| number.to_string()).collect())],
+        gpus.variables = names.iter().map(|name| (*name, Vec::new())).collect();
+        // A job that is told of no device has none, whatever its host has.
+        gpus.with_count(wanted.unwrap_or(if is_batch_job(variable) { 0 } else { found }))
+    }
+
+    /// Returns the devices that the variables name.
+    fn given(variable: &impl Fn(&str) -> Option<String>, is_amd: bool) -> Gpus {
+        let of_grid_engine = || {
+            Some(
+                variable("SGE_HGR_gpu")?
+                    .replace("gpu", "")
+                    .replace(' ', ","),
+            )
+        };
+        let cuda = variable(CUDA)
+            .or_else(of_grid_engine)
+            .map(|value| (CUDA, names(&value)));
+        match variable(ROCR).map(|value| (ROCR, names(&value))) {
+            Some(rocr) if is_amd => Gpus {
+                variables: vec![rocr],
+                relative: AFTER_ROCR
+                    .into_iter()
+                    .filter(|name| variable(name).is_some())
+                    .collect(),
+            },
+            rocr => Gpus {
+                variables: cuda.into_iter().chain(rocr).collect(),
+                relative: Vec::new(),
             },
         }
     }
 
-    /// Returns so many of them. Those that are not known have their position as a name.
-    fn with_count(mut self, wanted: Option<u32>) -> Gpus {
-        let Some(wanted) = wanted else { return self };
-        if self.variables.is_empty() {
-            self.variables = VARIABLES.map(|name| (name, Vec::new())).into();
-        }
+    /// Returns so many of them. Those that are not known get the least numbers that are free.
+    fn with_count(mut self, wanted: u32) -> Gpus {
         for (_, names) in &mut self.variables {
             names.truncate(wanted as usize);
-            let missing = names.len()..wanted as usize;
-            names.extend(missing.map(|number| number.to_string()));
+            let known = names.clone();
+            let free = (0..u32::MAX)
+                .map(|number| number.to_string())
+                .filter(|name| !known.contains(name));
+            names.extend(free.take(wanted as usize - known.len()));
         }
         self
     }
@@ -71,55 +141,70 @@ impl Gpus {
         let first = self.variables.first();
         first.map_or(0, |(_, names)| names.len() as u32)
     }
-}
 
-/// Returns the devices that the value of such a variable names.
-fn names(value: &str) -> Vec<String> {
-    let names = value.split(',').map(str::trim);
-    // What follows an invalid name does not count. Slurm says `NoDevFiles` to a job without any.
-    let valid = names.take_while(|name| !name.is_empty() && *name != "-1" && *name != "NoDevFiles");
-    valid.map(str::to_owned).collect()
-}
-
-/// The devices of a worker, and those that no run has.
-#[derive(Debug)]
-pub(super) struct GpuPool {
-    gpus: Gpus,
-    pub free: FreeNumbers,
-}
-
-impl GpuPool {
-    pub fn new(gpus: Gpus) -> GpuPool {
-        GpuPool {
-            free: FreeNumbers::new(0..gpus.count()),
-            gpus,
-        }
-    }
-
-    /// The variables that name these devices to a program.
-    pub fn environment(&self, devices: &[u32]) -> Vec<(&'static str, String)> {
+    /// The variables that name the devices at these positions to a program.
+    pub(super) fn environment(&self, devices: &[u32]) -> Vec<(&'static str, String)> {
         if devices.is_empty() {
             return Vec::new();
         }
-        let variables = self.gpus.variables.iter().map(|(variable, names)| {
+        let named = self.variables.iter().map(|(variable, names)| {
             let names = devices
                 .iter()
                 .filter_map(|device| names.get(*device as usize));
-            let names: Vec<&str> = names.map(String::as_str).collect();
-            (*variable, names.join(","))
+            (
+                *variable,
+                Vec::from_iter(names.map(String::as_str)).join(","),
+            )
         });
-        variables.collect()
+        let from_zero =
+            Vec::from_iter((0..devices.len()).map(|number| number.to_string())).join(",");
+        named
+            .chain(
+                self.relative
+                    .iter()
+                    .map(|variable| (*variable, from_zero.clone())),
+            )
+            .collect()
     }
 }
 
-/// The variables of NVIDIA's and AMD's devices.
-const VARIABLES: [&str; 2] = ["CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"];
+/// Counts the files in `dir` whose names are `prefix` and a number.
+fn count_devices(dir: &Path, prefix: &str) -> u32 {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let numbers = entries.filter_map(|entry| {
+        entry
+            .file_name()
+            .to_str()?
+            .strip_prefix(prefix)?
+            .parse::<u32>()
+            .ok()
+    });
+    numbers.count() as u32
+}
+
+/// Returns the devices that the value of such a variable names. What follows an invalid name does not count.
+fn names(value: &str) -> Vec<String> {
+    let names = value.split(',').map(str::trim);
+    names
+        .take_while(|name| !NO_DEVICE.contains(name))
+        .map(str::to_owned)
+        .collect()
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn gpus(variables: &[(&str, &str)], devices: &[&str]) -> Gpus {
+    #[test]
+    fn the_workers_of_a_group_divide_the_devices_of_their_host() {
+        let group = format!("test-{}", std::process::id());
+        let claim = || gpus(&[(CUDA, "4,5,6")], &[], None).claim(&group, 2);
+        assert_eq!(claim().environment(&[0, 1]), [(CUDA, "4,5".to_owned())]);
+        assert_eq!(claim().environment(&[0]), [(CUDA, "6".to_owned())]);
+        assert_eq!(claim().count(), 0);
+    }
+
+    fn gpus(variables: &[(&str, &str)], devices: &[&str], wanted: Option<u32>) -> Gpus {
         let dir = tempfile::tempdir().expect("a directory");
         for device in devices {
             let path = dir.path().join(device);
@@ -130,12 +215,13 @@ mod tests {
             let found = variables.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         };
-        Gpus::of(&variable, dir.path())
+        Gpus::of(&variable, dir.path(), wanted)
     }
 
     #[test]
     fn a_worker_has_the_devices_of_its_job_or_else_of_its_host() {
-        let count = |variables: &[(&str, &str)], devices: &[&str]| gpus(variables, devices).count();
+        let count =
+            |variables: &[(&str, &str)], devices: &[&str]| gpus(variables, devices, None).count();
         let host = ["nvidia0", "nvidia1", "nvidiactl", "nvidia-uvm"];
         assert_eq!(count(&[], &host), 2);
         assert_eq!(count(&[("CUDA_VISIBLE_DEVICES", "1")], &host), 1);
@@ -144,27 +230,24 @@ mod tests {
         assert_eq!(count(&[("ROCR_VISIBLE_DEVICES", "0, 2,3")], &[]), 3);
         assert_eq!(count(&[], &["kfd", "dri/renderD128", "dri/card0"]), 1);
         assert_eq!(count(&[], &[]), 0);
-        assert_eq!(gpus(&[], &[]).with_count(Some(2)).count(), 2);
+        assert_eq!(gpus(&[], &[], Some(2)).count(), 2);
+        assert_eq!(count(&[("SLURM_JOB_ID", "7")], &host), 0);
+        let condor = [("_CONDOR_MACHINE_AD", "ad"), (CUDA, "10000")];
+        assert_eq!(gpus(&condor, &host, Some(1)).count(), 0);
     }
 
     #[test]
-    fn runs_that_run_together_have_different_devices() {
-        let of_job = [
-            ("CUDA_VISIBLE_DEVICES", "GPU-a,GPU-b,GPU-c"),
-            ("ROCR_VISIBLE_DEVICES", "4,5,6"),
-        ];
-        let mut pool = GpuPool::new(gpus(&of_job, &[]));
-        let first = pool.free.take(1, &[]);
-        let second = pool.free.take(2, &[]);
-        let told = |pool: &GpuPool, devices: &[u32]| -> Vec<String> {
-            let told = pool.environment(devices);
-            told.into_iter().map(|(_, value)| value).collect()
-        };
-        assert_eq!(told(&pool, &first), ["GPU-a", "4"]);
-        assert_eq!(told(&pool, &second), ["GPU-b,GPU-c", "5,6"]);
-        pool.free.give_back(&second);
-        pool.free.give_back(&first);
-        assert_eq!(pool.free.take(1, &[2]), [2], "a server keeps its device");
-        assert!(pool.environment(&[]).is_empty(), "a run that asks for none");
+    fn a_run_is_told_its_devices_as_their_maker_counts_them() {
+        let both = [(CUDA, "4,5,6"), (ROCR, "4,5,6")];
+        let told = |devices: &[&str]| gpus(&both, devices, None).environment(&[1, 2]);
+        assert_eq!(
+            told(&["nvidia0"]),
+            [(CUDA, "5,6".to_owned()), (ROCR, "5,6".to_owned())]
+        );
+        assert_eq!(
+            told(&["kfd"]),
+            [(ROCR, "5,6".to_owned()), (CUDA, "0,1".to_owned())]
+        );
+        assert!(gpus(&both, &[], None).environment(&[]).is_empty());
     }
 }

@@ -237,6 +237,9 @@ fn signal_spread(end: Option<&AttemptEnd>) -> Option<Duration> {
     let AttemptEnd::Ran(ran) = end? else {
         return None;
     };
+    if ran.interruption.is_some() {
+        return None;
+    }
     let number = match &ran.result {
         Err(Failure::Signal(number)) => *number,
         Err(Failure::Exit(code)) => code - 128,
@@ -276,9 +279,21 @@ impl SupervisorConnection {
         }
         encode(&request, &mut self.frame);
         if let ToSupervisor::Run(run) = request {
+            let packs = run.made_inputs.into_iter().filter_map(|made| made.pack);
+            let saved = run
+                .checkpoint
+                .iter()
+                .flat_map(|it| it.previous.all_files())
+                .cloned();
             self.runs.push_back(AssignedRun {
                 run: RunId(run.run_id),
-                inputs: run.inputs.into_iter().chain(run.software).collect(),
+                inputs: run
+                    .inputs
+                    .into_iter()
+                    .chain(run.software)
+                    .chain(packs)
+                    .chain(saved)
+                    .collect(),
             });
         }
         self.stream.write_all(&self.frame).await

@@ -11,8 +11,11 @@ use muster_worker::StartRun;
 use rustix::io::Errno;
 
 use muster_executor::{
-    ExitReason, FinishedRun, MissingOutput, MissingReason, RunInPlace, RunSpec, SharedSpec,
+    CheckpointSpec, ExitReason, FinishedRun, MissingOutput, MissingReason, RunInPlace, RunSpec,
+    SharedSpec,
 };
+
+use super::parallel_programs::{Launchers, THREAD_COUNTS};
 
 /// The variables that every program needs.
 const USUAL_VARIABLES: [&str; 8] = [
@@ -26,8 +29,9 @@ const ATTEMPT_VARIABLES: [&str; 3] = ["MUSTER_TASK_ID", "MUSTER_ATTEMPT", "MUSTE
 const WITHHELD_PREFIXES: [&str; 4] = ["MUSTER_", "PMI_", "PMIX_", "SLURM_STEP"];
 
 /// The environment variables that all tasks of a worker have in common.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct BaseEnv {
+    launchers: Launchers,
     variables: Vec<(String, String)>,
     source: EnvSource,
 }
@@ -62,7 +66,17 @@ impl BaseEnv {
         }
         variables.retain(|(name, _)| name != "MUSTER_SITE");
         variables.push(("MUSTER_SITE".to_owned(), site.to_owned()));
-        Self { variables, source }
+        let launchers = if source == EnvSource::Clean {
+            Launchers::default()
+        } else {
+            Launchers::detect(source == EnvSource::Worker)
+        };
+        launchers.hide_other_nodes(&mut variables);
+        Self {
+            launchers,
+            variables,
+            source,
+        }
     }
 
     /// Returns whether the worker serves a site, and not one command of a user.
@@ -91,7 +105,13 @@ pub(super) fn shared_spec(
         keep_failed: start.template.keep_failed,
         cores_milli: start.resources.cores_milli,
         processors: Vec::new(),
+        file_access: None,
     };
+    // A job of Muster's own `sbatch` has Muster's `srun`.
+    if start.template.batch_job.is_none() {
+        base_env.launchers.extend_path(&mut shared.environment);
+        base_env.launchers.extend_path(&mut shared.user_environment);
+    }
     for (name, value) in gpus {
         set(&mut shared.environment, name, value.clone());
         // In the user's directory a run has the environment of the user's shell, which may name all devices.
@@ -103,7 +123,7 @@ pub(super) fn shared_spec(
 }
 
 /// Returns the request to a slot supervisor for a run that the state machine starts.
-pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>) -> RunSpec {
+pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>, base_env: &BaseEnv) -> RunSpec {
     let argv = match start.call {
         Some(_) => Argv::default(),
         None => start.argv.clone(),
@@ -120,6 +140,14 @@ pub(super) fn run_spec(start: &StartRun, shared: Arc<SharedSpec>) -> RunSpec {
         RunInPlace { place, task }
     });
     run.inputs.clone_from(&start.inputs);
+    run.made_inputs.clone_from(&start.made_inputs);
+    run.checkpoint = start.checkpoint.as_ref().map(|it| {
+        Box::new(CheckpointSpec {
+            previous: it.previous.clone(),
+            stop_after: it.stop_after,
+            shares_signals: base_env.belongs_to_site(),
+        })
+    });
     run.software.clone_from(&start.software);
     run.outputs.clone_from(&start.outputs);
     run.wall_max = start.wall_max;
@@ -141,7 +169,7 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
     let facts = [
         ("MUSTER_CORES", cores.clone()),
         ("CORES", cores.clone()),
-        ("OMP_NUM_THREADS", cores),
+        ("OMP_NUM_THREADS", cores.clone()),
         ("MEMORY", (memory_bytes >> 20).to_string()),
         ("DISK", (disk_bytes >> 20).to_string()),
         ("GPUS", gpus.to_string()),
@@ -152,7 +180,19 @@ fn environment(start: &StartRun, base_env: &BaseEnv) -> Vec<(String, String)> {
         all.retain(|(name, _)| !matches!(name.as_str(), "PWD" | "OLDPWD"));
     } else if base_env.belongs_to_site() {
         // The user's own environment comes with the task.
-        all.retain(|(name, _)| name == "MUSTER_SITE");
+        let has_steps = base_env.launchers.has_srun() && start.template.batch_job.is_none();
+        all.retain(|(name, _)| name == "MUSTER_SITE" || has_steps && name.starts_with("SLURM"));
+    }
+    if start.in_place.is_none() || base_env.belongs_to_site() {
+        let counts = all
+            .iter_mut()
+            .filter(|(name, _)| THREAD_COUNTS.contains(&name.as_str()));
+        counts.for_each(|(_, count)| count.clone_from(&cores));
+    }
+    for (name, value) in base_env.launchers.defaults(&cores) {
+        if all.iter().all(|(known, _)| known != name) {
+            all.push((name.to_owned(), value));
+        }
     }
     // Those of this worker's own task, if it is one.
     all.retain(|(name, _)| !ATTEMPT_VARIABLES.contains(&name.as_str()));
@@ -211,6 +251,7 @@ pub(super) fn ended_result(finished: FinishedRun) -> Option<Arc<RunResult>> {
 }
 
 fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
+    let measured = resource_usage(&finished);
     let result = match finished.reason {
         ExitReason::Exited(0) => match finished.missing.first() {
             Some(missing) => Err(missing_output(missing)),
@@ -226,7 +267,9 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         }
         ExitReason::CannotStart(errno) => Err(Failure::CannotStart(errno)),
         ExitReason::NoInterpreter(line) => Err(Failure::NoInterpreter(line)),
-        ExitReason::NoDirectory => return Some(AttemptEnd::Lost(Loss::NotServed)),
+        ExitReason::NoDirectory | ExitReason::ServerRefused => {
+            return Some(AttemptEnd::Lost(Loss::NotServed));
+        }
         ExitReason::Exhausted {
             resource,
             measured,
@@ -237,6 +280,7 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
             limit,
         }),
         ExitReason::BadArchive { name, fault } => Err(Failure::BadArchive { name, fault }),
+        ExitReason::InputMissing(name) => Err(Failure::InputMissing(name)),
         ExitReason::TooMuchOutput => Err(Failure::TooMuchOutput),
         ExitReason::Stopped => Err(Failure::Cancelled),
         // It did not run, or is not needed.
@@ -253,21 +297,11 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
             return Some(AttemptEnd::Lost(Loss::WorkerFault));
         }
     };
-    let cpu = finished.user + finished.system;
-    let measured = ResourceUsage {
-        wall: finished.wall,
-        cpu,
-        rss_bytes_max: finished.rss_bytes_max,
-        read_bytes: finished.read_bytes,
-        written_bytes: finished.written_bytes,
-        disk_bytes: finished.disk_bytes,
-        // The worker's state machine sets it.
-        processor_level: 0,
-    };
     let FinishedRun {
         stdout,
         stderr,
         outputs,
+        interruption,
         ..
     } = finished;
     Some(AttemptEnd::Ran(Arc::new(RunResult {
@@ -277,7 +311,22 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         stdout,
         stderr,
         outputs,
+        interruption,
+        site: None,
     })))
+}
+
+fn resource_usage(finished: &FinishedRun) -> ResourceUsage {
+    ResourceUsage {
+        wall: finished.wall,
+        cpu: finished.user + finished.system,
+        rss_bytes_max: finished.rss_bytes_max,
+        read_bytes: finished.read_bytes,
+        written_bytes: finished.written_bytes,
+        disk_bytes: finished.disk_bytes,
+        // The worker's state machine sets it.
+        processor_level: 0,
+    }
 }
 
 fn missing_output(missing: &MissingOutput) -> Failure {

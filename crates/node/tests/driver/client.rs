@@ -311,6 +311,7 @@ async fn send_outcomes(master: &Node, link: LinkId, tasks: &[u64], open: u64) {
         attempts: 1,
         site: std::sync::Arc::default(),
         output_dir: None,
+        mixed_input: None,
     };
     let outcomes = tasks.iter().map(outcome).collect();
     master.sends(link, Outcomes { outcomes, open }.into()).await;

@@ -7,8 +7,7 @@ use muster_node::driver::JournalBackend;
 use muster_proto::machine::{Gate, Input, Output, Relation, Urgency};
 use muster_proto::task::{Command, Policy, Template};
 use muster_proto::wire::{
-    CloseCode, Frame, Hello, LinkStatus, StatusReply, Submit, SubmitRefusal, Submitted, TaskCounts,
-    VERSIONS,
+    CloseCode, Frame, Hello, LinkStatus, StatusReply, Submit, SubmitRefusal, Submitted, VERSIONS,
 };
 use muster_proto::{LinkId, Lsn, Resources, Role};
 use muster_transport::endpoint::{CloseReason, LinkKind};
@@ -340,7 +339,7 @@ async fn the_driver_fills_in_what_a_state_machine_cannot_know() {
     let mut user = world.raw(Role::User, "u", &master).await;
     let (to_user, ..) = master.hears_up().await;
     let reply = StatusReply {
-        tasks: TaskCounts::default(),
+        tasks: Box::default(),
         links: vec![LinkStatus {
             is_below: true,
             peer: worker.peer.clone(),

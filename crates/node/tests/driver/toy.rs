@@ -69,6 +69,7 @@ impl Machine for Toy {
                     numbering: Numbering::consecutive(MasterId(1), 1 << 20),
                     open: QueueSize::default(),
                     open_max: QueueSize::DEFAULT_MAX,
+                    owner: None,
                 });
                 out.push(Output::Send {
                     link,
@@ -162,6 +163,7 @@ impl World {
             (Role::User, Relation::User),
         ];
         let acceptor = plan.listens_at.map(|address| Acceptor {
+            owner: None,
             listener: listen(address, &credentials, &relations.map(|(role, _)| role))
                 .expect("a listener"),
             relations: relations.to_vec(),
@@ -195,7 +197,7 @@ impl World {
                 }
             }),
             is_drained: |toy: &Toy| toy.is_draining,
-            drain_timeout: Duration::from_secs(8),
+            drain_timeout: |_| Duration::from_secs(8),
         };
         let toy = Toy {
             heard: sender,

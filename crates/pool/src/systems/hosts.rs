@@ -6,71 +6,92 @@ use std::collections::BTreeMap;
 
 use muster_proto::shell::quote;
 
-use super::{CommandLine, Input, Submission};
+use super::{CommandLine, Input, ListCommand, Submission};
 use crate::{BatchSystem, Definition, ENDED_MAX, Job, ListedJob, ListedState};
 
 /// Where files of workers are on their hosts.
 const PLACE: &str = "${XDG_CACHE_HOME:-$HOME/.cache}/muster/pools";
 
-/// A shell on a host, which reads its script from standard input.
-fn shell_on(host: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    if host != "localhost" {
-        let ssh = [
-            "ssh",
-            "-o",
-            "BatchMode=yes",
-            "-o",
-            "ConnectTimeout=10",
-            host,
-        ];
-        words.extend(ssh.map(str::to_owned));
+/// Returns the command that runs `words` on a host. The login shell there may be tcsh, so it gets
+/// only quoted words.
+fn on_host(definition: &Definition, host: &str, words: &[&str]) -> CommandLine {
+    if definition.system == BatchSystem::Local
+        || host == "localhost" && definition.options.is_empty()
+    {
+        return CommandLine::new(words.iter().copied());
     }
-    words.extend(["sh".to_owned(), "-s".to_owned()]);
-    words
+    let mut line = CommandLine::new(["ssh"]);
+    // The first value of an option counts.
+    line.words.extend(definition.options.iter().cloned());
+    line.words
+        .extend(["-o", "BatchMode=yes", "-o", "ConnectTimeout=10", host].map(str::to_owned));
+    line.words.extend(words.iter().map(|word| quote(word)));
+    line
+}
+
+/// Returns the command that runs a script on a host.
+fn script_on(definition: &Definition, host: &str, script: String) -> CommandLine {
+    on_host(definition, host, &["sh", "-s"]).reading(Input::Text(script))
 }
 
 /// Returns the command that prints what a job has written.
-pub(super) fn output(host: &str, name: &str) -> CommandLine {
-    let script = format!("cat \"{PLACE}/{name}/output\"\n");
-    CommandLine::new(shell_on(host)).reading(Input::Text(script))
+pub(super) fn output(definition: &Definition, host: &str, name: &str) -> CommandLine {
+    script_on(
+        definition,
+        host,
+        format!("tail -c 1000000 \"{PLACE}/{name}/output\"\n"),
+    )
 }
 
-pub(super) fn trial(host: &str) -> CommandLine {
-    CommandLine::new(shell_on(host)).reading(Input::Text("uname -sm\n".to_owned()))
+pub(super) fn trial(submission: &Submission<'_>) -> Option<CommandLine> {
+    let script = check_machine(submission) + "\nuname -sm\n";
+    Some(script_on(
+        submission.definition,
+        submission.job.host.as_deref()?,
+        script,
+    ))
+}
+
+/// Returns a line that ends its script on a host where the program cannot run.
+fn check_machine(submission: &Submission<'_>) -> String {
+    let wanted = format!("Linux {}", submission.machine);
+    format!(
+        "test \"$(uname -sm)\" = \"{wanted}\" || {{ echo \"the host is $(uname -sm), and the program is for {wanted}\" >&2; exit 1; }}"
+    )
 }
 
 pub(super) fn submit(submission: &Submission<'_>, version: &str) -> Vec<CommandLine> {
+    let (definition, name) = (submission.definition, &submission.files.name);
     let host = submission.job.host.as_deref().unwrap_or("localhost");
-    let options = &submission.definition.options;
-    let name = &submission.files.name;
-    let mut commands = Vec::new();
-    if submission.definition.system != BatchSystem::Local {
-        let program = format!("{PLACE}/muster-{version}");
-        // It is sent once.
-        let copy = format!(
-            "umask 077; p=\"{program}\"; test -x \"$p\" || {{ mkdir -p \"${{p%/*}}\" && cat > \"$p.$$\" && chmod 700 \"$p.$$\" && mv \"$p.$$\" \"$p\"; }}"
-        );
-        let mut words = shell_on(host);
-        words.truncate(words.len() - 2);
-        words.splice(1..1, options.iter().cloned());
-        words.push(copy);
-        commands.push(CommandLine::new(words).reading(Input::Program));
-    }
-    let start = match submission.definition.system == BatchSystem::Local {
-        true => format!("cd {} || exit 1\n", quote(&submission.files.directory)),
-        false => files(submission),
-    };
     let start = format!(
-        "{start}s=$(command -v setsid)\n$s sh ./script --name={name} < /dev/null > output 2>&1 &\necho \"$!\"\n"
+        "s=$(command -v setsid)\n$s $r sh ./script --name={name} < /dev/null > output 2>&1 &\necho \"$!\"\n"
     );
-    let mut words = shell_on(host);
-    if host != "localhost" {
-        words.splice(1..1, options.iter().cloned());
+    if definition.system == BatchSystem::Local {
+        let script = format!(
+            "cd {} || exit 1\n{OWN_SCOPE}{start}",
+            quote(&submission.files.directory)
+        );
+        return vec![script_on(definition, host, script)];
     }
-    commands.push(CommandLine::new(words).reading(Input::Text(start)));
-    commands
+    // It is sent once.
+    let copy = format!(
+        "{}; umask 077; p=\"{PLACE}/muster-{version}\"; test -x \"$p\" || {{ mkdir -p \"${{p%/*}}\" && cat > \"$p.$$\" && chmod 700 \"$p.$$\" && mv \"$p.$$\" \"$p\"; }}",
+        check_machine(submission)
+    );
+    vec![
+        on_host(definition, host, &["sh", "-c", &copy]).reading(Input::Program),
+        script_on(
+            definition,
+            host,
+            format!("{}r=\n{start}", files(submission)),
+        ),
+    ]
 }
+
+/// Gives the worker of a foreman that systemd runs a scope of its own: it outlives the foreman's
+/// unit, and can make cgroups for its tasks.
+const OWN_SCOPE: &str = "r='systemd-run --user --scope --quiet --collect --property=Delegate=yes'\n\
+                         test -n \"${INVOCATION_ID-}\" && $r true < /dev/null > /dev/null 2>&1 || r=\n";
 
 /// Writes the files of a job on its host, and removes those of old ones.
 fn files(submission: &Submission<'_>) -> String {
@@ -87,7 +108,7 @@ fn files(submission: &Submission<'_>) -> String {
     )
 }
 
-pub(super) fn list(definition: &Definition) -> Vec<(Option<String>, CommandLine)> {
+pub(super) fn list(definition: &Definition) -> Vec<ListCommand> {
     let prefix = definition.job_prefix();
     // The brackets keep the search from finding itself.
     let pattern = format!("--name=[m]{}[0-9]*", prefix.trim_start_matches('m'));
@@ -96,9 +117,10 @@ pub(super) fn list(definition: &Definition) -> Vec<(Option<String>, CommandLine)
         quote(&pattern)
     );
     let hosts = definition.system.hosts().unwrap_or_default();
-    let ask = |host: &str| {
-        let command = CommandLine::new(shell_on(host)).reading(Input::Text(script.clone()));
-        (Some(host.to_owned()), command)
+    let ask = |host: &str| ListCommand {
+        line: script_on(definition, host, script.clone()),
+        host: Some(host.to_owned()),
+        cluster: None,
     };
     hosts.into_iter().map(ask).collect()
 }
@@ -122,13 +144,18 @@ pub(super) fn listed(printed: &str) -> Result<Vec<ListedJob>, String> {
     let job = |(name, process): (&str, u32)| ListedJob {
         name: name.to_owned(),
         id: process.to_string(),
+        cluster: None,
         state: ListedState::Running,
         reason: format!("process {process}"),
     };
     Ok(jobs.into_iter().map(job).collect())
 }
 
-pub(super) fn cancel(jobs: &[(String, &Job)], at_once: bool) -> Vec<CommandLine> {
+pub(super) fn cancel(
+    definition: &Definition,
+    jobs: &[(String, &Job)],
+    at_once: bool,
+) -> Vec<CommandLine> {
     let signal = if at_once { "KILL" } else { "TERM" };
     let mut scripts: BTreeMap<&str, String> = BTreeMap::new();
     for (name, job) in jobs {
@@ -136,12 +163,10 @@ pub(super) fn cancel(jobs: &[(String, &Job)], at_once: bool) -> Vec<CommandLine>
             let host = job.host.as_deref().unwrap_or("localhost");
             // Another process may have the number by now.
             *scripts.entry(host).or_default() += &format!(
-                "grep -qa -e --name={name} /proc/{id}/cmdline 2>/dev/null && kill -{signal} {id}\n"
+                "grep -qzxF -e --name={name} /proc/{id}/cmdline 2>/dev/null && kill -{signal} {id}\n"
             );
         }
     }
-    let command = |(host, script): (&str, String)| {
-        CommandLine::new(shell_on(host)).reading(Input::Text(script + "true\n"))
-    };
+    let command = |(host, script): (&str, String)| script_on(definition, host, script + "true\n");
     scripts.into_iter().map(command).collect()
 }

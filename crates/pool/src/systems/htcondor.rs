@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use super::{CommandLine, Submission};
-use crate::{Definition, ListedJob, ListedState};
+use super::{CommandLine, Submission, is_number};
+use crate::{Definition, JobId, ListedJob, ListedState};
 
 /// Returns the description of a job.
 pub(super) fn description(submission: &Submission<'_>) -> String {
@@ -20,6 +20,8 @@ pub(super) fn description(submission: &Submission<'_>) -> String {
     if let Some(memory) = submission.memory_mib() {
         let _written = writeln!(text, "request_memory = {memory}M");
     }
+    let disk_kib = (submission.job.shape.disk_bytes >> 10) + WORKER_DISK_KIB;
+    let _written = writeln!(text, "request_disk = {disk_kib}");
     if submission.job.shape.gpus > 0 {
         let _written = writeln!(text, "request_gpus = {}", submission.job.shape.gpus);
     }
@@ -34,22 +36,50 @@ pub(super) fn description(submission: &Submission<'_>) -> String {
 }
 
 pub(super) fn submit(submission: &Submission<'_>, more: &[&str]) -> CommandLine {
-    let mut words = vec![
-        "condor_submit".to_owned(),
-        "-terse".to_owned(),
-        "-batch-name".to_owned(),
-        submission.files.name.clone(),
-    ];
+    let mut words = vec!["condor_submit".to_owned(), "-terse".to_owned()];
     words.extend(submission.definition.options.iter().cloned());
+    // The last name counts.
+    words.extend(["-batch-name".to_owned(), submission.files.name.clone()]);
     words.extend(more.iter().map(|word| (*word).to_owned()));
     words.push(submission.path("submit"));
     CommandLine::new(words)
 }
 
+/// Reads `FIRST - LAST`, the jobs of the submission.
+pub(super) fn job_id(line: &str) -> Option<JobId> {
+    let first = line.split_once(" - ").map_or(line, |(first, _)| first);
+    let number = first.strip_suffix(".0").unwrap_or(first);
+    is_number(number).then(|| number.to_owned().into())
+}
+
+/// Returns a command for the scheduler to which the options send jobs.
+fn command(program: &str, definition: &Definition) -> CommandLine {
+    let mut line = CommandLine::new([program]);
+    for (option, names) in [
+        ("-name", &["-name", "-remote", "-r", "-n"][..]),
+        ("-pool", &["-pool"]),
+        ("-addr", &["-addr"]),
+    ] {
+        let value = definition.option_values(names).last();
+        line.words.extend(
+            value
+                .into_iter()
+                .flat_map(|value| [option.to_owned(), value.to_owned()]),
+        );
+    }
+    line
+}
+
+pub(super) fn cancel(definition: &Definition, ids: impl Iterator<Item = String>) -> CommandLine {
+    let mut line = command("condor_rm", definition);
+    line.words.extend(ids);
+    line
+}
+
 pub(super) fn list(definition: &Definition) -> CommandLine {
     let prefix = definition.job_prefix();
-    CommandLine::new([
-        "condor_q".to_owned(),
+    let mut line = command("condor_q", definition);
+    line.words.extend([
         "-allusers".to_owned(),
         "-constraint".to_owned(),
         format!("substr(JobBatchName, 0, {}) == \"{prefix}\"", prefix.len()),
@@ -58,7 +88,8 @@ pub(super) fn list(definition: &Definition) -> CommandLine {
         "ClusterId".to_owned(),
         "JobStatus".to_owned(),
         "HoldReason".to_owned(),
-    ])
+    ]);
+    line
 }
 
 pub(super) fn listed(printed: &str) -> Vec<ListedJob> {
@@ -68,7 +99,10 @@ pub(super) fn listed(printed: &str) -> Vec<ListedJob> {
         let reason = parts.next().unwrap_or_default();
         let (listed, word) = match state {
             "1" => (ListedState::Waiting, "idle"),
-            "5" => (ListedState::Waiting, "held"),
+            "5" if HELD_ON_PURPOSE.iter().any(|text| reason.contains(text)) => {
+                (ListedState::Waiting, "held")
+            }
+            "5" => (ListedState::Stuck, "held"),
             "3" => (ListedState::Running, "is being removed"),
             "4" => (ListedState::Ended, "completed"),
             _ => (ListedState::Running, "runs"),
@@ -76,6 +110,7 @@ pub(super) fn listed(printed: &str) -> Vec<ListedJob> {
         Some(ListedJob {
             name: name.to_owned(),
             id: id.to_owned(),
+            cluster: None,
             state: listed,
             reason: match reason {
                 "undefined" | "" => word.to_owned(),
@@ -85,3 +120,8 @@ pub(super) fn listed(printed: &str) -> Vec<ListedJob> {
     };
     printed.lines().filter_map(job).collect()
 }
+
+/// The disk of a job beyond that of its tasks: for the program and the cache.
+const WORKER_DISK_KIB: u64 = 1 << 20;
+/// Parts of the reasons of jobs that a person or the submitting command will release.
+const HELD_ON_PURPOSE: [&str; 3] = ["condor_hold", "user's request", "Spooling"];

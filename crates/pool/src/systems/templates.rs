@@ -100,6 +100,7 @@ pub(super) fn listed(
     let job = |(number, (id, line)): (u64, (String, &str))| ListedJob {
         name: definition.job_name(number),
         id,
+        cluster: None,
         state: ListedState::Present,
         reason: line.trim().to_owned(),
     };

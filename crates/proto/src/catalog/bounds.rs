@@ -15,7 +15,7 @@ impl Key {
     pub fn is_well_formed(&self) -> bool {
         let name = self.name.as_str();
         match self.kind {
-            KeyKind::Project | KeyKind::Site | KeyKind::Weight => is_name(name),
+            KeyKind::Project | KeyKind::Site | KeyKind::Weight | KeyKind::Claim => is_name(name),
             KeyKind::Foreman => {
                 matches!(name.split_once('/'), Some((site, own)) if is_name(site) && is_name(own))
             }
@@ -45,6 +45,7 @@ impl Value {
             Value::Token(grant) => grant.is_within(),
             Value::Revocation(why) => why.len() <= SETTING_BYTES_MAX,
             Value::Weight(_) => true,
+            Value::Claim(claim) => is_name(&claim.owner),
             Value::Setting(bytes) => bytes.len() <= SETTING_BYTES_MAX,
             Value::Member(member) => member.is_within(),
         }
@@ -79,6 +80,19 @@ impl Command {
             Command::Register { key, value, lease } => {
                 is_valid_pair(key, value) && is_valid_lease(*lease)
             }
+            Command::Claim {
+                key,
+                value,
+                lease,
+                claim,
+                ..
+            } => {
+                key.kind == KeyKind::Project
+                    && is_valid_pair(key, value)
+                    && is_valid_lease(*lease)
+                    && is_name(&claim.owner)
+            }
+            Command::Release { key, .. } => key.kind == KeyKind::Project && key.is_well_formed(),
             Command::Renew { key, value } => {
                 key.is_well_formed() && value.as_ref().is_none_or(|value| is_valid_pair(key, value))
             }

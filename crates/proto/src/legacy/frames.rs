@@ -57,12 +57,23 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
         }
     } else if let Frame::Assign(assign) = frame {
         encode_assign(assign, is_first, bytes);
+    } else if let Frame::Inventory(inventory) = frame {
+        let held = inventory.held.iter().map(|it| (it.attempt, it.resources));
+        append(
+            &(Vec::from_iter(held), inventory.last, inventory.settled),
+            bytes,
+        );
     } else if let Frame::Submit(submit) = frame {
-        let tasks: Vec<TaskBody> = submit
+        let mut tasks: Vec<TaskBody> = submit
             .tasks
             .iter()
             .map(|it| body_for(it, is_first))
             .collect();
+        let needs = submit.tasks.iter().map(crate::task::TaskBody::needs);
+        let needs = needs.collect::<crate::Capabilities>() | submit.template.needs();
+        if !is_first && needs.contains(crate::Capabilities::SNAPSHOTS) {
+            tasks.iter_mut().for_each(TaskBody::accept_saved_outputs);
+        }
         let template = template_for(&submit.template, is_first);
         append(&(submit.session, submit.sequence, template, tasks), bytes);
     } else if let Frame::Reports(frame) = frame {
@@ -71,6 +82,8 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
         encode_outcomes(frame, is_first, bytes);
     } else if let Frame::Demand(demand) = frame {
         encode_demand(demand, is_first, bytes);
+    } else if let Frame::Pools(frame) = frame {
+        append(&frame.pools, bytes);
     } else if let Frame::StatusReply(status) = frame {
         encode_status(status, is_first, bytes);
     } else {
@@ -91,18 +104,24 @@ pub(crate) fn encode(frame: &Frame, version: u16, bytes: &mut Vec<u8>) -> (Frame
 pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Frame, DecodeError> {
     let Header { kind, schema, .. } = header;
     if kind == FrameKind::Offer {
-        let ((host, shapes), rest) = take(payload)?;
-        let processor_level = read_since(7, schema, rest)?;
-        let capabilities = capabilities_of(version);
-        Ok(Offer {
-            host,
-            shapes,
-            processor_level,
-            capabilities,
-        }
-        .into())
+        decode_offer(version, schema, payload)
     } else if kind == FrameKind::Assign {
         decode_assign(payload)
+    } else if kind == FrameKind::Inventory {
+        let (held, last, settled): (Vec<_>, _, _) = read(payload)?;
+        let held = held
+            .into_iter()
+            .map(|(attempt, resources)| crate::wire::HeldAttempt {
+                attempt,
+                resources,
+                run_time: crate::Span::ZERO,
+            });
+        Ok(crate::wire::Inventory {
+            held: held.collect(),
+            last,
+            settled,
+        }
+        .into())
     } else if kind == FrameKind::Submit {
         let (session, sequence, template, tasks): (_, _, Template, Vec<TaskBody>) = read(payload)?;
         let (template, tasks) = (template.into(), convert(tasks));
@@ -113,6 +132,7 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
             tasks,
             begins: None,
             rows: Vec::new(),
+            amends: Vec::new(),
         }
         .into())
     } else if kind == FrameKind::Reports {
@@ -135,6 +155,9 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
         .into())
     } else if kind == FrameKind::Demand {
         decode_demand(schema, payload)
+    } else if kind == FrameKind::Pools {
+        let (pools, notes) = (read(payload)?, Vec::new());
+        Ok(crate::wire::Pools { pools, notes }.into())
     } else if kind == FrameKind::StatusReply {
         decode_status(schema, payload)
     } else {
@@ -165,6 +188,33 @@ fn read_since<'de, T: Default + serde::Deserialize<'de>>(
 fn substitute(frame: &Frame) -> Option<Frame> {
     if let Frame::CopyStarted(copy) = frame {
         return Some(nothing_for_child(copy.master));
+    }
+    if let Frame::ProjectInfo(project) = frame {
+        return Some(nothing_for_child(project.master));
+    }
+    if let Frame::Follow(follow) = frame {
+        // It holds only the tasks whose outcomes the person may take.
+        let ranges = vec![(follow.task, follow.task)];
+        return Some(crate::wire::Watch { ranges }.into());
+    }
+    if let Frame::Vacate(frame) = frame {
+        return Some(
+            Cancel {
+                master: frame.master,
+                attempts: frame.attempts.clone(),
+            }
+            .into(),
+        );
+    }
+    if let Frame::Speculate(frame) = frame {
+        // Such a parent permits none.
+        return Some(
+            Started {
+                master: frame.master,
+                attempts: Vec::new(),
+            }
+            .into(),
+        );
     }
     let Frame::Submitted(Submitted {
         sequence,
@@ -277,6 +327,23 @@ fn encode_assign(assign: &Assign, is_first: bool, bytes: &mut Vec<u8>) {
     append(&(assign.master, assign.epoch, templates, tasks), bytes);
 }
 
+fn decode_offer(version: u16, schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
+    let ((host, shapes), rest) = take(payload)?;
+    let processor_level = read_since(7, schema, rest)?;
+    let capabilities = capabilities_of(version);
+    Ok(Offer {
+        host,
+        shapes,
+        processor_level,
+        capabilities,
+        featured: Vec::new(),
+        counted: Vec::new(),
+        sites: Vec::new(),
+        protection: Vec::new(),
+    }
+    .into())
+}
+
 fn decode_assign(payload: &[u8]) -> Result<Frame, DecodeError> {
     let (master, epoch, templates, tasks): (_, _, Vec<(TemplateId, Template)>, AssignedTasks) =
         read(payload)?;
@@ -327,7 +394,8 @@ fn encode_outcomes(frame: &Outcomes, is_first: bool, bytes: &mut Vec<u8>) {
 }
 
 fn encode_demand(demand: &Demand, is_first: bool, bytes: &mut Vec<u8>) {
-    let tasks = demand.tasks.iter();
+    // Its workers have no counted resources.
+    let tasks = demand.tasks.iter().filter(|it| it.counted.is_empty());
     let (tasks, features): (Vec<_>, Vec<_>) = tasks
         .map(|it| ((it.resources, it.span, it.count), &it.features))
         .unzip();
@@ -356,17 +424,24 @@ fn decode_demand(schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
             span,
             count,
             features: features.next().unwrap_or_default(),
+            ..WaitingTasks::default()
         });
     Ok(Demand {
         tasks: tasks.collect(),
         drained,
+        samples: Vec::new(),
     }
     .into())
 }
 
 fn encode_status(status: &StatusReply, is_first: bool, bytes: &mut Vec<u8>) {
     append(
-        &(status.epoch, status.rss_bytes, status.tasks, &status.losses),
+        &(
+            status.epoch,
+            status.rss_bytes,
+            &status.tasks,
+            &status.losses,
+        ),
         bytes,
     );
     append(
@@ -398,6 +473,7 @@ fn decode_status(schema: u16, payload: &[u8]) -> Result<Frame, DecodeError> {
         failed,
         master,
         pools,
+        ..StatusReply::default()
     }
     .into())
 }

@@ -188,6 +188,17 @@ impl Outcome {
     }
 }
 
+/// Returns the nearest failure that wire version 8 has.
+fn known_failure(failure: &Failure) -> Failure {
+    if let Failure::NoCheckpoint(_) = failure {
+        Failure::Exit(crate::task::GO_ON)
+    } else if let Failure::OutputGone(_, name) = failure {
+        Failure::InputMissing(name.clone())
+    } else {
+        failure.clone()
+    }
+}
+
 fn reduce_failure(failure: &mut Failure) {
     *failure = match &*failure {
         Failure::Exhausted {
@@ -200,6 +211,7 @@ fn reduce_failure(failure: &mut Failure) {
         // Such a client shows it as "input (of t3, which it needs) is missing".
         Failure::Dependency(task) => RelPath::new(&format!("(of {task}, which it needs)"))
             .map_or(Failure::LostTooOften, Failure::InputMissing),
+        Failure::NoCheckpoint(_) | Failure::OutputGone(..) => known_failure(failure),
         Failure::Exit(_)
         | Failure::Signal(_)
         | Failure::TimeLimit
@@ -222,14 +234,19 @@ impl From<&model::RunResult> for Box<RunResult> {
     fn from(ran: &model::RunResult) -> Box<RunResult> {
         let used = ran.measured;
         Box::new(RunResult {
-            result: ran.result.clone(),
+            result: ran.result.as_ref().copied().map_err(known_failure),
             worker: ran.worker.clone(),
             wall: used.wall,
             cpu: used.cpu,
             rss_bytes_max: used.rss_bytes_max,
             stdout: ran.stdout.clone(),
             stderr: ran.stderr.clone(),
-            outputs: ran.outputs.clone(),
+            outputs: ran
+                .outputs
+                .iter()
+                .filter(|it| !it.location.is_unchanged())
+                .cloned()
+                .collect(),
             more: MoreMeasured {
                 read_bytes: used.read_bytes,
                 written_bytes: used.written_bytes,
@@ -257,6 +274,8 @@ impl From<RunResult> for Arc<model::RunResult> {
             stdout: old.stdout,
             stderr: old.stderr,
             outputs: old.outputs,
+            interruption: None,
+            site: None,
         })
     }
 }
@@ -295,7 +314,9 @@ impl From<&model::Outcome> for Outcome {
                 model::OutcomeKind::Ran { attempt_no, ran } => {
                     OutcomeKind::Ran(*attempt_no, (&**ran).into())
                 }
-                model::OutcomeKind::GivenUp(failure) => OutcomeKind::GivenUp(failure.clone()),
+                model::OutcomeKind::GivenUp(failure) => {
+                    OutcomeKind::GivenUp(known_failure(failure))
+                }
                 model::OutcomeKind::Cancelled => OutcomeKind::Cancelled,
             },
             attempts: outcome.attempts,
@@ -319,6 +340,7 @@ impl From<Outcome> for model::Outcome {
             attempts: old.attempts,
             site: old.site,
             output_dir: None,
+            mixed_input: None,
         }
     }
 }

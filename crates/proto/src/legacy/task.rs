@@ -107,6 +107,32 @@ impl TaskBody {
     pub(super) fn reduce_to_first(&mut self) {
         reduce_files(&mut self.inputs, &mut self.outputs);
     }
+
+    /// Accepts outputs that an earlier attempt has written. Wire version 8 makes them inputs.
+    pub(super) fn accept_saved_outputs(&mut self) {
+        accept_saved(&mut self.outputs);
+    }
+}
+
+fn accept_saved(outputs: &mut [OutputFile]) {
+    for output in outputs
+        .iter_mut()
+        .filter(|it| it.need == OutputNeed::Required)
+    {
+        output.need = OutputNeed::Present;
+    }
+}
+
+/// Returns outputs as wire version 8 declares them, where a checkpoint is an output of failures.
+fn outputs_of(outputs: &[OutputFile]) -> Vec<OutputFile> {
+    let mut outputs = outputs.to_vec();
+    for output in outputs
+        .iter_mut()
+        .filter(|it| it.when == model::ReturnWhen::Checkpoint)
+    {
+        output.when = model::ReturnWhen::Failure;
+    }
+    outputs
 }
 
 fn reduce_files(inputs: &mut [InputFile], outputs: &mut [OutputFile]) {
@@ -127,6 +153,10 @@ fn reduce_files(inputs: &mut [InputFile], outputs: &mut [OutputFile]) {
 
 impl From<&model::Template> for Template {
     fn from(template: &model::Template) -> Template {
+        let mut outputs = outputs_of(&template.outputs);
+        if template.needs().contains(crate::Capabilities::SNAPSHOTS) {
+            accept_saved(&mut outputs);
+        }
         Template {
             command: match &template.command {
                 model::Command::Exec(argv) => program_of(argv.clone(), template),
@@ -135,7 +165,7 @@ impl From<&model::Template> for Template {
             },
             environment: template.variables(),
             inputs: inputs_of(&template.inputs, template.software.as_deref()),
-            outputs: template.outputs.clone(),
+            outputs,
             resources: template.resources,
             policy: template.policy.clone(),
             category: template.category.clone(),
@@ -232,7 +262,12 @@ fn set_variable(template: &mut model::Template, name: String, value: String) {
 
 impl From<&model::TaskBody> for TaskBody {
     fn from(body: &model::TaskBody) -> TaskBody {
-        let mut inputs = inputs_of(&body.inputs, body.software.as_deref());
+        let mut files = body.inputs.to_vec();
+        let made = body.made_inputs().iter().map(|it| &it.files);
+        for gained in made.chain(body.checkpoint().map(|it| &it.files)) {
+            model::replace_inputs(&mut files, gained);
+        }
+        let mut inputs = inputs_of(&files, body.software.as_deref());
         inputs.extend(
             body.dependencies
                 .iter()
@@ -242,7 +277,7 @@ impl From<&model::TaskBody> for TaskBody {
         TaskBody {
             words: body.argv.clone(),
             inputs,
-            outputs: body.outputs.to_vec(),
+            outputs: outputs_of(&body.outputs),
         }
     }
 }
@@ -280,7 +315,9 @@ fn input_of_dependency((place, dependency): (usize, &model::Dependency)) -> Inpu
         model::DependencyKind::Succeeded => DependencyKind::Succeeded,
         model::DependencyKind::Failed => DependencyKind::Failed,
         model::DependencyKind::Ended => DependencyKind::Ended,
-        model::DependencyKind::Output(_) => DependencyKind::Output,
+        model::DependencyKind::Output(_) | model::DependencyKind::RenamedOutput { .. } => {
+            DependencyKind::Output
+        }
     };
     let numbered = || RelPath::new(&format!(".after-{place}")).expect("a plain word is a path");
     let (first, last) = (dependency.first, dependency.last);

@@ -13,6 +13,8 @@ pub const FEATURES: &str = "MUSTER_FEATURES";
 pub const ALLOCATION: &str = "MUSTER_ALLOCATION";
 /// `1` if it has speculative execution.
 pub const SPECULATION: &str = "MUSTER_SECOND_RUNS";
+/// The part of its GPU that it may use, such as `0.25`, if it shares the device.
+pub const GPU_SHARE: &str = "MUSTER_GPU_SHARE";
 /// The description of its batch job.
 pub const BATCH_JOB: &str = "MUSTER_BATCH_JOB";
 
@@ -34,6 +36,11 @@ impl Template {
             (
                 FEATURES,
                 (!self.features.is_empty()).then(|| self.features.join(" ")),
+            ),
+            (
+                GPU_SHARE,
+                (self.gpu_share_milli > 0)
+                    .then(|| (f64::from(self.gpu_share_milli) / 1e3).to_string()),
             ),
             (BATCH_JOB, self.batch_job.clone()),
             (SUBMITTER, self.submitter.clone()),

@@ -20,14 +20,17 @@ impl<'de> Flavor<'de> for PeerBytes<'de> {
     type Remainder = &'de [u8];
     type Source = &'de [u8];
 
+    #[inline]
     fn pop(&mut self) -> Result<u8> {
         self.0.pop()
     }
 
+    #[inline]
     fn size_hint(&self) -> Option<usize> {
         Some(0)
     }
 
+    #[inline]
     fn try_take_n(&mut self, count: usize) -> Result<&'de [u8]> {
         self.0.try_take_n(count)
     }

@@ -12,10 +12,12 @@ use crate::outcome::{
     AttemptEnd, AttemptReport, CapturedStream, Failure, Outcome, OutcomeKind, RunResult,
 };
 use crate::peer::{Peer, is_name};
+use crate::protection::Protection;
 use crate::submit::{OutputDir, Rows};
 use crate::task::{BATCH_JOB_BYTES_MAX, InPlace, InputFile, OutputFile, TaskBody, Template};
-use crate::wire::frames::{Assign, ExplainSubject, Frame, Hello, Offer, StatusReply, Submit};
+use crate::wire::frames::{Assign, ExplainSubject, Frame, Hello, Offer, Submit};
 use crate::wire::pools;
+use crate::wire::status::StatusReply;
 
 /// Something a peer sent that has limits.
 pub(super) trait Bounded {
@@ -35,6 +37,8 @@ impl Bounded for Frame {
             Frame::Ack(frame) => all(&frame.attempts),
             Frame::Cancel(frame) => all(&frame.attempts),
             Frame::Stop(frame) => all(&frame.attempts),
+            Frame::Vacate(frame) => all(&frame.attempts),
+            Frame::Speculate(frame) => all(&frame.attempts),
             Frame::Recall(frame) => all(&frame.attempts),
             Frame::Inventory(frame) => all(&frame.held),
             Frame::Started(frame) => all(&frame.attempts),
@@ -49,9 +53,10 @@ impl Bounded for Frame {
             Frame::CancelWaiting(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::RetryTasks(frame) => all(&frame.tasks),
             Frame::Retried(frame) => all(&frame.tasks),
+            Frame::ProjectInfo(frame) => frame.is_within(),
             Frame::Drains(frame) => frame.is_within(),
             Frame::FindData(frame) => is_name(&frame.site),
-            Frame::Pools(frame) => pools::are_within(&frame.pools),
+            Frame::Pools(frame) => frame.is_within(),
             Frame::QueueInfo(frame) => frame.numbering.is_valid(),
             Frame::TaskStates(frame) => all(&frame.ranges),
             Frame::SubmitInfo(frame) => frame.record.iter().all(|it| all(&it.runs)),
@@ -86,6 +91,7 @@ impl Bounded for Frame {
             | Frame::RaiseEpoch(_)
             | Frame::DescribeQueue(_)
             | Frame::QueryStates(_)
+            | Frame::Follow(_)
             | Frame::QuerySubmit(_)
             | Frame::PoolCapacity(_)
             | Frame::CatalogCancel(_)
@@ -99,13 +105,18 @@ fn all<T>(sequence: &[T]) -> bool {
 }
 
 /// Whether a text may stand in a log or on a terminal as it is.
-fn is_line(text: &str, bytes_max: usize) -> bool {
+pub(super) fn is_line(text: &str, bytes_max: usize) -> bool {
     text.len() <= bytes_max && !text.contains(char::is_control)
 }
 
 impl Bounded for StatusReply {
     fn within(&self) -> bool {
-        let texts = self.losses.iter().map(|(name, _)| name).chain(&self.notes);
+        let texts = self
+            .losses
+            .iter()
+            .map(|(name, _)| name)
+            .chain(&self.notes)
+            .chain(self.pool_notes.iter());
         let links = self.links.iter().map(|link| &link.peer);
         let sites = self.sites.iter().map(|site| &site.peer);
         let links = links.chain(sites).all(Bounded::within);
@@ -114,6 +125,7 @@ impl Bounded for StatusReply {
         // A foreman may serve more links than a batch has elements; the frame's length bounds them.
         links
             && pools::are_within(&self.pools)
+            && self.owner.as_deref().is_none_or(is_name)
             && caches.all(|cache| cache.busiest.len() <= BUSIEST_MAX)
             && texts.into_iter().all(|text| is_line(text, TEXT_BYTES_MAX))
     }
@@ -130,6 +142,11 @@ impl Bounded for Offer {
         let counts = self.shapes.iter().map(|(_, count)| count);
         is_line(&self.host, HOST_BYTES_MAX)
             && self.shapes.len() <= SHAPES_MAX
+            && all(&self.sites)
+            && self.sites.iter().all(|site| is_name(site))
+            && self.protection.len() <= Protection::COUNT
+            && crate::features::within_offer(&self.featured).count() == self.featured.len()
+            && crate::counted::are_within(&self.counted)
             && self.shapes.is_sorted_by(|(a, _), (b, _)| a < b)
             && counts
                 .into_iter()
@@ -152,6 +169,8 @@ impl Bounded for Submit {
         let is_run = |it: &Rows| it.count > 0 && it.row < u64::MAX / 2;
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
             && self.rows.iter().all(is_run)
+            && (self.amends.is_empty() || self.amends.len() == self.tasks.len())
+            && self.tasks.iter().all(|task| task.progress.is_none())
             && self
                 .begins
                 .iter()
@@ -170,6 +189,8 @@ impl Bounded for Template {
             && self.streams.len() <= 3
             && self.streams.iter().all(|path| path.len() <= PATH_BYTES_MAX)
             && self.features.iter().all(text)
+            && self.counted.is_within()
+            && is_gpu_share(self.gpu_share_milli, &self.resources)
             && self.submitter.as_deref().is_none_or(is_name)
             && self
                 .batch_job
@@ -191,6 +212,11 @@ impl Bounded for Template {
                 .all(|name| is_line(name, HOST_BYTES_MAX))
             && is_line(&self.category, NAME_BYTES_MAX)
     }
+}
+
+/// Whether there is no share, or a part of one GPU.
+pub(super) fn is_gpu_share(milli: u32, resources: &crate::Resources) -> bool {
+    milli == 0 || milli < crate::fit::WHOLE_GPU && resources.gpus == 1
 }
 
 impl Bounded for InPlace {
@@ -227,7 +253,11 @@ impl Bounded for TaskBody {
         self.weight() <= BODY_BYTES_MAX
             && self.dependencies.len() <= FILES_PER_TASK_MAX
             && self.output_dir.as_deref().is_none_or(Bounded::within)
-            && files_within(self.files(), &self.outputs)
+            && files_within(self.submitted_files(), &self.outputs)
+            && self
+                .progress
+                .as_ref()
+                .is_none_or(|it| it.files().all(|input| input.file.bytes <= FILE_BYTES_MAX))
     }
 }
 
@@ -243,6 +273,7 @@ impl Bounded for AttemptReport {
 impl Bounded for RunResult {
     fn within(&self) -> bool {
         is_name(&self.worker)
+            && self.site.as_deref().is_none_or(is_name)
             && self.weight() <= BODY_BYTES_MAX
             && self.stdout.within()
             && self.stderr.within()

@@ -164,7 +164,9 @@ impl FrameKind {
             FrameKind::Offer
                 | FrameKind::Assign
                 | FrameKind::Reports
+                | FrameKind::Inventory
                 | FrameKind::Demand
+                | FrameKind::Pools
                 | FrameKind::Submit
                 | FrameKind::Outcomes
                 | FrameKind::StatusReply

@@ -2,7 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::{DRAINS_MAX, FEATURES_BYTES_MAX, HOST_BYTES_MAX, SHAPES_MAX};
+use super::bounds::is_gpu_share;
+use crate::counted::Counted;
+use crate::fit::WorkerLimits;
+use crate::limits::{
+    DRAINS_MAX, FEATURES_BYTES_MAX, HOST_BYTES_MAX, SHAPES_MAX, WORKER_SAMPLES_MAX,
+};
+use crate::peer::is_name;
 use crate::resources::Resources;
 use crate::tagged_fields;
 use crate::time::Span;
@@ -15,22 +21,24 @@ pub struct PoolCapacity {
 }
 
 /// The tasks for which the receiver may start workers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
     /// Each kind of task.
     pub tasks: Vec<WaitingTasks>,
     /// Hosts from which users keep their tasks away at present.
     pub drained: Vec<String>,
+    /// The names of the latest jobs of pools, each with what its worker has offered.
+    pub samples: Vec<(String, WorkerLimits)>,
 }
 
 tagged_fields!(Demand {
     fixed: [tasks, drained],
     required: [],
-    ignorable: [],
+    ignorable: [samples],
 });
 
 /// Tasks without a worker that need the same.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WaitingTasks {
     /// The resources that each occupies.
     pub resources: Resources,
@@ -40,21 +48,67 @@ pub struct WaitingTasks {
     pub count: u64,
     /// The features that each needs, as they are written.
     pub features: String,
+    /// The counted resources that each occupies at its worker.
+    pub counted: Counted,
+    /// The thousandths of its one GPU that each uses; 0 if it has its GPUs to itself.
+    pub gpu_share_milli: u32,
+    /// Whether `span` is their usual run time, and not their time limit.
+    pub is_estimate: bool,
+    /// The person who submitted them, if that person was invited.
+    pub submitter: Option<String>,
+    /// The directory in which they run, as by [`crate::fit::place_id`].
+    pub place: u64,
 }
 
 tagged_fields!(WaitingTasks {
     fixed: [resources, span, count, features],
     required: [],
-    ignorable: [],
+    ignorable: [counted, gpu_share_milli, is_estimate, submitter, place],
 });
+
+impl WaitingTasks {
+    /// Whether the same new workers can take these and the `other` tasks.
+    pub fn is_like(&self, other: &WaitingTasks) -> bool {
+        self.resources == other.resources
+            && self.time_limit() == other.time_limit()
+            && self.features == other.features
+            && self.counted == other.counted
+            && self.gpu_share_milli == other.gpu_share_milli
+            && self.submitter == other.submitter
+            && self.place == other.place
+    }
+
+    /// Returns what [`WaitingTasks::is_like`] compares. It stays the same while the tasks wait.
+    #[must_use]
+    pub fn kind(&self) -> WaitingTasks {
+        WaitingTasks {
+            span: self.time_limit().unwrap_or_default(),
+            count: 0,
+            is_estimate: false,
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn is_within(&self) -> bool {
+        self.features.len() <= FEATURES_BYTES_MAX
+            && self.counted.is_within()
+            && is_gpu_share(self.gpu_share_milli, &self.resources)
+            && self.submitter.as_deref().is_none_or(is_name)
+    }
+}
 
 impl Demand {
     pub(super) fn is_within(&self) -> bool {
-        let is_name =
+        let is_host =
             |name: &String| name.len() <= HOST_BYTES_MAX && !name.contains(char::is_control);
         self.tasks.len() <= SHAPES_MAX
             && self.drained.len() <= DRAINS_MAX
-            && self.drained.iter().all(is_name)
-            && { self.tasks.iter() }.all(|tasks| tasks.features.len() <= FEATURES_BYTES_MAX)
+            && self.drained.iter().all(is_host)
+            && self.tasks.iter().all(WaitingTasks::is_within)
+            && self.samples.len() <= WORKER_SAMPLES_MAX
+            && self
+                .samples
+                .iter()
+                .all(|(_, worker)| worker.counted.is_within())
     }
 }

@@ -64,3 +64,10 @@ pub enum OutputUnavailable {
     /// It has no file of that name that can be read: none yet, or a directory, a link, a pipe.
     NoFile,
 }
+
+/// Asks for the outcome of one task of any person, without taking it. Replaces the link's watch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Follow {
+    /// The task.
+    pub task: TaskId,
+}

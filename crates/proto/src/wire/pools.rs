@@ -2,16 +2,67 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::POOLS_MAX;
+use super::WaitingTasks;
+use super::bounds::is_line;
+use crate::limits::{POOL_NOTE_BYTES_MAX, POOL_NOTES_MAX, POOLS_MAX};
 use crate::peer::is_name;
+use crate::tagged_fields;
 
 /// The pools that the sender knows. Replaces its previous frame.
 ///
 /// A foreman sends all pools of its site. The process that starts the jobs of pools sends their times, without workers.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pools {
     /// At most [`POOLS_MAX`].
     pub pools: Vec<PoolSummary>,
+    /// Why they start no workers; at most [`POOL_NOTES_MAX`].
+    pub notes: Vec<PoolNote>,
+}
+
+tagged_fields!(Pools {
+    fixed: [pools],
+    required: [],
+    ignorable: [notes],
+});
+
+/// The reason why pools start no workers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PoolNote {
+    /// The kind of tasks that no pool of the sender can run; none if the note is about all tasks.
+    pub tasks: Option<WaitingTasks>,
+    /// One line for people, which names site and pool.
+    pub text: String,
+}
+
+impl PoolNote {
+    /// Creates a note. Its text is made one line within the limit.
+    pub fn new(tasks: Option<&WaitingTasks>, text: &str) -> PoolNote {
+        let mut text = text.trim().replace(char::is_control, " ");
+        while text.len() > POOL_NOTE_BYTES_MAX {
+            text.pop();
+        }
+        PoolNote {
+            tasks: tasks.map(WaitingTasks::kind),
+            text,
+        }
+    }
+
+    /// Whether it is about these tasks.
+    pub fn concerns(&self, tasks: &WaitingTasks) -> bool {
+        self.tasks.as_ref().is_none_or(|kind| kind.is_like(tasks))
+    }
+}
+
+impl Pools {
+    pub(super) fn is_within(&self) -> bool {
+        let is_within = |note: &PoolNote| {
+            is_line(&note.text, POOL_NOTE_BYTES_MAX)
+                && note.tasks.iter().all(WaitingTasks::is_within)
+        };
+        are_within(&self.pools)
+            && self.notes.len() <= POOL_NOTES_MAX
+            && self.notes.iter().all(is_within)
+    }
 }
 
 /// The workers of a pool, and the time that its jobs took.
@@ -68,9 +119,17 @@ impl PoolSummary {
     }
 }
 
-/// Returns the pool that has started a worker. Pools name their workers `muster-POOL-ID-NUMBER`.
+/// Returns the name of a worker's job. The workers of a job with several nodes are `JOB.NODE`.
+pub fn job_of_worker(name: &str) -> &str {
+    let split = name
+        .rsplit_once('.')
+        .filter(|(_, node)| node.parse::<u32>().is_ok());
+    split.map_or(name, |(job, _)| job)
+}
+
+/// Returns the pool that has started a worker. Pools name their jobs `muster-POOL-ID-NUMBER`.
 pub fn pool_of_worker(name: &str) -> Option<&str> {
-    let mut parts = name.strip_prefix("muster-")?.rsplitn(3, '-');
+    let mut parts = job_of_worker(name).strip_prefix("muster-")?.rsplitn(3, '-');
     parts.next()?.parse::<u64>().ok()?;
     u64::from_str_radix(parts.next()?, 16).ok()?;
     parts.next().filter(|pool| is_name(pool))

@@ -21,6 +21,8 @@ pub struct QueueInfo {
     pub open: QueueSize,
     /// The limit of these.
     pub open_max: QueueSize,
+    /// The owner of its project, who may do everything there.
+    pub owner: Option<String>,
 }
 
 /// An amount of open tasks.

@@ -1,34 +1,25 @@
 //! Values of every type of the wire, drawn from a seed, with lengths and numbers that favour the extremes.
 
+mod frames;
+
 use std::sync::Arc;
 
 use muster_proto::Capabilities;
 use muster_proto::allocation::AllocationMode;
-use muster_proto::limits::{FILE_BYTES_MAX, TAIL_BYTES_MAX, WORKERS_PER_SHAPE_MAX};
+use muster_proto::counted::Counted;
+use muster_proto::limits::{FILE_BYTES_MAX, TAIL_BYTES_MAX};
 use muster_proto::outcome::{
-    ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Loss, Outcome, OutcomeKind,
-    Resource, ResourceUsage, ReturnedFile, RunResult,
+    ArchiveFault, AttemptEnd, AttemptReport, CapturedStream, Failure, Interruption, Loss,
+    MixedInput, Outcome, OutcomeKind, Resource, ResourceUsage, ReturnedFile, RunResult,
 };
 use muster_proto::submit::{OutputDir, Signature, SubmitKey};
 use muster_proto::task::{
-    Algorithm, Argv, Command, FileAttributes, FileRef, InPlace, InputFile, InputKind, OutputFile,
-    OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody, Template,
+    Algorithm, Argv, Checkpoint, Command, FileAttributes, FileRef, InPlace, InputFile, InputKind,
+    MadeInput, OutputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody, TaskProgress,
+    Template,
 };
 use muster_proto::task::{Dependency, DependencyKind};
-use muster_proto::wire::{
-    Assign, Assigned, CacheStatus, CancelTasks, CancelWaiting, Cancelled, Delivered, Demand,
-    DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, FileUse, Frame,
-    FrameKind, HeldAttempt, Hello, Inventory, LinkStatus, Offer, Outcomes, OutputChunk,
-    OutputSource, OutputUnavailable, PoolCapacity, ReadOutput, ReadOutputReply, Reports,
-    RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, SiteStatus, Status, StatusReply,
-    StopTasks, Submit, SubmitRefusal, Submitted, TaskCounts, TimeLeft, WaitingTasks, Watch,
-};
-use muster_proto::{
-    AttemptId, AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, Resources, Role, Span, TaskId,
-    TaskKey, TemplateId,
-};
-
-use crate::samples::{frame_about_attempts, samples};
+use muster_proto::{AttemptNo, Digest, Epoch, RelPath, Resources, Span, TaskId};
 
 /// A stream of values; the same seed gives the same ones.
 pub struct Draw(u64);
@@ -183,6 +174,8 @@ impl Draw {
             OutputLocation::Unnamed,
             OutputLocation::Special,
             OutputLocation::LowerLimit,
+            OutputLocation::Unchanged(attributes),
+            OutputLocation::UnchangedPack,
         ])
     }
 
@@ -214,12 +207,17 @@ impl Draw {
             1 => Command::Exec(words(self)),
             _ => Command::Call(words(self)),
         };
+        let mut resources = self.resources();
+        let gpu_share_milli = self.of(&[0, 0, 250]);
+        if gpu_share_milli > 0 {
+            resources.gpus = 1;
+        }
         Template {
             command,
             environment: self.many(100, |draw| (draw.name(), draw.text(300))),
             inputs: self.many(100, Self::input),
             outputs: self.many(100, Self::output),
-            resources: self.resources(),
+            resources,
             policy: self.policy(),
             category: self.text(64),
             grace: self.some(|draw| Span(draw.number())),
@@ -238,7 +236,14 @@ impl Draw {
             output_dir: self.some(Self::output_dir),
             submit: self.some(|_| SubmitKey([9; 16])),
             body_needs: self.of(&[Capabilities::NONE, Capabilities::ALL]),
+            checkpoint_interval: self.some(|draw| Span(draw.number())),
+            counted: self.counted(),
+            gpu_share_milli,
         }
+    }
+
+    fn counted(&mut self) -> Counted {
+        Counted::from_iter(self.many(4, |draw| (draw.name(), draw.small())))
     }
 
     fn output_dir(&mut self) -> Arc<OutputDir> {
@@ -254,6 +259,7 @@ impl Draw {
             DependencyKind::Succeeded,
             DependencyKind::Failed,
             DependencyKind::Output(self.path()),
+            DependencyKind::of_output(self.path(), self.path()),
         ];
         Dependency {
             first: self.task(),
@@ -282,6 +288,37 @@ impl Draw {
             dependencies: self.many(100, Self::dependency).into(),
             software: self.some(Self::input).map(Box::new),
             output_dir: self.some(Self::output_dir),
+            progress: self.some(Self::progress).map(Box::new),
+        }
+    }
+
+    fn progress(&mut self) -> TaskProgress {
+        TaskProgress {
+            met: self.many(20, Self::dependency),
+            made_inputs: self.many(4, |draw| MadeInput {
+                producer: draw.task(),
+                output: draw.path(),
+                name: draw.path(),
+                files: draw.many(20, Self::input),
+                pack: draw.some(Self::input),
+            }),
+            checkpoint: self.some(Self::checkpoint),
+            failures: self.small() as u16,
+            last_failure: self.some(Self::attempt_no),
+            recomputes: self.some(Self::task),
+        }
+    }
+
+    fn checkpoint(&mut self) -> Checkpoint {
+        Checkpoint {
+            files: self.many(20, Self::input),
+            withheld: 0,
+            layout: self.some(Self::input),
+            stdout: self.some(Self::input),
+            stderr: self.some(Self::input),
+            run_time: Span(self.number()),
+            charged_time: Span(self.number()),
+            empty_stops: self.small() as u8,
         }
     }
 
@@ -299,6 +336,8 @@ impl Draw {
             Failure::OutputUnchanged(name.clone()),
             Failure::NoInterpreter(name.as_str().to_owned()),
             Failure::Cancelled,
+            Failure::NoCheckpoint(name.clone()),
+            Failure::OutputGone(TaskId(u64::MAX), name.clone()),
             Failure::OutputMissing(name),
             Failure::TooMuchOutput,
             Failure::LostTooOften,
@@ -348,6 +387,12 @@ impl Draw {
                 executable: draw.flag(),
                 location: draw.home(),
             }),
+            interruption: self.some(|draw| {
+                Box::new(Interruption {
+                    checkpoint: draw.some(Self::checkpoint),
+                })
+            }),
+            site: None,
         })
     }
 
@@ -395,366 +440,12 @@ impl Draw {
             attempts: self.small(),
             site: site.into(),
             output_dir: self.some(Self::output_dir),
-        }
-    }
-
-    fn link(&mut self) -> LinkStatus {
-        LinkStatus {
-            peer: Peer {
-                role: self.of(&Role::ALL),
-                site: self.name(),
-                name: self.name(),
-            },
-            is_below: self.number().is_multiple_of(2),
-            slots: self.small(),
-            leased: self.small(),
-            sent_bytes: self.number(),
-            received_bytes: self.number(),
-            rtt_us: self.number(),
-        }
-    }
-
-    fn held(&mut self) -> HeldAttempt {
-        let key = TaskKey {
-            master: MasterId(self.number()),
-            task: self.task(),
-        };
-        HeldAttempt {
-            attempt: AttemptId {
-                key,
-                attempt_no: self.attempt_no(),
-            },
-            resources: self.resources(),
-        }
-    }
-
-    fn ranges(&mut self) -> Vec<(TaskId, TaskId)> {
-        self.many(100, |draw| (draw.task(), draw.task()))
-    }
-
-    fn attempts(&mut self) -> Vec<(TaskId, AttemptNo)> {
-        self.many(1_000, |draw| (draw.task(), draw.attempt_no()))
-    }
-
-    fn offer(&mut self) -> Offer {
-        let mut shapes = self.many(256, |draw| {
-            (draw.resources(), draw.small() % WORKERS_PER_SHAPE_MAX + 1)
-        });
-        shapes.sort_unstable();
-        shapes.dedup_by_key(|(shape, _)| *shape);
-        Offer {
-            host: self.text(255),
-            shapes,
-            processor_level: (self.small() % 5) as u8,
-            capabilities: muster_proto::Capabilities::ALL,
-        }
-    }
-
-    fn assigned(&mut self) -> Assigned {
-        let template = TemplateId(self.small());
-        Assigned {
-            task: self.task(),
-            attempt_no: self.attempt_no(),
-            template,
-            body: self.body(),
-        }
-    }
-
-    fn submitted(&mut self) -> Submitted {
-        let refusal = self.of(&[
-            SubmitRefusal::NoSpace,
-            SubmitRefusal::Leaving,
-            SubmitRefusal::MissingFile,
-        ]);
-        let taken = (self.task(), self.small());
-        Submitted {
-            sequence: self.number(),
-            result: if self.flag() { Ok(taken) } else { Err(refusal) },
-        }
-    }
-
-    fn peek(&mut self) -> ReadOutput {
-        ReadOutput {
-            ask: self.number(),
-            master: self.flag().then(|| MasterId(self.number())),
-            task: self.task(),
-            source: match self.below(3) {
-                0 => OutputSource::Stdout,
-                1 => OutputSource::Stderr,
-                _ => OutputSource::File(self.path()),
-            },
-            from: self.number(),
-        }
-    }
-
-    fn peeked(&mut self) -> ReadOutputReply {
-        let seen = match self.below(5) {
-            0 => Err(OutputUnavailable::Waiting),
-            1 => Err(OutputUnavailable::Ended),
-            2 => Err(OutputUnavailable::Unknown),
-            3 => Err(OutputUnavailable::NoFile),
-            _ => Ok(OutputChunk {
-                attempt_no: self.attempt_no(),
-                at: self.number(),
-                bytes: self.many(1_000, |draw| draw.below(256) as u8),
-            }),
-        };
-        let ask = self.number();
-        ReadOutputReply { ask, seen }
-    }
-
-    fn status_reply(&mut self) -> StatusReply {
-        let tasks = TaskCounts {
-            submitted: self.number(),
-            waiting: self.number(),
-            leased: self.number(),
-            accounted: self.number(),
-            delivered: self.number(),
-            undelivered: self.number(),
-            attempts: self.number(),
-        };
-        StatusReply {
-            epoch: self.small(),
-            rss_bytes: self.number(),
-            tasks,
-            losses: self.many(7, |draw| (draw.text(20), draw.number())),
-            links: self.many(200, Self::link),
-            notes: self.many(4, |draw| draw.text(200)),
-            cache: Box::new(self.cache()),
-            sites: self.many(50, Self::site),
-
-            failed: self.number(),
-            pools: Vec::new(),
-            master: MasterId(self.number()),
-        }
-    }
-
-    fn cache(&mut self) -> CacheStatus {
-        CacheStatus {
-            files: self.number(),
-            bytes: self.number(),
-            bytes_max: self.number(),
-            wanted: self.number(),
-            hits: self.number(),
-            joined: self.number(),
-            fetches: self.number(),
-            fetched_bytes: self.number(),
-            evicted: self.number(),
-            evicted_bytes: self.number(),
-            spoiled: self.number(),
-            busiest: self.many(8, Self::file_use),
-        }
-    }
-
-    fn file_use(&mut self) -> FileUse {
-        FileUse {
-            digest: self.digest(),
-            bytes: self.number(),
-            wanted: self.small(),
-            fetches: self.small(),
-        }
-    }
-
-    fn site(&mut self) -> SiteStatus {
-        SiteStatus {
-            peer: self.link().peer,
-            below: self.number(),
-            slots: self.number(),
-            leased: self.number(),
-            results: self.number(),
-            sent_bytes: self.number(),
-            received_bytes: self.number(),
-            rss_bytes: self.number(),
-            cache: self.cache(),
-        }
-    }
-
-    fn hello(&mut self) -> Hello {
-        let oldest = self.small() as u16;
-        let newest = oldest.max(self.small() as u16);
-        let release = self.text(64);
-        Hello {
-            oldest,
-            newest,
-            release,
-        }
-    }
-
-    fn inventory(&mut self) -> Inventory {
-        Inventory {
-            held: self.many(500, Self::held),
-            last: self.flag(),
-            settled: self.flag(),
-        }
-    }
-
-    fn submit(&mut self) -> Submit {
-        Submit {
-            session: self.number(),
-            sequence: self.number(),
-            template: Arc::new(self.template()),
-            tasks: self.many(20, Self::body),
-            ..Submit::default()
-        }
-    }
-
-    fn assign(&mut self, master: MasterId) -> Assign {
-        Assign {
-            master,
-            epoch: Epoch(self.small()),
-            templates: self.many(4, |draw| {
-                (TemplateId(draw.small()), Arc::new(draw.template()))
-            }),
-            tasks: self.many(20, Self::assigned),
-        }
-    }
-
-    fn explain(&mut self) -> Explain {
-        let subject = match self.number() % 3 {
-            0 => ExplainSubject::Task(self.task()),
-            1 => ExplainSubject::Tasks(self.task(), TaskId(u64::MAX)),
-            _ => ExplainSubject::File(self.digest()),
-        };
-        Explain { subject }
-    }
-
-    fn stay(&mut self, master: MasterId) -> RetainFiles {
-        let custody = [Retention::Kept, Retention::Freed];
-        let files = self.many(500, |draw| (draw.digest(), draw.of(&custody)));
-        RetainFiles { master, files }
-    }
-
-    /// A frame of any kind, within every limit.
-    pub fn frame(&mut self) -> Frame {
-        let kind = self.of(FrameKind::ALL);
-        self.frame_of(kind)
-    }
-
-    fn retry_tasks(&mut self) -> RetryTasks {
-        RetryTasks {
-            tasks: self.many(500, |draw| (draw.task(), draw.some(Self::task))),
-        }
-    }
-
-    fn retried(&mut self) -> Retried {
-        Retried {
-            tasks: self.many(500, |draw| (draw.task(), draw.task())),
-        }
-    }
-
-    fn drains(&mut self, master: MasterId) -> Drains {
-        Drains {
-            master,
-            change: DrainChange::Add,
-            windows: self.many(20, |draw| DrainWindow {
-                name: "node7".to_owned(),
-                begins_ms: draw.number(),
-                ends_ms: draw.number(),
+            mixed_input: self.some(|draw| {
+                Box::new(MixedInput {
+                    producer: draw.task(),
+                    earlier_reader: draw.task(),
+                })
             }),
         }
-    }
-
-    fn demand(&mut self) -> Demand {
-        Demand {
-            tasks: self.many(20, |draw| WaitingTasks {
-                resources: draw.resources(),
-                span: Span(draw.number()),
-                count: draw.number(),
-                features: String::new(),
-            }),
-            drained: self.many(20, |_| "node7".to_owned()),
-        }
-    }
-
-    fn delivered(&mut self) -> Delivered {
-        Delivered {
-            tasks: self.many(1_000, Self::task),
-        }
-    }
-
-    fn frame_of(&mut self, kind: FrameKind) -> Frame {
-        let (master, number, workers) = (MasterId(self.number()), self.number(), self.small());
-        match kind {
-            FrameKind::Hello => self.hello().into(),
-            FrameKind::Offer => self.offer().into(),
-            FrameKind::Assign => self.assign(master).into(),
-            FrameKind::Reports => Reports {
-                master,
-                reports: self.many(20, Self::report),
-            }
-            .into(),
-            FrameKind::Ack
-            | FrameKind::Cancel
-            | FrameKind::Started
-            | FrameKind::Stop
-            | FrameKind::Recall => frame_about_attempts(kind, master, self.attempts()),
-            FrameKind::Inventory => self.inventory().into(),
-            FrameKind::RetireTemplates => RetireTemplates {
-                master,
-                templates: self.many(500, |draw| TemplateId(draw.small())),
-            }
-            .into(),
-            FrameKind::RetainFiles => self.stay(master).into(),
-            FrameKind::Submit => self.submit().into(),
-            FrameKind::Submitted => self.submitted().into(),
-            FrameKind::Watch
-            | FrameKind::CancelTasks
-            | FrameKind::StopTasks
-            | FrameKind::CancelWaiting => frame_about_ranges(kind, self.ranges()),
-            FrameKind::Outcomes => Outcomes {
-                outcomes: self.many(20, Self::outcome),
-                open: self.number(),
-            }
-            .into(),
-            FrameKind::Delivered => self.delivered().into(),
-            FrameKind::RetryTasks => self.retry_tasks().into(),
-            FrameKind::Retried => self.retried().into(),
-            FrameKind::Drains => self.drains(master).into(),
-            FrameKind::TimeLeft => TimeLeft { span: Span(number) }.into(),
-            FrameKind::PoolCapacity => PoolCapacity { workers }.into(),
-            FrameKind::Demand => self.demand().into(),
-            FrameKind::Cancelled => Cancelled { count: number }.into(),
-            FrameKind::Status => Status {}.into(),
-            FrameKind::StatusReply => self.status_reply().into(),
-            FrameKind::Explain => self.explain().into(),
-            FrameKind::ExplainReply => {
-                let lines = self.many(100, |draw| draw.text(200));
-                ExplainReply { lines }.into()
-            }
-            FrameKind::ReadOutput => self.peek().into(),
-            FrameKind::ReadOutputReply => self.peeked().into(),
-            // Their words are drawn by the tests of the catalog.
-            FrameKind::Trust
-            | FrameKind::CopyStarted
-            | FrameKind::RaiseEpoch
-            | FrameKind::DescribeQueue
-            | FrameKind::QueueInfo
-            | FrameKind::QueryStates
-            | FrameKind::TaskStates
-            | FrameKind::QuerySubmit
-            | FrameKind::SubmitInfo
-            | FrameKind::MasterProcess
-            | FrameKind::Pools
-            | FrameKind::FindData
-            | FrameKind::FoundData
-            | FrameKind::CatalogRequest
-            | FrameKind::CatalogCancel
-            | FrameKind::CatalogResponse
-            | FrameKind::ReplicaHello
-            | FrameKind::RaftMessage => self.of(&samples(kind)),
-        }
-    }
-}
-
-/// Returns a frame of a kind that names only tasks.
-fn frame_about_ranges(kind: FrameKind, ranges: Vec<(TaskId, TaskId)>) -> Frame {
-    if kind == FrameKind::CancelTasks {
-        CancelTasks { ranges }.into()
-    } else if kind == FrameKind::StopTasks {
-        StopTasks { ranges }.into()
-    } else if kind == FrameKind::CancelWaiting {
-        CancelWaiting { ranges }.into()
-    } else {
-        Watch { ranges }.into()
     }
 }

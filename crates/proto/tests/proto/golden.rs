@@ -92,7 +92,10 @@ fn every_kind_of_frame_has_the_bytes_it_had() {
     let advice = "a released payload is frozen: add a tagged field instead";
     for &kind in FrameKind::ALL {
         let mut frames = samples(kind);
-        let version = if kind.has_tagged_fields() {
+        let version = if kind == FrameKind::Pools {
+            // Version 1 lacks it.
+            8
+        } else if kind.has_tagged_fields() {
             1
         } else {
             VERSIONS.1
@@ -194,6 +197,20 @@ fn version_1_gets_only_what_it_reads() {
         assert_eq!([sent(1), sent(8)], [Some(substitute), Some(kind)]);
     }
     assert_eq!([1, 2, 7, 8, 9, 10].map(spoken_version), [1, 1, 1, 8, 9, 9]);
+}
+
+#[test]
+fn released_versions_get_known_frames_in_the_place_of_vacate_and_speculate() {
+    for (kind, substitute) in [
+        (FrameKind::Vacate, FrameKind::Cancel),
+        (FrameKind::Speculate, FrameKind::Started),
+    ] {
+        let sent = |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|it| it.kind());
+        assert_eq!(
+            [1, 8, 9].map(sent),
+            [substitute, substitute, kind].map(Some)
+        );
+    }
 }
 
 #[test]

@@ -230,7 +230,7 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
     );
     for (kind, schema) in [
         (0, 1),
-        (21, 1),
+        (24, 1),
         (31, 1),
         (63, 1),
         (u16::MAX, 1),
@@ -310,6 +310,10 @@ fn offers_that_make_no_sense_are_refused() {
         shapes,
         processor_level: 0,
         capabilities: muster_proto::Capabilities::ALL,
+        featured: Vec::new(),
+        counted: Vec::new(),
+        sites: Vec::new(),
+        protection: Vec::new(),
     };
     let (small, large) = (Resources::cores(1), Resources::cores(2));
     assert!(received(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
@@ -329,6 +333,10 @@ fn offers_that_make_no_sense_are_refused() {
                 shapes: Vec::new(),
                 processor_level: 0,
                 capabilities: muster_proto::Capabilities::ALL,
+                featured: Vec::new(),
+                counted: Vec::new(),
+                sites: Vec::new(),
+                protection: Vec::new(),
             },
             host,
         );

@@ -21,9 +21,9 @@ macro_rules! payload_json {
 fn json(frame: &Frame) -> Value {
     let value = payload_json!(
         frame,
-        Hello Offer Assign Reports Ack Cancel Stop Recall Pools TimeLeft PoolCapacity Demand Trust MasterProcess FindData FoundData Inventory Started RetireTemplates RetainFiles Submit Submitted Watch Outcomes
+        Hello Offer Assign Reports Ack Cancel Stop Vacate Speculate Recall Pools TimeLeft PoolCapacity Demand Trust MasterProcess FindData FoundData Inventory Started RetireTemplates RetainFiles Submit Submitted Watch Outcomes
         Delivered CancelTasks StopTasks RetryTasks Retried CancelWaiting Drains Cancelled Status StatusReply Explain ExplainReply ReadOutput ReadOutputReply CatalogRequest CatalogCancel CatalogResponse
-        ReplicaHello RaftMessage CopyStarted RaiseEpoch DescribeQueue QueueInfo QueryStates TaskStates QuerySubmit SubmitInfo
+        ReplicaHello RaftMessage CopyStarted RaiseEpoch DescribeQueue QueueInfo QueryStates TaskStates QuerySubmit SubmitInfo ProjectInfo Follow
     );
     value.expect("plain data has a form in JSON")
 }

@@ -8,12 +8,13 @@ use muster_proto::numbering::Numbering;
 use muster_proto::outcome::{
     AttemptEnd, AttemptReport, Outcome, OutcomeKind, Resource, ResourceUsage,
 };
+use muster_proto::protection::Protection;
 use muster_proto::submit::{OutputDir, RowRun, Rows, Signature, SubmitKey};
 use muster_proto::task::{Dependency, DependencyKind, TaskBody, Template};
 use muster_proto::wire::{
-    CopyStarted, DescribeQueue, Frame, FrameKind, KnownState, Offer, Outcomes, PoolSize,
-    PoolSummary, PoolTime, Pools, QueryStates, QuerySubmit, QueueInfo, QueueSize, RaiseEpoch,
-    Reports, StateRange, StatusReply, Submit, SubmitInfo, SubmitRecord, TaskStates,
+    CopyStarted, DescribeQueue, Follow, Frame, FrameKind, KnownState, Offer, Outcomes, PoolSize,
+    PoolSummary, PoolTime, Pools, ProjectInfo, QueryStates, QuerySubmit, QueueInfo, QueueSize,
+    RaiseEpoch, Reports, StateRange, StatusReply, Submit, SubmitInfo, SubmitRecord, TaskStates,
 };
 use muster_proto::{AttemptNo, Epoch, Incarnation, MasterId, Resources, Span, TaskId};
 
@@ -28,6 +29,7 @@ pub fn sixth_samples() -> Vec<Frame> {
             attempts: 2,
             site: "campus".into(),
             output_dir: None,
+            mixed_input: None,
         }],
         open: 0,
     };
@@ -62,6 +64,7 @@ pub fn seventh_samples() -> Vec<Frame> {
         attempts: 2,
         site: "campus".into(),
         output_dir: None,
+        mixed_input: None,
     };
     let outcomes = Outcomes {
         outcomes: vec![
@@ -79,6 +82,10 @@ pub fn seventh_samples() -> Vec<Frame> {
         shapes: vec![(Resources::cores(16), 40)],
         processor_level: 4,
         capabilities: muster_proto::Capabilities::ALL,
+        featured: Vec::new(),
+        counted: Vec::new(),
+        sites: Vec::new(),
+        protection: Vec::new(),
     };
     vec![reports.into(), outcomes.into(), offer.into()]
 }
@@ -107,7 +114,10 @@ pub fn pools() -> Pools {
             lost_s: 4,
         },
     };
-    Pools { pools: vec![pool] }
+    Pools {
+        pools: vec![pool],
+        notes: Vec::new(),
+    }
 }
 
 const KEY: SubmitKey = SubmitKey([7; 16]);
@@ -172,6 +182,7 @@ pub fn ninth_samples() -> Vec<Frame> {
         attempts: 0,
         site: "".into(),
         output_dir,
+        mixed_input: None,
     };
     vec![
         submit.into(),
@@ -181,6 +192,32 @@ pub fn ninth_samples() -> Vec<Frame> {
         }
         .into(),
     ]
+    .into_iter()
+    .chain(crate::interruption_samples::samples())
+    .chain(about_protection())
+    .collect()
+}
+
+fn about_protection() -> [Frame; 2] {
+    let protection = [
+        Protection::None,
+        Protection::Landlock,
+        Protection::Namespace,
+        Protection::Confined,
+    ];
+    let protection = Vec::from_iter(protection.into_iter().zip(300..));
+    let offer = Offer {
+        sites: vec!["lower".to_owned()],
+        protection: protection.clone(),
+        ..muster_testkit::samples::offer(1)
+    };
+    let status = StatusReply {
+        owner: Some("ada".to_owned()),
+        certificates_left: Some(Span::secs(300)),
+        protection: protection.into(),
+        ..StatusReply::default()
+    };
+    [offer.into(), status.into()]
 }
 
 /// Frames of this kind about copies of masters, task numbers and states.
@@ -217,11 +254,20 @@ pub fn about_identity(kind: FrameKind) -> Vec<Frame> {
         }
         .into(),
         RaiseEpoch { epoch }.into(),
+        ProjectInfo {
+            master,
+            name: "fold".to_owned(),
+            owner: Some("ada".to_owned()),
+            is_replaced: true,
+        }
+        .into(),
+        Follow { task: TaskId(300) }.into(),
         DescribeQueue {}.into(),
         QueueInfo {
             numbering,
             open: size(5, 700),
             open_max: size(300, 1 << 33),
+            owner: Some("ada".to_owned()),
         }
         .into(),
         QueryStates { range }.into(),

@@ -7,6 +7,7 @@ mod counting;
 mod draw;
 mod golden;
 mod hostile;
+mod interruption_samples;
 mod json;
 mod later_samples;
 mod samples;

@@ -17,8 +17,9 @@ use muster_proto::wire::{
     Demand, DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, Frame,
     FrameKind, HeldAttempt, Hello, Inventory, Offer, Outcomes, OutputChunk, OutputSource,
     OutputUnavailable, PoolCapacity, ReadOutput, ReadOutputReply, Recall, ReplicaHello, Reports,
-    RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, Started, Status, StatusReply,
-    Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, WaitingTasks, Watch,
+    RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, Speculate, Started, Status,
+    StatusReply, Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Vacate, WaitingTasks,
+    Watch,
 };
 use muster_proto::{
     AttemptId, AttemptNo, Digest, Epoch, MasterId, RelPath, Resources, Span, TaskId, TaskKey,
@@ -42,6 +43,10 @@ pub fn frame_about_attempts(
         Cancel { master, attempts }.into()
     } else if kind == FrameKind::Started {
         Started { master, attempts }.into()
+    } else if kind == FrameKind::Vacate {
+        Vacate { master, attempts }.into()
+    } else if kind == FrameKind::Speculate {
+        Speculate { master, attempts }.into()
     } else if kind == FrameKind::Recall {
         Recall { master, attempts }.into()
     } else {
@@ -80,10 +85,15 @@ pub fn demand(drained: &[&str], features: &str) -> Frame {
         span: Span::secs(60),
         count: 1_000,
         features: features.to_owned(),
+        ..WaitingTasks::default()
     };
     let drained = drained.iter().map(|name| (*name).to_owned()).collect();
     let tasks = vec![waiting];
-    Frame::from(Demand { tasks, drained })
+    Frame::from(Demand {
+        tasks,
+        drained,
+        samples: Vec::new(),
+    })
 }
 
 /// Frames of this kind that together use every variant its payload has. A new kind does not build without its own.
@@ -97,6 +107,8 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         | FrameKind::Cancel
         | FrameKind::Started
         | FrameKind::Stop
+        | FrameKind::Vacate
+        | FrameKind::Speculate
         | FrameKind::Recall => {
             vec![frame_about_attempts(kind, MASTER, attempts())]
         }
@@ -112,6 +124,8 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         | FrameKind::QueryStates
         | FrameKind::QuerySubmit
         | FrameKind::SubmitInfo
+        | FrameKind::ProjectInfo
+        | FrameKind::Follow
         | FrameKind::TaskStates => crate::later_samples::about_identity(kind),
         FrameKind::Drains => drains(),
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
@@ -206,6 +220,7 @@ pub fn second_samples() -> Vec<Frame> {
         attempts: 1,
         site: "site-a".into(),
         output_dir: None,
+        mixed_input: None,
     });
     vec![
         Frame::from(Assign {
@@ -315,6 +330,7 @@ pub fn fourth_samples() -> Vec<Frame> {
                 attempts: 0,
                 site: "".into(),
                 output_dir: None,
+                mixed_input: None,
             }],
             open: 0,
         }),
@@ -328,6 +344,10 @@ fn empty_offer() -> Frame {
         shapes: Vec::new(),
         processor_level: 0,
         capabilities: muster_proto::Capabilities::ALL,
+        featured: Vec::new(),
+        counted: Vec::new(),
+        sites: Vec::new(),
+        protection: Vec::new(),
     })
 }
 
@@ -408,6 +428,10 @@ fn offer() -> Frame {
         shapes: vec![(Resources::cores(16), 40), (shape_of(64), 3)],
         processor_level: 0,
         capabilities: muster_proto::Capabilities::ALL,
+        featured: Vec::new(),
+        counted: Vec::new(),
+        sites: Vec::new(),
+        protection: Vec::new(),
     })
 }
 
@@ -567,6 +591,8 @@ fn failures() -> Vec<Failure> {
         | Failure::OutputUnchanged(_)
         | Failure::NoInterpreter(_)
         | Failure::Cancelled
+        | Failure::NoCheckpoint(_)
+        | Failure::OutputGone(..)
         | Failure::Dependency(_) => None,
     };
     std::iter::successors(Some(Failure::Exit(-1)), next).collect()
@@ -601,6 +627,8 @@ pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
             executable: true,
             location: OutputLocation::Site,
         }],
+        interruption: None,
+        site: None,
     })
 }
 
@@ -646,6 +674,7 @@ fn inventory() -> Frame {
             attempt_no: attempt_no(7),
         },
         resources: shape(),
+        run_time: Span::ZERO,
     };
     Frame::from(Inventory {
         held: vec![held],
@@ -694,6 +723,7 @@ pub fn every_outcome() -> Vec<Outcome> {
         attempts: 2,
         site: site.into(),
         output_dir: None,
+        mixed_input: None,
     };
     vec![
         outcome(1, ran, "campus-a"),

@@ -96,7 +96,7 @@ pub fn status_reply() -> Frame {
     Frame::from(StatusReply {
         epoch: 2,
         rss_bytes: 1 << 28,
-        tasks: TaskCounts {
+        tasks: Box::new(TaskCounts {
             submitted: 10,
             waiting: 3,
             leased: 2,
@@ -104,7 +104,7 @@ pub fn status_reply() -> Frame {
             delivered: 4,
             undelivered: 1,
             attempts: 8,
-        },
+        }),
         losses: vec![("evicted".to_owned(), 3)],
         links: Role::ALL.into_iter().take(5).map(link).collect(),
         notes: vec!["waits for word".to_owned()],

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ._core import MusterError
 from ._federation import Federation
 from ._files import AT_SITE
+from ._joblib_hook import register_with_joblib
 from ._map import Ensemble, map, to_pandas
 from ._progress import track
 from ._queue import Queue, connect
@@ -24,6 +25,7 @@ from ._task import Result, Task, TaskFailed
 if TYPE_CHECKING:
     from ._calls import Future, RemoteError, WorkerCrashed, WrongPython
     from ._executor import Executor
+    from ._handles import Handle
     from ._workflows import Graph
 
 __all__ = [
@@ -33,6 +35,7 @@ __all__ = [
     "Federation",
     "Future",
     "Graph",
+    "Handle",
     "MusterError",
     "Queue",
     "RemoteError",
@@ -52,8 +55,10 @@ __version__ = "0.1.0"
 #: What is imported when it is first used: it takes as long as all the rest.
 _LATER = {
     "Executor": "_executor", "Future": "_calls", "Graph": "_workflows", "RemoteError": "_calls", "WorkerCrashed": "_calls",
-    "WrongPython": "_calls",
+    "WrongPython": "_calls", "Handle": "_handles",
 }  # fmt: skip
+
+register_with_joblib()
 
 
 def __getattr__(name: str) -> Any:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Union
+import operator
+from typing import SupportsIndex, Union
 
 #: Bytes, or a text such as ``"4G"``.
 Size = Union[int, float, str]
@@ -12,8 +13,8 @@ Seconds = Union[int, float, str]
 
 def whole(value: int, name: str, least: int = 0, most: int = 2**31 - 1) -> int:
     """A whole number within bounds."""
-    if isinstance(value, bool) or not isinstance(value, int):
+    if isinstance(value, bool) or not isinstance(value, SupportsIndex):
         raise TypeError(f"{name} is a whole number, not {type(value).__name__}")
     if not least <= value <= most:
         raise ValueError(f"{name} is from {least} to {most}")
-    return value
+    return operator.index(value)

@@ -24,7 +24,7 @@ class WorkerCrashed(BrokenProcessPool):
 
 
 class WrongPython(concurrent.futures.BrokenExecutor):
-    """A worker has another version of Python, which cannot be relied on to run what this one has pickled."""
+    """All workers have another version of Python, which cannot be relied on to run what this one has pickled."""
 
 
 class RemoteError(Exception):
@@ -115,6 +115,7 @@ class Future(concurrent.futures.Future[Value]):
         self._fail(concurrent.futures.CancelledError())
 
     def _end(self, end: Any) -> None:
+        self._call.handles = []
         try:
             end()
         except concurrent.futures.InvalidStateError:
@@ -127,6 +128,7 @@ class Call:
 
     __slots__ = (
         "future", "function", "args", "is_many", "defined", "retries", "is_begun", "is_killed", "until", "problem", "number", "task", "outputs",
+        "handles", "names",
     )  # fmt: skip
 
     def __init__(self, future: Future[Any]) -> None:
@@ -151,6 +153,9 @@ class Call:
         self.number: int | None = None
         self.task: tuple[list[str], list[Any]] = [], []
         self.outputs: list[Any] = []
+        #: The handles that it takes, which are held until it is done, and the defined names that it needs.
+        self.handles: list[Any] = []
+        self.names: list[tuple[str, str]] = []
 
 
 _FRAME = re.compile(r'^( *)File "(.+)", line (\d+)')

@@ -48,6 +48,7 @@ class Outcome:
     staying: list[tuple[str, str]]
     missing: list[str]
     unmatched: list[str]
+    warning: str | None
     note: str | None
     @property
     def stdout(self) -> bytes: ...
@@ -63,7 +64,7 @@ class Written:
 
 Input = tuple[str | bytes, str, str]
 Output = tuple[str, str | None, bool, str]
-Awaited = tuple[int, bool, str, str]
+Awaited = tuple[int, bool, str, tuple[str, str]]
 
 class Core:
     @staticmethod
@@ -87,6 +88,7 @@ class Core:
     def cancel(self, numbers: Sequence[int]) -> int: ...
     def status(self) -> str: ...
     def explain(self, number: int) -> list[str]: ...
+    def is_refused(self, number: int) -> bool: ...
     def find_running(self, numbers: Sequence[int]) -> list[int]: ...
     @property
     def address(self) -> tuple[str, int]: ...

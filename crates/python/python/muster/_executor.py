@@ -7,18 +7,20 @@ import concurrent.futures
 import contextlib
 import functools
 import itertools
+import operator
 import os
 import sys
 import threading
 import time
 import weakref
 from collections import deque
-from typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator, Mapping, Sequence, TypeVar
+from typing import TYPE_CHECKING, Any, Callable, Iterable, Iterator, Mapping, Sequence, SupportsIndex, TypeVar
 
 from . import _amounts, _files
 from ._calls import Call, Future
 from ._core import parse_time_limit
 from ._files import CallFiles
+from ._handles import Handle
 from ._pool import ProcessPool
 
 if TYPE_CHECKING:
@@ -28,7 +30,8 @@ if TYPE_CHECKING:
 
 Value = TypeVar("Value")
 
-_executors: weakref.WeakSet[Executor] = weakref.WeakSet()
+#: The executors that exist, oldest first.
+_executors: weakref.WeakKeyDictionary[Executor, None] = weakref.WeakKeyDictionary()
 
 
 class Executor(concurrent.futures.Executor):
@@ -57,7 +60,7 @@ class Executor(concurrent.futures.Executor):
     :param max_tasks_per_child: Calls after which a process is replaced.
     :param workers: ``max_workers``, by its former name.
     :param python: The interpreter at the workers, with what the functions import. By default this one on this host,
-        else ``python3``. It has the same version as this one; that is checked before any function is sent.
+        else ``python3``. Calls go only to workers where it has the same version as this one.
     :param cores: What a call occupies, like ``memory``, ``disk`` and ``gpus``; see :class:`muster.Task`. On this host such
         calls run in a federation, which keeps to it.
     :param env: Variables of the processes' environment. Calls of executors never share a process.
@@ -65,8 +68,8 @@ class Executor(concurrent.futures.Executor):
     :param time_limit: Seconds, or a text such as ``"5 min"``, after which a call is ended as failed.
     :param software: The environment of the workers' Python, packed by conda-pack or venv-pack, or an image of Apptainer; see
         :class:`muster.Task`.
-    :param feature: As for :class:`muster.Task`, like ``allocation``, ``delay``, ``fast_abort``, ``speculate``, ``algorithm``, ``prefer``
-        and ``env_all``. On this host such calls run in a federation. ``max_workers`` takes the place of ``jobs``.
+    :param feature: As for :class:`muster.Task`, like ``resource``, ``allocation``, ``delay``, ``fast_abort``, ``speculate``, ``algorithm``,
+        ``prefer`` and ``env_all``. On this host such calls run in a federation. ``max_workers`` takes the place of ``jobs``.
     """
 
     def __init__(
@@ -83,7 +86,7 @@ class Executor(concurrent.futures.Executor):
         cores: float = 1,
         memory: Size | None = None,
         disk: Size | None = None,
-        gpus: int = 0,
+        gpus: float = 0,
         env: Mapping[str, str] | None = None,
         priority: int = 0,
         retries: int = 0,
@@ -91,6 +94,7 @@ class Executor(concurrent.futures.Executor):
         category: str = "calls",
         software: _files.PathLike | None = None,
         feature: str | Sequence[str] = (),
+        resource: Mapping[str, int] | str | Sequence[str] = (),
         allocation: str | None = None,
         delay: Seconds | None = None,
         fast_abort: float | None = None,
@@ -99,9 +103,11 @@ class Executor(concurrent.futures.Executor):
         prefer: str | Sequence[str] = (),
         env_all: bool = False,
     ) -> None:
-        if isinstance(queue, int):
-            queue, max_workers = None, queue
+        if isinstance(queue, SupportsIndex):
+            max_workers, queue = operator.index(queue), None
         max_workers = max_workers if max_workers is not None else workers
+        if isinstance(max_workers, SupportsIndex):
+            max_workers = operator.index(max_workers)
         if max_workers is not None and max_workers <= 0:
             raise ValueError("max_workers must be greater than 0")
         if initializer is not None and not callable(initializer):
@@ -111,20 +117,19 @@ class Executor(concurrent.futures.Executor):
         if max_tasks_per_child is not None and mp_context is not None and mp_context.get_start_method() == "fork":
             raise ValueError("max_tasks_per_child is incompatible with the context 'fork': leave mp_context out")
         variables = {str(name): str(value) for name, value in (env or {}).items()}
-        self._max_workers = max_workers or os.cpu_count() or 1
         self._files: CallFiles | None = None
         self._of: Executor | None = None
         self._calls: Any
         scheduling: dict[str, Any] = {
             "feature": feature, "allocation": allocation, "delay": delay, "fast_abort": fast_abort, "speculate": speculate,
-            "algorithm": algorithm, "prefer": prefer,
+            "algorithm": algorithm, "prefer": prefer, "resource": resource,
         }  # fmt: skip
         is_plain = (cores, memory, disk, gpus) == (1, None, None, 0) and not any(scheduling.values())
         if queue is None and python is None and software is None and is_plain:
             limit = None if time_limit is None else parse_time_limit(time_limit)
             retries = _amounts.whole(retries, "retries", 0, 65535)
             self._calls = ProcessPool(
-                self._max_workers, mp_context, initializer, initargs, max_tasks_per_child, variables, limit, retries
+                max_workers or os.cpu_count() or 1, mp_context, initializer, initargs, max_tasks_per_child, variables, limit, retries
             )
         else:
             if mp_context is not None or max_tasks_per_child is not None:
@@ -153,7 +158,7 @@ class Executor(concurrent.futures.Executor):
         # Submitted calls are completed although the executor is no longer referenced.
         self._end = weakref.finalize(self, self._calls.close, False)
         self._end.atexit = False
-        _executors.add(self)
+        _executors[self] = None
 
     # -- what executors have
 
@@ -191,6 +196,21 @@ class Executor(concurrent.futures.Executor):
             future.set_running_or_notify_cancel()
             future.set_exception(error)
         return future
+
+    def put(self, value: Any) -> Handle:
+        """Stores an object that many calls take, and returns its handle. A call that is given the handle gets the object.
+
+        >>> table = executor.put(numpy.load("table.npy"))
+        >>> futures = [executor.submit(search, table, key) for key in keys]
+
+        The object is stored as it is now. It crosses to each site once and is loaded once in each process, so calls must not
+        change it. Its arrays are read-only maps of the stored copy. A handle may be anywhere in the arguments.
+
+        :raises TypeError: if the object cannot be pickled.
+        :raises RuntimeError: after :meth:`shutdown`.
+        """
+        self._check(self.put)
+        return value if isinstance(value, Handle) else self._calls.put(value)
 
     def with_files(
         self,
@@ -235,7 +255,7 @@ class Executor(concurrent.futures.Executor):
         """
         if chunksize < 1:
             raise ValueError("chunksize must be >= 1.")
-        if buffersize is not None and not isinstance(buffersize, int):
+        if buffersize is not None and not isinstance(buffersize, SupportsIndex):
             raise TypeError("buffersize must be an integer or None")
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or > 0")
@@ -307,6 +327,11 @@ class Executor(concurrent.futures.Executor):
         self.shutdown()
 
     @property
+    def _max_workers(self) -> int:
+        """Dask reads this to decide how many calls it keeps open."""
+        return self._calls.slots()  # type: ignore[no-any-return]
+
+    @property
     def _broken(self) -> Any:
         return self._calls.broken or False
 
@@ -327,6 +352,11 @@ def _chunks(items: Iterable[tuple[Any, ...]], size: int) -> Iterator[list[tuple[
     iterator = iter(items)
     while chunk := list(itertools.islice(iterator, size)):
         yield chunk
+
+
+def newest_executor() -> Executor | None:
+    """Returns the executor that was made last of those that take calls."""
+    return next((executor for executor in reversed(list(_executors)) if not executor._calls.is_closing), None)
 
 
 _is_over = False

@@ -39,8 +39,10 @@ Source = Union[str, bytes, TaskOutput]
 #: Outputs: names, directories or patterns in the sandbox, with or without destinations.
 Outputs = Union[str, Sequence[str], Mapping[str, Optional[PathLike]]]
 
-#: A task that another waits for: its number, whether that is the master's, the option, and the name of an output.
-Awaited = Tuple[int, bool, str, str]
+#: A task that another waits for: its number, whether that is the master's, the option, and an output's names there and here.
+Awaited = Tuple[int, bool, str, Tuple[str, str]]
+#: An output of another task for ``input_from``: that task, the output, and perhaps another name for it.
+MadeInput = Union[TaskOutput, Tuple[Maker, str], Tuple[Maker, str, str]]
 
 #: A destination of outputs: the file stays at the site of its task, for later tasks.
 AT_SITE = "site:"
@@ -68,9 +70,7 @@ def inputs(given: Inputs | None) -> list[tuple[Source, str]]:
     if isinstance(given, Mapping):
         for name, source in given.items():
             if isinstance(source, TaskOutput):
-                if source.name != name:
-                    raise ValueError(f"an output of a task keeps its name as an input: {source.name!r}, not {name!r}")
-                pairs.append((source, name))
+                pairs.append((source, str(name)))
             elif isinstance(source, (bytes, bytearray, memoryview)):
                 pairs.append((bytes(source), str(name)))
             else:
@@ -100,10 +100,10 @@ def present(given: Inputs | None) -> list[tuple[str | bytes, str]]:
     return pairs
 
 
-def made_inputs(given: TaskOutput | tuple[Maker, str] | Sequence[TaskOutput | tuple[Maker, str]]) -> list[tuple[Source, str]]:
+def made_inputs(given: MadeInput | Sequence[MadeInput]) -> list[tuple[Source, str]]:
     """Returns the inputs that ``input_from`` names."""
     pairs: Any = [given] if given and isinstance(given[0], Maker) else given
-    return [(TaskOutput(task, name), name) for task, name in pairs]
+    return [(TaskOutput(made[0], made[1]), made[-1]) for made in pairs]
 
 
 def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[tuple[str | bytes, str, str]]:
@@ -113,20 +113,36 @@ def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[
         if not isinstance(source, TaskOutput):
             files.append((source, name, "auto"))
             continue
+        output = source.name
         # The master fails a task that needs a file of a failed one.
         result = source.task.result if source.task.result is not None and source.task.result.ok else None
-        if result is not None and name in result._replaced:
-            raise ValueError(f"another task has replaced the output {name!r} of {source.task!r}: give each task its own output_dir")
-        if result is not None and name in result.staying:
-            files.append((result.staying[name], name, "auto"))
-        elif result is not None and name in result.outputs:
-            files.append((os.path.abspath(result.outputs[name]), name, "auto"))
+        if result is not None and output in result._replaced:
+            raise ValueError(f"another task has replaced the output {output!r} of {source.task!r}: give each task its own output_dir")
+        if result is not None and output in result.staying:
+            files.append((result.staying[output], name, "auto"))
+        elif result is not None and output in result.outputs:
+            files.append((os.path.abspath(result.outputs[output]), name, "auto"))
         else:
-            awaited.append(dependency(source.task, "input_from", name))
+            awaited.append(dependency(source.task, "input_from", (output, name)))
     return files
 
 
-def dependency(task: Maker, option: str, name: str = "") -> Awaited:
+def await_in_place(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> None:
+    """Makes a task in place wait for the tasks whose outputs it reads.
+
+    :raises ValueError: if such an output will not be in this directory under its name.
+    """
+    for source, name in pairs:
+        if isinstance(source, TaskOutput):
+            result = source.task.result
+            path = result.outputs.get(source.name) if result is not None and source.name not in result._replaced else None
+            written = source.name if getattr(source.task, "in_place", False) else path
+            if written is None or os.path.abspath(written) != os.path.abspath(name):
+                raise ValueError(f"in_place copies no files, and {source.task!r} has not written {name!r} here: let both tasks run in place")
+            awaited.append(dependency(source.task, "after"))
+
+
+def dependency(task: Maker, option: str, name: tuple[str, str] = ("", "")) -> Awaited:
     """Returns a task that ``option`` names in the form of the core."""
     if task.id is None:
         raise ValueError(f"{task!r} has not been submitted, so no other task can wait for it")

@@ -54,7 +54,7 @@ class Ensemble:
 
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``allocation``, ``jobs``, ``delay``, ``feature``,
-    ``keep_failed``, ``speculate``, ``env_all``, ``after_each``, ``after_end``, ``after_failure`` and ``input_from``. Such a keyword
+    ``checkpoint_every``, ``keep_failed``, ``speculate``, ``env_all``, ``after_each``, ``after_end``, ``after_failure`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
     write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
     """
@@ -210,6 +210,11 @@ def _split_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> 
             values = [value for name, value in options.items() if name != "cases"]
             texts = list(_texts([values, [fields[name] for name in undecided if with_undecided]]))
             undecided = [name for name in undecided if not _is_used(name, names, command, texts)]
+        for name in names:
+            is_named = any(f"{{{name}" in text for text in [*_texts([command]), *texts])
+            if name in _SHARED and name not in undecided and not _is_list(fields[name]) and not is_named:
+                message = f"{name}= is a parameter here and no option, because {{}} stands for all keywords: write {{NAME}} instead"
+                warnings.warn(message, stacklevel=4)
     for name in ("input", "output"):
         # A list could mean a task for each file, or all files for each task.
         if name in undecided and _is_list(fields[name]) and not isinstance(fields[name], Mapping):

@@ -14,13 +14,18 @@ Names = Union[PathLike, Sequence[PathLike]]
 #: Sources of inputs: texts of the command line, pairs ``(source, name)``, or names with their sources.
 Sources = Union[PathLike, Sequence[Union[PathLike, Tuple[PathLike, PathLike]]], Mapping[str, PathLike]]
 
+#: Counted resources: names with their amounts, or texts ``NAME=N``.
+Amounts = Union[str, Sequence[str], Mapping[str, int]]
+
 #: Options that take several values.
-REPEATED = ("unpack", "url", "piece", "output_on_success", "output_on_failure", "output_at_site", "checkpoint", "feature", "prefer")
+REPEATED = (
+    "unpack", "url", "piece", "output_on_success", "output_on_failure", "output_at_site", "checkpoint", "feature", "prefer", "resource",
+)  # fmt: skip
 _SWITCHES = ("allow_unchanged", "in_place", "env_all")
 #: The options that the core reads, except ``env``.
 NAMES = (
     *REPEATED, *_SWITCHES, "software", "output_dir", "cores", "memory", "disk", "gpus", "allocation", "time_limit", "grace", "jobs",
-    "delay", "keep_failed", "priority", "retries", "category", "fast_abort", "speculate", "algorithm",
+    "checkpoint_every", "delay", "keep_failed", "priority", "retries", "category", "fast_abort", "speculate", "algorithm",
 )  # fmt: skip
 
 
@@ -33,6 +38,13 @@ def repeated(given: Any) -> tuple[Any, ...]:
     if isinstance(given, Mapping):
         return tuple((source, name) for name, source in given.items())
     return tuple(given)
+
+
+def amounts(given: Amounts | None) -> tuple[str, ...]:
+    """Returns counted resources as texts ``NAME=N``."""
+    if isinstance(given, Mapping):
+        return tuple(f"{name}={amount}" for name, amount in given.items())
+    return repeated(given)
 
 
 def variables(given: Mapping[str, str] | str | Sequence[str] | None) -> dict[str, str | None]:
@@ -74,7 +86,9 @@ def _settings(env: Iterable[tuple[str, str | None]], given: Iterable[tuple[str, 
     for name, text in env:
         yield "env", name if text is None else (text, name)
     for name, value in given:
-        if name in REPEATED:
+        if name == "resource":
+            yield from ((name, item) for item in amounts(value))
+        elif name in REPEATED:
             yield from ((name, str(item) if name == "prefer" else item) for item in repeated(value))
         elif name in _SWITCHES:
             yield name, bool(value)

@@ -19,8 +19,13 @@ from . import _pool_processes as processes
 from . import _runner, _starters
 from ._calls import Call, WorkerCrashed, error_of
 from ._files import CallFiles, landings
-from ._program import Definition, Definitions
+from ._handles import Handle
+from ._pickler import Dumper, Pickled
+from ._program import Definition, Definitions, Needs
 from ._sandboxed import run_with_files
+
+#: A pickled function, and what it needs.
+_Prepared = tuple[Pickled, Needs]
 
 
 class _Process:
@@ -87,6 +92,7 @@ class ProcessPool:
         self._is_killing = False
         #: Why no process can run anything.
         self.broken: WorkerCrashed | None = None
+        self._dumper = Dumper(is_fork=True)
         self._definitions: Definitions | None = None
         self._call_context: tuple[Any, ...] = ()
         self._starter: Any = None
@@ -103,31 +109,50 @@ class ProcessPool:
             function = functools.partial(run_with_files, _placed(files), call.is_many, function)
             call.is_many = False
         with self._packing:
-            self._pack(call, self.prepare(function), args, kwargs)
+            self._pack(call, self._prepare(function, self._is_idle()), args, kwargs)
 
-    def prepare(self, function: Callable[..., Any]) -> tuple[bytes, int]:
+    def put(self, value: Any) -> Handle:
+        """Stores an object for many calls."""
+        # The processes are forked at the first call, not now.
+        return Handle(value, self._dumper)
+
+    def slots(self) -> int:
+        """The number of calls that run side by side."""
+        return self.limit
+
+    def prepare(self, function: Callable[..., Any]) -> _Prepared:
         """Pickles a function, and defines what it refers to, for any number of calls."""
+        return self._prepare(function, True)
+
+    def _is_idle(self) -> bool:
+        return not self._waiting and not self._begun
+
+    def _prepare(self, function: Callable[..., Any], is_thorough: bool) -> _Prepared:
         with self._packing:
             definitions = self._start()
             if not self._waiting:
                 definitions.drop_superseded()
-            pickled, _ = definitions.pack_function(function)
+            pickled = self._dumper.dump(function)
+            needs = definitions.resolve(pickled.references, is_thorough)
             now = _starters.call_context()
             if now != self._call_context:
                 changed = pickle.dumps(_starters.changes(self._call_context, now))
                 definitions.entries.append(Definition(False, "", "", changed))
                 self._call_context = now
-            return pickled, len(definitions.entries)
+            return pickled, needs
 
-    def submit_prepared(self, call: Call, prepared: tuple[bytes, int], args: Any) -> None:
+    def submit_prepared(self, call: Call, prepared: _Prepared, args: Any) -> None:
         """Runs a call of a function that was prepared."""
         with self._packing:
             self._pack(call, prepared, args, {})
 
-    def _pack(self, call: Call, prepared: tuple[bytes, int], args: Any, kwargs: Any) -> None:
+    def _pack(self, call: Call, prepared: _Prepared, args: Any, kwargs: Any) -> None:
         definitions = self._start()
-        call.function = prepared[0]
-        call.args, _ = definitions.pack_args(args, kwargs)
+        (call.function, of_function), function_needs = prepared
+        call.args, of_args = self._dumper.dump_arguments(args, kwargs)
+        needs = definitions.resolve(of_args, self._is_idle())
+        call.handles = [*of_function.handles, *of_args.handles]
+        call.names = [(known.module, known.name) for known in function_needs.definitions + needs.definitions]
         call.defined = len(definitions.entries)
         call.retries = self._retries
         with self._lock:
@@ -201,7 +226,7 @@ class ProcessPool:
         with self._packing:
             if self._definitions is not None:
                 return self._definitions
-            definitions = Definitions(is_fork=True)
+            definitions = Definitions(self._dumper)
             self._call_context = _starters.call_context()
             settings = _starters.settings(*self._begin)
             if self._context is None or self._context.get_start_method() == "fork":
@@ -312,7 +337,7 @@ class ProcessPool:
                 return self._finished(call)
             process.call = call
         told = [(entry.goes_along, entry.module, entry.name, entry.pickled) for entry in definitions if entry is not None]
-        request = pickle.dumps((told, call.is_many, call.function, call.args), 5)
+        request = pickle.dumps((told, call.names, call.is_many, call.function, call.args), 5)
         if not self._retries:
             call.function = call.args = b""
         with contextlib.suppress(OSError):

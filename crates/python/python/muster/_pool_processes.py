@@ -37,6 +37,9 @@ VALUE, RAISED, UNREADABLE, OUTPUT, ERROR_OUTPUT, BROKEN = b"v", b"r", b"u", b"1"
 #: Held while something is sent: threads of a function may write as well.
 _sending = threading.Lock()
 
+#: The names that could not be set, with the reasons.
+_failed: dict[tuple[str, str], BaseException] = {}
+
 _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGCHLD)
 
 
@@ -139,6 +142,9 @@ def serve_calls(link: Any, settings: ProcessSettings) -> None:
     own = os.getpid()
     os.environ.update(settings.env)
     _direct_output(link, settings)
+    if "numpy.random" in sys.modules:
+        # Unlike that of ``random``, its generator would give each fork the same numbers.
+        sys.modules["numpy.random"].seed()
     if settings.initializer is not None:
         try:
             settings.initializer(*settings.initargs)
@@ -169,9 +175,8 @@ def serve_calls(link: Any, settings: ProcessSettings) -> None:
 
 def _answer(request: bytes) -> bytes:
     try:
-        definitions, is_many, function, args = pickle.loads(request)
-        for definition in definitions:
-            _runner.define(*definition)
+        definitions, names, is_many, function, args = pickle.loads(request)
+        _define(definitions, names)
         called = pickle.loads(function)
         positional, named = pickle.loads(args)
     except BaseException as error:
@@ -180,6 +185,19 @@ def _answer(request: bytes) -> bytes:
         return VALUE + _runner.returned(_runner.call(called, is_many, positional, named))
     except BaseException as error:
         return RAISED + _runner.raised(error)
+
+
+def _define(definitions: list[tuple[bool, str, str, bytes]], needed: list[tuple[str, str]]) -> None:
+    """Sets names of the program. One that cannot be set fails each call that needs it, and no other."""
+    for goes_along, module, name, pickled in definitions:
+        _failed.pop((module, name), None)
+        try:
+            _runner.define(goes_along, module, name, pickled)
+        except BaseException as error:
+            _failed[module, name] = error
+    for key in (("", ""), *needed) if _failed else ():
+        if key in _failed:
+            raise _failed[key].with_traceback(None)
 
 
 def _flush() -> None:

@@ -1,46 +1,29 @@
-"""Pickles functions together with the names of the program that they refer to.
+"""Keeps the processes that run functions up to date with the globals of the program.
 
-A process that runs functions has the program's modules, or some of them, as they were when it was made.
-:class:`Definitions` finds the names that a function refers to, compares their values with those that the process knows,
-and pickles what has changed. Functions and classes are then sent by their names, so that they are the program's own
-when they come back.
+Pickling a call shows the functions and classes that it needs. :class:`Definitions` pickles these in turn, and the globals that their
+code uses, each on its own and only when it has changed. Calls then refer to them by name, so a large value is sent once, and classes
+are the program's own when they come back.
 """
 
 from __future__ import annotations
 
-import contextlib
-import dis
 import functools
 import hashlib
-import io
-import marshal
-import operator
-import pickle
 import sys
-import sysconfig
 import types
 import weakref
-from collections import deque
-from typing import Any, Callable, Iterable, Iterator, NamedTuple
+from typing import Any, Iterator
 
 import cloudpickle
 
-from . import _runner
+from ._handles import Handle
+from ._pickler import Dumper
+from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, goes_along, is_own, key_of, value_of
+from ._snapshot import SMALL_BYTES_MAX, Snapshot
+from ._unsendable import unsendable
 
-#: A module and a name in it; a dot leads to an attribute of a class.
-Key = tuple[str, str]
-
-#: Elements of a container that are compared one by one; of longer ones only the identity.
-_ELEMENTS_MAX = 64
-
-#: Bytes of a value that is held for comparison though no function reads it.
-_BYTES_HELD_MAX = 64 << 10
-
-_FunctionTypes = (types.FunctionType, functools._lru_cache_wrapper)
-
-
-class Unsendable(TypeError, pickle.PicklingError):
-    """Something cannot be pickled, and so cannot be sent to another process."""
+#: Different sets of references whose needs are remembered.
+_NEEDS_MAX = 1_000
 
 
 class Definition:
@@ -49,13 +32,15 @@ class Definition:
     :param goes_along: Whether the module goes along, so that the process need not have it.
     """
 
-    __slots__ = ("goes_along", "module", "name", "pickled", "_digest")
+    __slots__ = ("goes_along", "module", "name", "pickled", "handles", "_digest")
 
     def __init__(self, goes_along: bool, module: str, name: str, pickled: bytes) -> None:
         self.goes_along = goes_along
         self.module = module
         self.name = name
         self.pickled = pickled
+        #: Their files must stay as long as it may be loaded.
+        self.handles: list[Handle] = []
         self._digest: str | None = None
 
     @property
@@ -66,106 +51,89 @@ class Definition:
         return self._digest
 
 
-class _Seen(NamedTuple):
-    """A value as it was when it was last compared. It is held, so that no other gets its address."""
+class _Global:
+    """A name of the program, as the processes have it or get it."""
 
-    value: Any
-    elements: tuple[Any, ...] | None
+    __slots__ = ("key", "snapshot", "definition", "references", "attributes", "is_inherited")
 
-    @classmethod
-    def of(cls, value: Any) -> _Seen:
-        return cls(value, _elements(value))
+    def __init__(self, key: Key, snapshot: Snapshot) -> None:
+        self.key = key
+        self.snapshot = snapshot
+        #: ``None`` if the processes have the value from a fork, an import or its class.
+        self.definition: Definition | None = None
+        #: What the definition needs.
+        self.references = References()
+        #: The number of attributes of a class.
+        self.attributes = 0
+        #: Whether the value is that of the fork.
+        self.is_inherited = False
 
-    def is_still(self, value: Any) -> bool:
-        if self.value is not value:
-            return False
-        elements = _elements(value)
-        if elements is None or self.elements is None:
-            return elements is self.elements
-        return len(elements) == len(self.elements) and all(map(operator.is_, elements, self.elements))
+    def is_current(self, is_thorough: bool) -> bool:
+        return self.snapshot.is_current(value_of(self.key), is_thorough)
+
+
+class Needs:
+    """All that a process must have for a pickle."""
+
+    def __init__(self, found: list[_Global]) -> None:
+        self._found = found
+        self._classes = [(known.snapshot.value, known.attributes) for known in found if known.attributes]
+        #: In an order in which they can be set.
+        self.definitions = [known.definition for known in found if known.definition is not None]
+        self.handles: list[Handle] = [handle for definition in self.definitions for handle in definition.handles]
+
+    def is_current(self, is_thorough: bool) -> bool:
+        """Whether no name has changed."""
+        for known in self._found:
+            if not known.is_current(is_thorough):
+                return False
+        return all(len(vars(owner)) == count for owner, count in self._classes)
+
+
+_NOTHING = Needs([])
 
 
 class Definitions:
-    """The names whose values processes lack, in an order in which they can be set.
+    """The names whose values processes lack.
 
-    :param is_fork: The processes are forks of this one as it is now: they know all that there is. Else they know nothing
-        of ``__main__``, and import other modules.
+    Forks of this process, as it is now, know all that there is. Other processes know nothing of ``__main__``, and import other modules.
     """
 
-    def __init__(self, is_fork: bool) -> None:
-        self.is_fork = is_fork
-        #: ``None`` in place of one that is no longer needed.
+    def __init__(self, dumper: Dumper) -> None:
+        self.dumper = dumper
+        #: For forks: all definitions so far, with ``None`` in place of one that is no longer needed.
         self.entries: list[Definition | None] = []
-        #: The newest entry of each name, and entries that others have taken the place of.
+        #: The newest entry of each name that is no function or class, and entries that others have replaced.
         self._newest: dict[Key, int] = {}
         self._superseded: list[int] = []
-        self._known: dict[Key, _Seen] = {}
-        #: Large values that a fork has and that no function of the program read when it was made. They are not held.
-        self._unread: dict[Key, weakref.ref[Any] | None] = {}
-        #: The names that functions and classes refer to, directly or by others.
-        self._reached: weakref.WeakKeyDictionary[Any, tuple[Key, ...]] = weakref.WeakKeyDictionary()
-        #: Classes without a name of their own that were sent, so that instances that come back find them.
-        self.classes: set[type] = set()
+        self._globals: dict[Key, _Global] = {}
+        #: Values that a fork has and that no function of the program used when it was made. They are not held.
+        self._unused: dict[Key, weakref.ref[Any] | None] = {}
+        self._needs: dict[tuple[Any, ...], Needs] = {}
         #: Modules that go along, as they were registered last.
-        self._registered: frozenset[str] = frozenset()
-        if is_fork:
+        self._registered = cloudpickle.list_registry_pickle_by_value()
+        if dumper.is_fork:
             for name, module in list(sys.modules.items()):
                 if isinstance(module, types.ModuleType) and is_own(name):
-                    self._know(name, module)
+                    self._inherit(name, module)
 
-    def pack(self, function: Callable[..., Any], args: Any, kwargs: Any) -> tuple[bytes, bytes, tuple[Key, ...]]:
-        """Pickles a function and its arguments, and defines what they refer to. Returns the names of that, too.
+    def resolve(self, references: References, is_thorough: bool) -> Needs:
+        """Defines what has changed of the names that a pickle needs, directly or through others.
 
+        :param is_thorough: The contents of large values are compared, too.
         :raises Unsendable: if something cannot be pickled.
         """
-        registered = frozenset(cloudpickle.list_registry_pickle_by_value())
-        if registered != self._registered and not self.is_fork:
-            # A module that was imported is now sent, or the other way round.
-            self._known.clear()
-            self._reached.clear()
-        self._registered = registered
-        packed_function, keys = self.pack_function(function)
-        packed_args, more = self.pack_args(args, kwargs)
-        return packed_function, packed_args, keys + more if more else keys
-
-    def pack_function(self, function: Callable[..., Any]) -> tuple[bytes, tuple[Key, ...]]:
-        """Pickles a function, and defines what it refers to."""
-        keys = self.define(function)
-        pickled, met = self.pickle(function)
-        return pickled, keys + self._all(met) if met else keys
-
-    def pack_args(self, args: Any, kwargs: Any) -> tuple[bytes, tuple[Key, ...]]:
-        """Pickles arguments, and defines the program's classes and functions among them."""
-        pickled, met = self.pickle((args, kwargs))
-        roots: list[Any] = [type(value) for value in args if is_own(type(value).__module__)]
-        roots += met
-        for module in self._modules_along():
-            if module.encode() in pickled:
-                roots += [
-                    value
-                    for name, value in list(vars(sys.modules[module]).items())
-                    if isinstance(value, (type, *_FunctionTypes)) and name.encode() in pickled
-                ]
-        return pickled, self._all(roots) if roots else ()
-
-    def pickle(self, value: Any) -> tuple[bytes, list[Any]]:
-        """Returns a pickle, and the program's functions and classes that it refers to."""
-        try:
-            return pickle.dumps(value, pickle.HIGHEST_PROTOCOL), []
-        except Exception:
-            # cloudpickle accepts more than pickle.
-            try:
-                return self._dump(value, None)
-            except Exception as error:
-                if not isinstance(error, (pickle.PicklingError, TypeError, AttributeError, NotImplementedError, RecursionError)):
-                    # One of the program's own.
-                    raise
-                raise unsendable(value, error, lambda part: self._dump(part, None)) from error
-
-    def newest(self, keys: Iterable[Key]) -> list[Definition]:
-        """The definitions of these names, in the order in which they can be set."""
-        numbers = sorted({self._newest[key] for key in keys if key in self._newest})
-        return [entry for entry in map(self.entries.__getitem__, numbers) if entry is not None]
+        if not references.names and not references.codes:
+            return _NOTHING
+        self._follow_registry()
+        roots = (*references.names, *references.codes)
+        needs = self._needs.get(roots)
+        if needs is None or not needs.is_current(is_thorough):
+            needs = self._search(references, is_thorough)
+            if len(self._needs) >= _NEEDS_MAX:
+                self._needs.clear()
+            self._needs[roots] = needs
+        return needs
 
     def drop_superseded(self) -> None:
         """Forgets old values of names, when no call waits for them."""
@@ -173,215 +141,136 @@ class Definitions:
             self.entries[number] = None
         self._superseded.clear()
 
-    # -- finding references and changes
+    def _follow_registry(self) -> None:
+        registered = cloudpickle.list_registry_pickle_by_value()
+        if registered != self._registered and not self.dumper.is_fork:
+            # A module that was imported is now sent, or the other way round.
+            self._globals.clear()
+            self._needs.clear()
+        self._registered = registered
 
-    def define(self, root: Any) -> tuple[Key, ...]:
-        """Adds definitions of what ``root`` refers to and processes do not know; returns the names."""
-        root = getattr(root, "__func__", root)
-        try:
-            keys = self._reached.get(root)
-        except TypeError:
-            keys = None
-        if keys is not None and all(map(self._is_known, keys)):
-            return keys
-        found = dict.fromkeys(_names_reached(root))
-        for key in list(found):
-            if not self._is_known(key):
-                found.update(dict.fromkeys(self._define(key)))
-        keys = tuple(found)
-        try:
-            self._reached[root] = keys
-        except TypeError:
-            # It cannot be found again.
-            pass
-        return keys
-
-    def _all(self, roots: Iterable[Any]) -> tuple[Key, ...]:
-        return tuple(key for root in roots for key in self.define(root))
-
-    def _know(self, name: str, module: types.ModuleType) -> None:
-        read = _names_in_code(module)
+    def _inherit(self, name: str, module: types.ModuleType) -> None:
+        used = _names_in_code(module)
         for attribute, value in list(vars(module).items()):
-            if attribute not in read and _is_large(value):
+            key = name, attribute
+            if attribute in used or isinstance(value, (*CODE_TYPES, types.ModuleType)) or _is_small_atom(value):
+                self._globals[key] = _Global(key, Snapshot(key, value, is_quick=True))
+                self._globals[key].is_inherited = True
+                self._take_attributes(key, value)
+            else:
                 # The program may delete it.
-                self._unread[name, attribute] = _weak(value)
-                continue
-            self._known[name, attribute] = _Seen.of(value)
-            if isinstance(value, type) and value.__module__ == name:
-                for inner, part in _data_of(value):
-                    self._known[name, f"{attribute}.{inner}"] = _Seen.of(part)
+                self._unused[key] = _weak(value)
 
-    def _is_known(self, key: Key) -> bool:
-        seen = self._known.get(key)
-        if seen is not None:
-            return seen.is_still(_value(key))
-        held = self._unread.get(key)
-        value = None if held is None else held()
-        if value is None or value is not _value(key):
-            return False
-        del self._unread[key]
-        self._known[key] = _Seen.of(value)
-        return True
+    def _take_attributes(self, key: Key, value: Any) -> None:
+        """Notes that the processes have the data of a class as they are now."""
+        for inner in _attribute_keys(key, value):
+            self._globals[inner] = _Global(inner, Snapshot(inner, value_of(inner), is_quick=True))
 
-    def _define(self, key: Key) -> tuple[Key, ...]:
-        """Adds the definition of a name; returns the names that its value needs."""
+    def _search(self, references: References, is_thorough: bool) -> Needs:
+        """A depth-first search. It has its own stack, since chains of functions may be long."""
+        found: dict[Key, _Global] = {}
+        #: Names whose definitions wait for others.
+        waiting: set[Key] = set()
+        seen: set[Key] = set()
+        stack: list[Iterator[Key]] = [iter([*references.names, *references.globals_read()])]
+        while stack:
+            key = next(stack[-1], None)
+            if key is None:
+                stack.pop()
+            elif key not in seen:
+                seen.add(key)
+                stack.append(self._visit(key, is_thorough, waiting, found))
+        return Needs(list(found.values()))
+
+    def _visit(self, key: Key, is_thorough: bool, waiting: set[Key], found: dict[Key, _Global]) -> Iterator[Key]:
+        """Yields the names that must be set before this one, adds it to ``found``, and yields those that it needs later."""
+        known = self._globals.get(key)
+        is_new = known is None or not known.is_current(is_thorough) or self._must_send(known, waiting)
+        if known is None or is_new:
+            known = self._renew(key, known, waiting)
+        if known.definition is not None:
+            waiting.add(key)
+        yield from known.references.names
+        waiting.discard(key)
+        if is_new:
+            self._commit(known)
+        found[key] = known
+        snapshot = known.snapshot
+        snapshot.complete()
+        attributes = _attribute_keys(key, snapshot.value)
+        known.attributes = len(vars(snapshot.value)) if _is_class_of(key, snapshot.value) else 0
+        yield from (*attributes, *snapshot.references.names, *snapshot.references.globals_read(), *known.references.globals_read())
+
+    def _must_send(self, known: _Global, waiting: set[Key]) -> bool:
+        """Whether an unchanged value needs a new definition."""
+        if known.is_inherited and known.snapshot.references.handles:
+            # The fork has the handles, and not their objects.
+            return True
+        # It could not be loaded before a name that needs it.
+        return not self.dumper.is_fork and not waiting.isdisjoint(known.references.names)
+
+    def _renew(self, key: Key, before: _Global | None, waiting: set[Key]) -> _Global:
+        """Returns the present state of a name, with a definition if the processes need one."""
         module, name = key
-        value = _value(key)
-        is_new = key not in self._known and key not in self._unread
-        self._unread.pop(key, None)
-        # First, since it may refer to itself.
-        self._known[key] = _Seen.of(value)
-        goes_along = self.goes_along(module)
-        is_code = isinstance(value, (type, *_FunctionTypes, types.ModuleType, types.BuiltinFunctionType))
-        if is_code and not goes_along or value is _MISSING:
-            # The process imports it.
-            return ()
-        if "." in name and is_new:
-            # The class has it already.
-            return ()
+        value = value_of(key)
+        known = _Global(key, Snapshot(key, value))
+        is_along = goes_along(module)
+        if value is MISSING or self._is_in_fork(known) or not is_along and self._is_imported(key, value):
+            return known
+        by_value = {key, *waiting}
         try:
-            pickled, met = self._dump(value, key)
+            data, known.references = self.dumper.dump_plainly(value, by_value)
         except Exception as error:
-            if not goes_along or self.is_fork and not is_new:
+            if not is_along or self.dumper.is_fork and (before is not None and before.snapshot.value is not MISSING or key in self._unused):
                 # The process keeps its own value.
-                return ()
-            raise unsendable(value, error, lambda part: self._dump(part, key), f"the global {name}") from error
-        needed = self._all(met)
-        if key in self._newest:
-            self._superseded.append(self._newest[key])
-        self._newest[key] = len(self.entries)
-        self.entries.append(Definition(goes_along, module, name, pickled))
-        return needed
+                return known
+            raise unsendable(value, error, lambda part: self.dumper.dump_plainly(part, by_value), f"the global {name}") from error
+        known.definition = Definition(is_along, module, name, data)
+        known.definition.handles += known.references.handles
+        return known
 
-    def goes_along(self, module: str) -> bool:
-        """Whether the functions and classes of a module are sent, so that processes need not have it."""
-        return module in ("__main__", "__mp_main__") or any(
-            module == name or module.startswith(name + ".") for name in cloudpickle.list_registry_pickle_by_value()
-        )
+    def _is_in_fork(self, known: _Global) -> bool:
+        """Whether the processes have a value that no function used before. A small one is sent, since it may have changed."""
+        held, snapshot = self._unused.get(known.key), known.snapshot
+        is_same = held is not None and held() is snapshot.value
+        return is_same and not snapshot.references.handles and (snapshot.has_shared_memory or not snapshot.is_small)
 
-    def _modules_along(self) -> Iterator[str]:
-        yield "__main__"
-        for name in cloudpickle.list_registry_pickle_by_value():
-            yield from [module for module in list(sys.modules) if module == name or module.startswith(name + ".")]
+    def _is_imported(self, key: Key, value: Any) -> bool:
+        """Whether a value of a module that is not sent is the right one after an import."""
+        if isinstance(value, types.ModuleType) or type(value) is object or key_of(value) == key:
+            return True
+        is_code = isinstance(value, (*CODE_TYPES, types.BuiltinFunctionType))
+        is_set_by_program = goes_along(str(value.__module__)) or key_of(value) is not None and is_own(value.__module__) if is_code else True
+        return not is_set_by_program and not self.dumper.is_fork
 
-    def _dump(self, value: Any, defining: Key | None) -> tuple[bytes, list[Any]]:
-        file = io.BytesIO()
-        pickler = _Pickler(file, self, defining)
-        pickler.dump(value)
-        return file.getvalue(), pickler.met
-
-
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
-    """Pickles by name what has one in the program, and everything else by value.
-
-    :param defining: The name whose value is pickled, which the other process has not yet.
-    """
-
-    def __init__(self, file: io.BytesIO, definitions: Definitions, defining: Key | None) -> None:
-        super().__init__(file, protocol=pickle.HIGHEST_PROTOCOL)
-        self._definitions = definitions
-        self._defining = defining
-        #: Functions and classes that were pickled by name and have to be defined.
-        self.met: list[Any] = []
-
-    def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, (type, *_FunctionTypes)):
-            key = _named(value)
-            if key is not None and key != self._defining:
-                if self._definitions.goes_along(key[0]):
-                    self.met.append(value)
-                return NotImplemented
-            if isinstance(value, type) and value.__module__ not in ("builtins", "types"):
-                self._definitions.classes.add(value)
-            if isinstance(value, functools._lru_cache_wrapper):
-                return _runner.cached, (value.__wrapped__, *value.cache_parameters().values())
-            if hasattr(value, "registry") and getattr(value, "dispatch", None) is not None:
-                return _runner.dispatching, (list(value.registry.items()),)
-        elif isinstance(value, types.CodeType):
-            # With the name of its file, which tracebacks show and cloudpickle leaves out.
-            return marshal.loads, (marshal.dumps(value),)
-        elif type(value) is functools.cached_property:
-            return _runner.cached_attribute, (value.func, value.attrname)
-        reduced = super().reducer_override(value)
-        has_slots = isinstance(value, type) and "__slots__" in vars(value) and not issubclass(value, tuple)
-        if has_slots and reduced is not NotImplemented:
-            # Without them, its instances would have a dictionary there, and none here. Named tuples bring their own.
-            _, (_, _, _, namespace, *_), *_ = reduced
-            namespace["__slots__"] = vars(value)["__slots__"]
-        return reduced
-
-    def _dynamic_function_reduce(self, function: types.FunctionType) -> Any:
-        """As in cloudpickle, but the function uses the globals of its module in the other process."""
-        make, (code, names, *rest), (state, slots), *more = super()._dynamic_function_reduce(function)
-        module = str(function.__globals__.get("__name__"))
-        if getattr(sys.modules.get(module), "__dict__", None) is function.__globals__ and (
-            self._definitions.is_fork or self._definitions.goes_along(module)
-        ):
-            names = _Globals(module)
-            slots["__globals__"] = {}
-        return make, (code, names, *rest), (state, slots), *more
+    def _commit(self, known: _Global) -> None:
+        key, value = known.key, known.snapshot.value
+        self._globals[key] = known
+        self._unused.pop(key, None)
+        self._needs.clear()
+        if known.definition is None:
+            return
+        self._take_attributes(key, value)
+        if self.dumper.is_fork:
+            if key in self._newest:
+                self._superseded.append(self._newest.pop(key))
+            # Later entries may refer to a function or class.
+            if not isinstance(value, CODE_TYPES):
+                self._newest[key] = len(self.entries)
+            self.entries.append(known.definition)
 
 
-class _Globals:
-    """Stands for the globals of a module in the other process."""
-
-    def __init__(self, module: str) -> None:
-        self._module = module
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return _runner.globals_of, (self._module,)
+def _is_class_of(key: Key, value: Any) -> bool:
+    return isinstance(value, type) and (value.__module__, value.__qualname__) == key
 
 
-_MISSING: Any = object()
+def _attribute_keys(key: Key, value: Any) -> list[Key]:
+    """Returns the names of the data of a class."""
+    return [(key[0], f"{key[1]}.{name}") for name in data_attributes(value)] if _is_class_of(key, value) else []
 
 
-def _value(key: Key) -> Any:
-    module, name = key
-    value: Any = sys.modules.get(module)
-    if "." not in name:
-        return vars(value).get(name, _MISSING) if value is not None else _MISSING
-    for part in name.split("."):
-        value = getattr(value, part, _MISSING)
-    return value
-
-
-def _named(value: Any) -> Key | None:
-    """The module and the first part of the name under which a function or class is found."""
-    module, name = getattr(value, "__module__", None), getattr(value, "__qualname__", None)
-    if not isinstance(module, str) or not isinstance(name, str) or "<" in name:
-        return None
-    found: Any = sys.modules.get(module)
-    for part in name.split("."):
-        found = getattr(found, part, None)
-    return (module, name.partition(".")[0]) if found is value else None
-
-
-def _elements(value: Any) -> tuple[Any, ...] | None:
-    kind = type(value)
-    if kind in (list, set, deque):
-        return tuple(value) if len(value) <= _ELEMENTS_MAX else None
-    if kind is dict:
-        return (*value, *value.values()) if len(value) <= _ELEMENTS_MAX else None
-    if is_own(kind.__module__) and not isinstance(value, type):
-        inner = getattr(value, "__dict__", {})
-        return tuple(inner.values()) if len(inner) <= _ELEMENTS_MAX else None
-    return None
-
-
-def _data_of(owner: type) -> Iterator[tuple[str, Any]]:
-    """Returns the attributes of a class itself."""
-    for name, value in list(vars(owner).items()):
-        if not name.startswith("__") and not callable(value) and not hasattr(value, "__get__"):
-            yield name, value
-
-
-def _is_large(value: Any) -> bool:
-    """Whether a value may take much memory. Containers of few elements may hold large ones."""
-    if isinstance(value, (type, types.ModuleType, *_FunctionTypes)):
-        return False
-    return not isinstance(value, (int, float, bool, type(None))) and (
-        _weak(value) is not None or sys.getsizeof(value, 0) > _BYTES_HELD_MAX or isinstance(value, (list, tuple, dict, set))
-    )
+def _is_small_atom(value: Any) -> bool:
+    return type(value) in ATOMS and sys.getsizeof(value) <= SMALL_BYTES_MAX
 
 
 def _weak(value: Any) -> weakref.ref[Any] | None:
@@ -406,155 +295,3 @@ def _names_in_code(module: types.ModuleType) -> set[str]:
             function: Any = thing.fget if isinstance(thing, property) else getattr(thing, "__wrapped__", thing)
             waiting.append(getattr(function, "__code__", None))
     return names
-
-
-def _names_reached(root: Any) -> list[Key]:
-    """The names of the program's modules to which a function refers, or those that it calls."""
-    found: list[Key] = []
-    waiting, seen = deque([root]), set()
-    while waiting:
-        thing = waiting.popleft()
-        if id(thing) not in seen:
-            seen.add(id(thing))
-            # Proxy objects may raise any exception when they are inspected.
-            with contextlib.suppress(Exception):
-                found += _names_of(thing, waiting)
-    return found
-
-
-def _names_of(thing: Any, waiting: deque[Any]) -> list[Key]:
-    """Returns the names to which an object refers, and adds objects that must be searched next to ``waiting``."""
-    if isinstance(thing, functools.partial):
-        waiting += [thing.func, *thing.args, *thing.keywords.values()]
-    elif isinstance(thing, types.MethodType):
-        waiting += [thing.__func__, thing.__self__]
-    elif isinstance(thing, (staticmethod, classmethod)):
-        waiting.append(thing.__func__)
-    elif isinstance(thing, property):
-        waiting += [thing.fget, thing.fset, thing.fdel]
-    elif isinstance(thing, types.FunctionType):
-        return _names_of_function(thing, waiting)
-    elif isinstance(thing, type):
-        return _names_of_class(thing, waiting) if is_own(thing.__module__) else []
-    elif hasattr(thing, "__wrapped__"):
-        waiting.append(thing.__wrapped__)
-        key = _named(thing)
-        return [key] if key is not None and is_own(key[0]) else []
-    elif isinstance(thing, (list, tuple, set, dict)):
-        if len(thing) <= _ELEMENTS_MAX:
-            waiting += thing.values() if isinstance(thing, dict) else thing
-    elif not isinstance(thing, types.ModuleType):
-        waiting.append(type(thing))
-    return []
-
-
-def _names_of_function(function: types.FunctionType, waiting: deque[Any]) -> list[Key]:
-    names = function.__globals__
-    module = names.get("__name__")
-    is_plain = isinstance(module, str) and is_own(module)
-    if not is_plain and not is_own(function.__module__ or "builtins"):
-        return []
-    for cell in function.__closure__ or ():
-        # One that has no value yet raises.
-        with contextlib.suppress(ValueError):
-            waiting.append(cell.cell_contents)
-    waiting.append(getattr(function, "__wrapped__", None))
-    waiting += getattr(function, "registry", {}).values()
-    key = _named(function)
-    found = [] if key is None else [key]
-    if is_plain and getattr(sys.modules.get(str(module)), "__dict__", None) is names:
-        found += _names_read(function.__code__, str(module), names, waiting)
-    return found
-
-
-def _names_read(code: types.CodeType, module: str, names: dict[str, Any], waiting: deque[Any]) -> Iterator[Key]:
-    read, attributes = _read_by(code)
-    for name in read & names.keys():
-        value = names[name]
-        yield module, name
-        waiting.append(value)
-        if isinstance(value, types.ModuleType) and is_own(value.__name__):
-            for attribute in attributes & vars(value).keys():
-                yield value.__name__, attribute
-                waiting.append(vars(value)[attribute])
-
-
-def _names_of_class(owner: type, waiting: deque[Any]) -> list[Key]:
-    waiting += owner.__bases__
-    waiting += vars(owner).values()
-    key = _named(owner)
-    if key is None or "." in owner.__qualname__:
-        return []
-    return [key, *((key[0], f"{key[1]}.{name}") for name, _ in _data_of(owner))]
-
-
-@functools.lru_cache(maxsize=10_000)
-def _read_by(code: types.CodeType) -> tuple[frozenset[str], frozenset[str]]:
-    """The globals that a code reads, with the functions in it, and the attributes."""
-    read = {step.argval for step in dis.get_instructions(code) if step.opname in ("LOAD_GLOBAL", "LOAD_NAME")}
-    attributes = set(code.co_names)
-    for constant in code.co_consts:
-        if isinstance(constant, types.CodeType):
-            inner_read, inner_attributes = _read_by(constant)
-            read |= inner_read
-            attributes |= inner_attributes
-    return frozenset(read), frozenset(attributes)
-
-
-@functools.lru_cache(maxsize=10_000)
-def _is_own(name: str, file: str | None) -> bool:
-    if name.partition(".")[0] in ("muster", "work_queue", "cloudpickle"):
-        return False
-    if name in ("__main__", "__mp_main__"):
-        return True
-    if file is None or "site-packages" in file or "dist-packages" in file:
-        return False
-    return not file.startswith((sysconfig.get_path("stdlib") + "/", sysconfig.get_path("platstdlib") + "/"))
-
-
-def is_own(name: str) -> bool:
-    """Whether a module is the program's, not one that was installed."""
-    if name == "builtins":
-        return False
-    return _is_own(name, getattr(sys.modules.get(name), "__file__", None))
-
-
-def unsendable(value: Any, error: BaseException, dump: Callable[[Any], object], where: str = "") -> Unsendable:
-    """The error that says which part of a value cannot be pickled."""
-    for _ in range(20):
-        for name, part in _parts(value, where):
-            try:
-                dump(part)
-            except Exception as inner:
-                where, value, error = name, part, inner
-                break
-        else:
-            break
-    named = f"{where}, of type {type(value).__name__}," if where else f"{value!r:.100}"
-    return Unsendable(f"{named} cannot be sent to a worker: {error}")
-
-
-def _parts(value: Any, where: str) -> Iterator[tuple[str, Any]]:
-    """Yields the parts of a value with their names."""
-    if type(value) is tuple and len(value) == 2 and not where and type(value[1]) is dict:
-        # The arguments of a call.
-        yield from ((f"argument {number}", part) for number, part in enumerate(value[0], 1))
-        yield from ((f"the argument {name}", part) for name, part in value[1].items())
-    elif isinstance(value, functools.partial):
-        yield from ((f"argument {number}", part) for number, part in enumerate(value.args, 1))
-        yield from ((f"the argument {name}", part) for name, part in value.keywords.items())
-    elif isinstance(value, types.MethodType):
-        yield f"{type(value.__self__).__name__}", value.__self__
-    elif isinstance(value, types.FunctionType):
-        for name, cell in zip(value.__code__.co_freevars, value.__closure__ or ()):
-            try:
-                yield f"the variable {name}", cell.cell_contents
-            except ValueError:
-                continue
-        yield from ((f"the default {number}", part) for number, part in enumerate(value.__defaults__ or (), 1))
-    elif isinstance(value, dict):
-        yield from ((f"{where}[{key!r}]", part) for key, part in value.items())
-    elif isinstance(value, (list, tuple)):
-        yield from ((f"{where}[{number}]", part) for number, part in enumerate(value))
-    elif not isinstance(value, type):
-        yield from ((f"{where}.{name}", part) for name, part in getattr(value, "__dict__", {}).items())

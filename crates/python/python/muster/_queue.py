@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 
 Self = TypeVar("Self", bound="Queue")
 
-_queues: weakref.WeakSet[Queue] = weakref.WeakSet()
+#: The queues that exist, oldest first.
+_queues: weakref.WeakKeyDictionary[Queue, None] = weakref.WeakKeyDictionary()
 
 
 class Queue:
@@ -83,7 +84,7 @@ class Queue:
         self._end = weakref.finalize(self, _close, core, not keeps)
         # At the end of the program by what is registered below, whose place among others is known.
         self._end.atexit = False
-        _queues.add(self)
+        _queues[self] = None
 
     # -- putting tasks in
 
@@ -101,9 +102,9 @@ class Queue:
         if task.id is not None and task.result is None:
             raise ValueError(f"{task!r} has been submitted and has not come back")
         awaited = [_files.dependency(other, option) for option in ("after", "after_end", "after_failure") for other in getattr(task, option)]
-        # In place the files are there already.
-        sources = [pair for pair in task.inputs if isinstance(pair[0], _files.TaskOutput)] if task.in_place else task.inputs
-        inputs = _files.staged(sources, awaited)
+        if task.in_place:
+            _files.await_in_place(task.inputs, awaited)
+        inputs = _files.staged([] if task.in_place else task.inputs, awaited)
         self._mailbox.post(task, task._options(), (task.words, inputs, _files.landings(task.outputs, ""), awaited))
         return task
 
@@ -206,7 +207,7 @@ class Queue:
         cores: float = 1,
         memory: Size | None = None,
         disk: Size | None = None,
-        gpus: int = 0,
+        gpus: float = 0,
         env: Mapping[str, str] | None = None,
         priority: int = 0,
         retries: int = 0,
@@ -355,6 +356,11 @@ def connect(
     core = Core.connect(project, keys, _places.catalog(catalog), patience)
     queue._begin(core, False)
     return queue
+
+
+def newest_queue() -> Queue | None:
+    """Returns the queue that was made last of those that are open."""
+    return next((queue for queue in reversed(list(_queues)) if queue._end.alive), None)
 
 
 def _name(project: str) -> str:

@@ -2,163 +2,38 @@
 
 from __future__ import annotations
 
-import base64
 import functools
-import inspect
 import itertools
 import math
-import multiprocessing
 import os
-import pickle
 import sys
 import tempfile
 import threading
 import uuid
-import zlib
 from collections import deque
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, Mapping, Sequence
 
-import cloudpickle
-
-from . import _binary, _files, _options, _runner, _starters
-from ._calls import Call, WorkerCrashed, WrongPython, error_of
+from . import _binary, _files, _options, _runner
+from ._answers import answer, split
+from ._call_words import CallContext, Packer, Prepared
+from ._calls import Call
 from ._core import MusterError, Outcome
 from ._files import CallFiles
+from ._handles import Handle
+from ._interpreter import VERSION, refusing_runner, runner
 from ._printed_text import PrintedText
-from ._program import Definition, Definitions
-from ._task import environment, sentence
+from ._task import environment
 
 if TYPE_CHECKING:
-    from ._core import Written
+    from ._core import Options, Written
     from ._queue import Queue
 
-#: The greatest length of a pickle that is sent as an argument; longer ones are files, which a site gets once.
-_WORD_BYTES_MAX = 16 << 10
-_VERSION = "%d.%d" % sys.version_info[:2]
-#: The name of the file for a long result in the sandbox.
-ANSWER = _runner.ANSWER
-#: The module :mod:`muster._runner`, which has no file at a worker.
-_RUNNER = Path(__file__).with_name("_runner.py")
-
-#: The arguments of a call, and its files: contents or path, name, and kind.
-Words = tuple[list[str], list[Any]]
-
-
-class Packer:
-    """Converts functions and arguments to the arguments of a task.
-
-    :param directory: Where long values are kept as files, so that each is read and sent once.
-    """
-
-    def __init__(self, directory: str) -> None:
-        self._directory = directory
-        self._definitions = Definitions(is_fork=False)
-        self._lock = threading.RLock()
-        #: The last argument with definitions, its files, and what it was made of: the names, and the number of definitions.
-        self._defined: tuple[Any, str, list[Any]] = None, "", []
-
-    def words(
-        self,
-        function: Callable[..., Any],
-        args: Any,
-        kwargs: Any,
-        call_context: str,
-        is_many: bool = False,
-        initializer: Callable[..., Any] | None = None,
-    ) -> Words:
-        """Returns the task's arguments for a call.
-
-        :param initializer: Called by each process before its first call.
-        :raises Unsendable: if something cannot be pickled.
-        """
-        files: list[Any] = []
-        with self._lock:
-            packed, arguments, keys = self._definitions.pack(function, args, kwargs)
-            first = []
-            if initializer is not None:
-                pickled, more = self._definitions.pack_function(initializer)
-                first.append(self._word(pickled, "initializer", files))
-                keys += more
-            defined = self._word_of_definitions(keys, files)
-        words = [
-            _VERSION,
-            defined,
-            call_context,
-            "*" * is_many + self._word(packed, "function", files),
-            self._word(arguments, "arguments", files),
-        ]
-        return words + first, files
-
-    def _word_of_definitions(self, keys: tuple[Any, ...], files: list[Any]) -> str:
-        """Returns the argument with the definitions of these names, and adds its files."""
-        made_of = keys, len(self._definitions.entries)
-        if self._defined[0] != made_of:
-            more: list[Any] = []
-            known = [self._entry(definition, more) for definition in self._definitions.newest(keys)]
-            self._definitions.drop_superseded()
-            self._defined = made_of, self._word(pickle.dumps(known), "definitions", more), more
-        files += self._defined[2]
-        return self._defined[1]
-
-    def _entry(self, definition: Definition, files: list[Any]) -> tuple[Any, ...]:
-        """Converts a definition for :meth:`muster._runner.Server.learn`: a long one becomes a file."""
-        digest, pickled = definition.digest, definition.pickled
-        told = definition.goes_along, definition.module, definition.name, digest
-        if len(pickled) <= _WORD_BYTES_MAX:
-            return *told, pickled
-        path = os.path.join(self._directory, digest)
-        if not os.path.exists(path):
-            Path(path).write_bytes(pickled)
-        files.append((path, _runner.HIDDEN + digest, "data"))
-        return *told, None
-
-    @staticmethod
-    def _word(pickled: bytes, name: str, files: list[Any]) -> str:
-        if len(pickled) <= _WORD_BYTES_MAX:
-            return _base64(pickled)
-        files.append((pickled, _runner.HIDDEN + name, "data"))
-        return "<" + _runner.HIDDEN + name
-
-
-class CallContext:
-    """Converts the directory and the environment of a call to an argument of its task.
-
-    :param is_here: The calls run on this host, in the program's directory and environment; else in those of their worker.
-    """
-
-    def __init__(self, is_here: bool) -> None:
-        self._is_here = is_here
-        self._before = self._last = _starters.call_context()
-        self._word = ""
-
-    def word(self, files: CallFiles | None = None) -> str:
-        """Returns the argument for the present directory and environment.
-
-        :param files: What the call has of its own, if it runs in a directory of its own.
-        """
-        own = {} if files is None else files.env
-        if not self._is_here:
-            return _base64(pickle.dumps((None, None, {}, own, b"")))
-        now = _starters.call_context()
-        if files is None and now == self._last and self._word:
-            return self._word
-        _, _, variables = _starters.changes(self._before, now)
-        directory, path, _ = now
-        authkey = bytes(multiprocessing.current_process().authkey)
-        told = (directory if files is None else None, [os.path.abspath(place) for place in path], variables, own, authkey)
-        word = _base64(pickle.dumps(told))
-        if files is None:
-            self._last, self._word = now, word
-        return word
-
-
-def _base64(pickled: bytes) -> str:
-    return base64.b64encode(pickled).decode()
-
-
-#: The environment of a call that runs in a directory of its own.
-ELSEWHERE = _base64(pickle.dumps((None, None, {}, {}, b"")))
+#: Seconds between two checks of whether all workers have refused the calls.
+_WATCH_SECONDS = 0.5
+#: Checks in a row that must find that. Workers that start together do not connect at the same moment.
+_REFUSED_CHECKS = 4
+#: Calls that libraries keep open at a queue with few workers, so that its pools start more.
+_OPEN_CALLS_MIN = 64
 
 
 class QueueCalls:
@@ -194,57 +69,77 @@ class QueueCalls:
             variables = {**environment(), "MUSTER_BIN": _binary.find(), **variables}
         variables["MUSTER_EXECUTOR"] = uuid.uuid4().hex
         self._call_context = CallContext(is_here)
-        self._options = _options.for_server(runner(self._interpreter), variables, fields)
+        self._options = _options.for_server(refusing_runner(self._interpreter), variables, fields)
+        #: The options of a call that asks a worker for its version of Python.
+        self._probe_options = functools.partial(_options.for_server, runner(self._interpreter), variables, fields)
         self._own = queue is None
         self._queue: Queue = _federation(limit, self._options.cores) if queue is None else queue
         self._limit = None if queue is None else limit
         self._initializer = None if initializer is None else functools.partial(initializer, *initargs)
+        self._prepared_initializer: Prepared | None = None
         self._lock = threading.RLock()
         self.is_closing = False
         self._is_open = True
         #: Calls that are submitted as tasks, and those that wait because too many are.
         self._sent = 0
         self._kept: deque[Call] = deque()
-        #: Calls that are not done.
-        self._pending: set[Call] = set()
+        #: Calls that are not done, oldest first.
+        self._pending: dict[Call, None] = {}
         self._is_empty = threading.Condition(self._lock)
         #: The directory for long values and results.
         self._place = tempfile.TemporaryDirectory(prefix="muster-answers-")
         self._packer = Packer(self._place.name)
         self._numbers = itertools.count()
-        #: Calls that wait for the version at the workers to be known; ``None`` once it is.
-        self._held: list[Call] | None = []
-        self._greeting: int | None = None
-        self._greeting = self._post([_VERSION], [], [], self._greeted)
+        #: The number of calls that have come back from workers.
+        self._answered = 0
+        self._probe: int | None = None
+        self._has_ended = threading.Event()
+        threading.Thread(target=self._watch, name="muster-refusals", daemon=True).start()
 
     # -- for any thread
 
     def submit(self, call: Call, function: Callable[..., Any], args: Any, kwargs: Any, files: CallFiles | None) -> None:
-        """Runs a call at a worker, with the program as it is now, as soon as the workers are known to have the right Python.
+        """Runs a call at a worker, with the program as it is now.
 
         :raises Unsendable: if something cannot be pickled.
         """
+        self._submit(call, self._packer.prepare(function), args, kwargs, files)
+
+    def prepare(self, function: Callable[..., Any]) -> Prepared:
+        """Pickles a function for any number of calls."""
+        self._packer.is_thorough = True
+        return self._packer.prepare(function)
+
+    def submit_prepared(self, call: Call, prepared: Prepared, args: Any) -> None:
+        """Runs a call of a function that was prepared."""
+        self._submit(call, prepared, args, {}, None)
+
+    def _submit(self, call: Call, function: Prepared, args: Any, kwargs: Any, files: CallFiles | None) -> None:
         inputs: list[Any] = []
         if files is not None:
             inputs = _files.staged(files.inputs, [])
             call.outputs = _files.landings(files.outputs, os.getcwd())
-        call_context = self._call_context.word(files)
-        words, more = self._packer.words(function, args, kwargs, call_context, call.is_many, self._initializer)
+        if self._initializer is not None and self._prepared_initializer is None:
+            self._prepared_initializer = self._packer.prepare(self._initializer, "initializer")
+        if not self._pending:
+            self._packer.is_thorough = True
+        context = self._call_context.word(files)
+        words, more, call.handles = self._packer.words(function, args, kwargs, context, call.is_many, self._prepared_initializer)
         call.task = words, [*more, *inputs]
         with self._lock:
-            self._pending.add(call)
-            if self._held is not None:
-                self._held.append(call)
-                return
+            self._pending[call] = None
         self._send(call)
 
-    def prepare(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """Does nothing: each call sends what it needs."""
-        return function
+    def put(self, value: Any) -> Handle:
+        """Stores an object for many calls."""
+        return Handle(value, self._packer.dumper)
 
-    def submit_prepared(self, call: Call, prepared: Callable[..., Any], args: Any) -> None:
-        """Runs a call of a function that was prepared."""
-        self.submit(call, prepared, args, {}, None)
+    def slots(self) -> int:
+        """The number of calls that keep all workers busy."""
+        if self._limit is not None:
+            return self._limit
+        fitting = int(self._queue.stats().slots / (self._options.cores or 1))
+        return max(fitting, 1) if self._is_local else max(2 * fitting, _OPEN_CALLS_MIN)
 
     def kill(self, call: Call) -> bool:
         """Ends a call that runs."""
@@ -257,7 +152,8 @@ class QueueCalls:
 
     def _give_up(self, calls: list[Call]) -> None:
         with self._lock:
-            self._pending.difference_update(calls)
+            for call in calls:
+                self._pending.pop(call, None)
             self._is_empty.notify_all()
         self._cancel([call.number for call in calls if call.number is not None])
         self._end_if_done()
@@ -313,10 +209,11 @@ class QueueCalls:
         outputs: list[Any],
         told: Callable[[Any], None],
         reader: Callable[[Written], None] | None = None,
+        options: Options | None = None,
     ) -> int:
         place = f"{self._place.name}/{next(self._numbers)}"
-        files, outputs = [*files, *self._software], [(ANSWER, place, False, "always"), *outputs]
-        return self._queue._mailbox.post(told, self._options, (words, files, outputs, []), reader)
+        files, outputs = [*files, *self._software], [(_runner.ANSWER, place, False, "always"), *outputs]
+        return self._queue._mailbox.post(told, options or self._options, (words, files, outputs, []), reader)
 
     def _send(self, call: Call) -> None:
         with self._lock:
@@ -343,43 +240,71 @@ class QueueCalls:
         while self._kept and self._limit is not None and self._sent < self._limit:
             self._send(self._kept.popleft())
 
-    def _greeted(self, what: Outcome | MusterError) -> None:
-        """Submits or fails the calls that have waited for the version of Python at the workers."""
-        self._greeting = None
-        problem: Exception | None = None
+    def _watch(self) -> None:
+        """Notices when all workers have refused the calls, and asks one of them why."""
+        refused, answered = 0, 0
+        while not self._has_ended.wait(_WATCH_SECONDS):
+            with self._lock:
+                oldest = next(iter(self._pending), None)
+            number = None if oldest is None or answered != self._answered else oldest.number
+            answered = self._answered
+            try:
+                refused = refused + 1 if number is not None and self._queue._core.is_refused(number) else 0
+                if refused >= _REFUSED_CHECKS and self._probe is None:
+                    with self._lock:
+                        told = functools.partial(self._probed, answered)
+                        self._probe = self._post(["version", _runner.UNLISTED, VERSION], [], [], told, None, self._probe_options())
+            except MusterError:
+                # A closed queue fails the calls itself, and a master that is away may return.
+                refused = 0
+
+    def _probed(self, answered: int, what: Outcome | MusterError) -> None:
+        """Fails the calls if no worker has ever run one. Otherwise such a worker may come again, and they wait."""
         try:
             answer(what, self._interpreter)
         except Exception as error:
-            problem = error
-        while True:
-            with self._lock:
-                held, self._held = self._held, []
-                if not held:
-                    # From now on each call goes by itself; the process that runs it checks the version again.
-                    self._held = None
-                    return
-            for call in held:
-                if problem is None:
-                    self._send(call)
-                else:
-                    call.future._fail(problem)
-                    self._forget(call, was_sent=False)
+            if self._answered > answered or self._has_ended.is_set():
+                pass
+            elif self._answered:
+                # The probe stays set until the next answer, so this is said once.
+                print(f"muster: calls wait, because no worker can run them: {error}", file=sys.stderr)
+                return
+            else:
+                with self._lock:
+                    calls, self._probe = list(self._pending), None
+                for call in calls:
+                    call.future._fail(type(error)(*error.args))
+                self._give_up(calls)
+        with self._lock:
+            self._probe = None
 
     def _arrived(self, call: Call, printed: PrintedText, what: Outcome | MusterError) -> None:
         try:
             parts = None
             if not isinstance(what, MusterError):
-                parts = _parts(what)
+                if what.kind != "cancelled":
+                    self._answered, self._probe = self._answered + 1, None
+                parts = split(what)
                 printed.finish(what.attempt, parts[0], what.stderr)
-            call.future._succeed(answer(what, self._interpreter, parts)[0])
+            value = answer(what, self._interpreter, parts)
         except BaseException as error:
-            call.future._fail(error)
-        self._forget(call)
+            self._settle(call, call.future._fail, error)
+        else:
+            self._settle(call, call.future._succeed, value)
 
-    def _forget(self, call: Call, was_sent: bool = True) -> None:
+    def _settle(self, call: Call, end: Callable[[Any], None], value: Any) -> None:
+        # Whoever wakes by this result may change a global, and submit before the call is forgotten.
+        if len(self._pending) == 1:
+            self._packer.is_thorough = True
+        try:
+            end(value)
+        finally:
+            self._forget(call)
+
+    def _forget(self, call: Call) -> None:
         with self._lock:
-            self._pending.discard(call)
-            self._sent -= was_sent
+            self._pending.pop(call, None)
+            self._sent -= 1
             self._is_empty.notify_all()
             self._next()
         self._end_if_done()
@@ -390,10 +315,11 @@ class QueueCalls:
             if not self.is_closing or self._pending or not self._is_open:
                 return
             self._is_open = False
-            greeting, self._greeting = self._greeting, None
-        if greeting is not None:
+            probe, self._probe = self._probe, None
+        self._has_ended.set()
+        if probe is not None:
             # The reply is not awaited, because it needs a worker.
-            self._cancel([greeting])
+            self._cancel([probe])
         if self._own:
             self._queue.close()
         self._place.cleanup()
@@ -416,68 +342,3 @@ def _federation(workers: int | None, cores: float) -> Any:
 
     each = max(1, math.ceil(cores))
     return Federation.local(sites=0, workers=workers or max(1, (os.cpu_count() or 1) // each), cores=each)
-
-
-def runner(interpreter: str) -> tuple[str, ...]:
-    """Returns the command that starts a process for functions. It needs only a Python of the same version."""
-    return (interpreter, "-u", "-c", _RUNNER.read_text(), _pickler())
-
-
-@functools.lru_cache(maxsize=None)
-def _pickler() -> str:
-    """Returns the source of cloudpickle, for processes that may have another version or none."""
-    sent = getattr(cloudpickle.cloudpickle, "__muster_text__", None)
-    if sent is not None:
-        # This process has it from an executor itself.
-        return str(sent)
-    return base64.b64encode(zlib.compress(inspect.getsource(cloudpickle.cloudpickle).encode(), 9)).decode()
-
-
-def wrong_version(theirs: str) -> WrongPython:
-    """Returns the error of a call whose worker has another version of Python."""
-    return WrongPython(
-        f"this is Python {_VERSION} and the worker's is {theirs}; name another interpreter by Executor(python=...)"
-    )
-
-
-def answer(outcome: Outcome | MusterError, interpreter: str, parts: tuple[bytes, bytes] | None = None) -> tuple[Any, bytes]:
-    """Returns the result of a function and its printed text.
-
-    :param parts: The printed text and the pickled result, if they are known.
-    :raises WorkerCrashed: if its process did not answer.
-    :raises WrongPython: if that was of another version.
-    :raises BaseException: what the function has raised.
-    """
-    if isinstance(outcome, MusterError):
-        raise WorkerCrashed(str(outcome))
-    printed, data = parts or _parts(outcome)
-    if data:
-        kind, value, _ = _runner.loads(data)
-        if kind == "version":
-            raise wrong_version(value)
-        if kind == "raised":
-            raise error_of(_runner.loads(value))
-        if outcome.kind == "done":
-            return value, printed
-    if outcome.kind in ("not_found", "not_executable"):
-        raise WorkerCrashed(f"there is no {interpreter} at the worker; name another by Executor(python=...)")
-    text = outcome.stderr.decode(errors="replace").strip()
-    raise WorkerCrashed(": ".join([f"the call {sentence(outcome) or 'was not answered'}", *text.splitlines()[-1:]]))
-
-
-def printed_by(outcome: Outcome) -> bytes:
-    """Returns the printed text of a function."""
-    return _parts(outcome)[0]
-
-
-def _parts(outcome: Outcome) -> tuple[bytes, bytes]:
-    """Splits the output of a task into the printed text and the pickled result, which is in a file or follows the text."""
-    printed = outcome.stdout
-    path = {name: path for name, path, _ in outcome.outputs}.get(ANSWER)
-    if path is not None:
-        return printed, Path(path).read_bytes() if os.path.exists(path) else b""
-    if outcome.kind not in ("done", "output_missing") or len(printed) < _runner.LENGTH.size:
-        return printed, b""
-    end = len(printed) - _runner.LENGTH.size
-    begin = end - _runner.LENGTH.unpack(printed[end:])[0]
-    return printed[: begin - len(_runner.ANSWER_MARK)], printed[begin:end]

@@ -3,11 +3,11 @@
 The text of this module is sent to workers as the server that runs functions there, so it needs the standard library
 alone.
 
-A call at a worker is five words: the version of Python that it was made for, what the process must know of the program,
-its directory and environment, the function, and the arguments. The last four are pickles in base 64, or a name: ``<`` and a file in the
-sandbox; before the function ``*`` means that the one argument is a list of tuples of arguments, and the answer a list. The
-answer is a pickle at the end of standard output, between :data:`ANSWER_MARK` and its length, or in the file :data:`ANSWER` if it is
-long. A sixth word is a function that the process calls before its first call.
+A call at a worker has these words: the function's name for listings, :data:`UNLISTED`, the version of Python that it was made for, what
+the process must know of the program, its directory and environment, the function, and the arguments. The last four are pickles in base 64,
+or a name: ``<`` and a file in the sandbox; before the function ``*`` means that the one argument is a list of tuples of arguments, and
+the answer a list. A further word is a function that the process calls before its first call. The answer is a pickle at the end of
+standard output, between :data:`ANSWER_MARK` and its length, or in the file :data:`ANSWER` if it is long.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import contextlib
 import functools
 import importlib
 import io
+import mmap
 import os
 import pickle
 import socket
@@ -25,7 +26,7 @@ import sys
 import traceback
 import types
 import zlib
-from typing import Any, Callable, Iterator
+from typing import IO, Any, Callable, Iterator
 
 #: The number of functions that are kept from one call to the next.
 FUNCTIONS_MAX = 64
@@ -39,6 +40,10 @@ ANSWER = HIDDEN + "answer"
 ANSWER_MARK = b"\0muster-answer\0"
 #: The length field after a short result.
 LENGTH = struct.Struct("<I")
+#: Listings of tasks show the words of a call before this one.
+UNLISTED = "--data"
+#: The parts of a stored object begin at multiples of this, as vector instructions prefer.
+ALIGNMENT = 64
 
 
 # -- the program's modules
@@ -64,12 +69,12 @@ def module_of(name: str, goes_along: bool = False) -> types.ModuleType:
 def define(goes_along: bool, module: str, name: str, pickled: bytes) -> None:
     """Sets a name in a module of the program, or in a class of it; without a module, a setting of the process."""
     if not module:
-        return surround(*pickle.loads(pickled))
+        return surround(*loads(pickled))
     *path, last = name.split(".")
     owner: Any = module_of(module, goes_along)
     for part in path:
         owner = getattr(owner, part)
-    setattr(owner, last, pickle.loads(pickled))
+    setattr(owner, last, loads(pickled))
 
 
 def surround(directory: str | None, path: list[str] | None, variables: dict[str, str | None]) -> None:
@@ -93,6 +98,11 @@ def set_variables(variables: dict[str, str | None]) -> None:
 def globals_of(module: str) -> dict[str, Any]:
     """Stands for the globals of a module in pickles of functions."""
     return module_of(module, goes_along=module == "__main__").__dict__
+
+
+def attribute_of(module: str, name: str) -> Any:
+    """Stands in pickles for something of which each process has its own."""
+    return getattr(importlib.import_module(module), name)
 
 
 def cached(function: Callable[..., Any], maxsize: int | None, typed: bool) -> Any:
@@ -119,6 +129,49 @@ def dispatching(registry: list[tuple[type, Callable[..., Any]]]) -> Any:
 def call(function: Callable[..., Any], is_many: bool, args: Any, kwargs: Any) -> Any:
     """Calls a function, or once for each tuple of arguments in a list, which is then the one argument."""
     return [function(*item) for item in args[0]] if is_many else function(*args, **kwargs)
+
+
+# -- stored objects
+
+#: The objects that this process has loaded, by the names of their handles. A name ends with a number.
+_stored: dict[str, Any] = {}
+
+
+def write_parts(file: IO[bytes], parts: list[memoryview]) -> None:
+    """Writes a pickle and its buffers: their number, their lengths, and each at an aligned place."""
+    file.write(struct.pack(f"<{len(parts) + 1}Q", len(parts), *map(len, parts)))
+    for part in parts:
+        file.write(bytes(-file.tell() % ALIGNMENT))
+        file.write(part)
+
+
+def map_parts(path: str) -> list[memoryview]:
+    """Maps what :func:`write_parts` has written, read-only. The mapping outlives the file's name."""
+    with open(path, "rb") as file:
+        whole = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+    (count,) = struct.unpack_from("<Q", whole)
+    parts, at = [], 8 * (count + 1)
+    for length in struct.unpack_from(f"<{count}Q", whole, 8):
+        at += -at % ALIGNMENT
+        parts.append(whole[at : at + length])
+        at += length
+    return parts
+
+
+def stored(name: str, path: str | None, releases: tuple[int, list[int]] | None) -> Any:
+    """Stands for a handle in pickles. Without a path, its file is in the sandbox.
+
+    :param releases: Handles with a number below the first value, or in the list, are deleted.
+    """
+    if name not in _stored:
+        least, released = releases or (0, [])
+        for other in list(_stored):
+            number = int(other.rpartition("-")[2])
+            if number < least or number in released:
+                del _stored[other]
+        data, *buffers = map_parts(path or in_sandbox(name))
+        _stored[name] = _Unpickler(io.BytesIO(data), buffers=buffers).load()
+    return _stored[name]
 
 
 # -- results
@@ -197,6 +250,10 @@ def raised(error: BaseException) -> bytes:
 
 
 class _Unpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        # An import would need the package above this module, which a worker may lack.
+        return globals()[name] if module == "muster._runner" else super().find_class(module, name)
+
     def persistent_load(self, number: str) -> Any:
         from cloudpickle import cloudpickle
 
@@ -204,8 +261,14 @@ class _Unpickler(pickle.Unpickler):
 
 
 def loads(pickled: bytes) -> Any:
-    """Loads what :func:`returned` has pickled."""
+    """Loads what the program or :func:`returned` has pickled."""
     return _Unpickler(io.BytesIO(pickled)).load()
+
+
+def load_file(path: str) -> Any:
+    """Loads a pickle from a file. Arrays are read straight into their memory."""
+    with open(path, "rb") as file:
+        return _Unpickler(file).load()
 
 
 # -- the server at a worker
@@ -214,14 +277,13 @@ def loads(pickled: bytes) -> Any:
 def load(word: str) -> Any:
     """Decodes an argument."""
     if word.startswith("<"):
-        return pickle.loads(contents(word[1:]))
-    return pickle.loads(base64.b64decode(word))
+        return load_file(in_sandbox(word[1:]))
+    return loads(base64.b64decode(word))
 
 
-def contents(name: str) -> bytes:
-    """Reads a file that was sent with the call."""
-    with open(os.path.join(os.environ["MUSTER_SANDBOX"], name), "rb") as file:
-        return file.read()
+def in_sandbox(name: str) -> str:
+    """Returns the path of a file that was sent with the call."""
+    return os.path.join(os.environ["MUSTER_SANDBOX"], name)
 
 
 class Server:
@@ -241,16 +303,19 @@ class Server:
         """Defines names of the program that are new, or have new values."""
         if word == self.learnt:
             return
-        self.learnt = word
+        self.learnt = ""
         for goes_along, module, name, digest, pickled in load(word):
             if self.defined.get((module, name)) == digest:
                 continue
             if pickled is None:
-                pickled = contents(HIDDEN + digest)
+                with open(in_sandbox(HIDDEN + digest), "rb") as file:
+                    pickled = file.read()
             define(goes_along, module, name, pickled)
             self.defined[module, name] = digest
             # A function may be sent as a name that means another now.
             self.functions.clear()
+        # Only now, so that a failed import is tried again, and fails each call with its own error.
+        self.learnt = word
 
     def surround(self, word: str) -> dict[str, str]:
         """Applies the directory and environment of a call; returns the variables that only this call has."""
@@ -369,7 +434,7 @@ def main() -> None:
     known = Server()
     while True:
         number, length = struct.unpack("<II", read(link, 8))
-        words = read(link, length).decode().split("\0")
+        words = read(link, length).decode().split("\0")[2:]
         os.chdir(home)
         answer = run(words, known)
         if os.getpid() != own:

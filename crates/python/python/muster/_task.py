@@ -8,6 +8,7 @@ import inspect
 import operator
 import os
 import re
+import warnings
 import weakref
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,9 +20,9 @@ from ._core import describe_failure
 if TYPE_CHECKING:
     from ._amounts import Seconds, Size
     from ._core import Options, Outcome
-    from ._files import Inputs, Outputs, PathLike, TaskOutput
+    from ._files import Inputs, MadeInput, Outputs, PathLike
     from ._map import Ensemble
-    from ._options import Names, Sources
+    from ._options import Amounts, Names, Sources
 
 Call = TypeVar("Call", bound=Callable[..., None])
 
@@ -37,7 +38,7 @@ _MEANT = {
     "timeout": "time_limit", "time": "time_limit", "walltime": "time_limit", "wall_time": "time_limit", "max_time": "time_limit",
     "environment": "env", "environ": "env", "core": "cores", "cpu": "cores", "cpus": "cores", "ncores": "cores", "threads": "cores",
     "mem": "memory", "ram": "memory", "gpu": "gpus", "retry": "retries", "max_retries": "retries", "hosts": "prefer", "host": "prefer",
-    "conda": "software", "image": "software", "features": "feature", "urls": "url",
+    "conda": "software", "image": "software", "features": "feature", "resources": "resource", "urls": "url",
     "outdir": "output_dir", "out_dir": "output_dir", "output_directory": "output_dir",
 }  # fmt: skip
 
@@ -88,14 +89,18 @@ class Task(_files.Maker):
     :param output_at_site: Names of outputs that stay at the site that made them. :attr:`Result.staying` has the input for later
         tasks, which preferably run there.
     :param output_dir: The directory below which the relative paths of outputs begin.
-    :param checkpoint: Names or patterns of files by which the program goes on after an interruption. They are saved when its worker
-        leaves and tells it to exit, and when it ends with code 85. The next attempt finds them, with the other outputs.
+    :param checkpoint: Names or patterns of files by which the program goes on after an interruption. They are saved when it is
+        told to stop, and when it ends with code 85. The next attempt finds them, with the other outputs.
     :param allow_unchanged: Accept outputs that were there before and were not written.
     :param in_place: Run in the current directory instead of a sandbox, with the whole environment of this process. Workers that
         do not see the directory run no such task. Inputs are there already, and ``output`` only checks that they were written.
-    :param cores: What the task occupies; also ``memory``, ``disk`` and ``gpus``.
+    :param cores: What the task occupies; also ``memory``, ``disk`` and ``gpus``. With a fraction such as ``gpus=0.25``, tasks share
+        one device.
+    :param resource: Counted resources that it occupies at its worker or of its project, such as ``{"matlab": 1}``. The workers of a
+        local federation take every task.
     :param allocation: ``fixed``, or resources by what its category has used: ``max``, ``min-waste`` or ``max-throughput``.
     :param time_limit: The time after which a running attempt is ended as failed.
+    :param checkpoint_every: The run time after which a task with a ``checkpoint`` is stopped, saved and continued.
     :param grace: The time that the program has to save and exit after SIGTERM; 10 seconds by default.
     :param jobs: How many tasks run at once, among those of the queue with the same category and options. Their commands and
         files may differ.
@@ -115,7 +120,8 @@ class Task(_files.Maker):
     :param after: Tasks that must have succeeded before. If one fails, this one fails as well, with the status ``dependency``.
     :param after_end: Tasks that must have ended before, in any way.
     :param after_failure: Tasks that must have failed before.
-    :param input_from: Outputs of other tasks, as pairs ``(task, name)`` or from :meth:`output`. This task waits for them.
+    :param input_from: Outputs of other tasks, as ``(task, output)``, ``(task, output, new_name)`` or from :meth:`output`. This
+        task waits for them.
     :param tag: Anything that helps you to recognise the task.
     :param inputs: Another name of ``input``, as ``outputs`` is of ``output``.
     """
@@ -141,10 +147,12 @@ class Task(_files.Maker):
         cores: float | str = 1,
         memory: Size | None = None,
         disk: Size | None = None,
-        gpus: int = 0,
+        gpus: float = 0,
+        resource: Amounts = (),
         allocation: str | None = None,
         time_limit: Seconds | None = None,
         grace: Seconds | None = None,
+        checkpoint_every: Seconds | None = None,
         jobs: int | str | None = None,
         delay: Seconds | None = None,
         feature: str | Sequence[str] = (),
@@ -161,7 +169,7 @@ class Task(_files.Maker):
         after: Task | Iterable[Task] | Ensemble = (),
         after_end: Task | Iterable[Task] | Ensemble = (),
         after_failure: Task | Iterable[Task] | Ensemble = (),
-        input_from: TaskOutput | tuple[Task, str] | Sequence[TaskOutput | tuple[Task, str]] = (),
+        input_from: MadeInput | Sequence[MadeInput] = (),
         tag: Any = None,
         inputs: Inputs | None = None,
         outputs: Outputs | None = None,
@@ -185,9 +193,11 @@ class Task(_files.Maker):
         self.memory = memory
         self.disk = disk
         self.gpus = gpus
+        self.resource = _options.amounts(resource)
         self.allocation = allocation
         self.time_limit = time_limit
         self.grace = grace
+        self.checkpoint_every = checkpoint_every
         self.jobs = jobs
         self.delay = delay
         self.feature = _options.repeated(feature)
@@ -248,6 +258,8 @@ class Result:
         #: Its number.
         self.id: int = outcome.number
         self._outcome = outcome
+        if outcome.warning:
+            warnings.warn(f"task {outcome.number}: {outcome.warning}", stacklevel=2)
         #: The outputs that came back, by their names in the sandbox, with their paths.
         self.outputs: dict[str, Path] = {
             name: Path(path) for name, path, _ in outcome.outputs if path is not None

@@ -7,9 +7,19 @@ Its classes, methods and constants are here under their names. What Muster canno
 from __future__ import annotations
 
 import atexit
+import copy
+import errno
+import itertools
+import json
+import math
 import os
 import shutil
+import subprocess
+import sys
 import tempfile
+import textwrap
+import time
+import uuid
 from typing import Any
 
 from . import _constants, _debug, _functions
@@ -84,6 +94,21 @@ __all__ = [
     "specify_debug_log",
     "specify_port_range",
     "staging_directory",
+    # The original has no `__all__`, and programs use the modules that its star import brings.
+    "atexit",
+    "copy",
+    "errno",
+    "itertools",
+    "json",
+    "math",
+    "os",
+    "shutil",
+    "subprocess",
+    "sys",
+    "tempfile",
+    "textwrap",
+    "time",
+    "uuid",
     *_constants.__all__,
     *_debug.__all__,
     *_functions.__all__,

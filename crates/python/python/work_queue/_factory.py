@@ -13,7 +13,7 @@ from muster import _binary
 from ._refusals import refuse, tell
 
 #: Where workers can run.
-_BATCH_TYPES = ("local", "slurm", "sge", "uge", "condor")
+_BATCH_TYPES = ("local", "slurm", "sge", "uge", "pbs", "condor")
 #: Options that a running factory takes.
 _WHILE_RUNNING = frozenset(
     "autosize capacity cores disk factory-timeout foremen-name manager-name max-workers memory min-workers "
@@ -32,10 +32,10 @@ _OPTIONS: dict[str, Any] = {
 #: Those that have a meaning here.
 _MEANT = frozenset(
     "cores disk gpus manager_name max_workers memory min_workers password scratch_dir timeout factory_timeout "
-    "workers_per_cycle catalog debug debug_file batch_options".split()
+    "workers_per_cycle catalog debug debug_file batch_options env wrapper tasks_per_worker condor_requirements".split()
 )
 #: Those that the command reads again while it runs: numbers, in its configuration file.
-_NUMBERS = ("min_workers", "max_workers", "workers_per_cycle", "cores", "memory", "disk", "gpus", "factory_timeout")
+_NUMBERS = ("min_workers", "max_workers", "workers_per_cycle", "cores", "memory", "disk", "gpus", "factory_timeout", "tasks_per_worker")
 
 
 Self = TypeVar("Self", bound="Factory")
@@ -124,6 +124,9 @@ class Factory:
             words += ["--scratch-dir", self._muster_scratch.name]
         if self.batch_options:
             words += [f"--batch-options={self.batch_options}"]
+        for name in ("env", "wrapper", "condor_requirements"):
+            if self._muster_options[name]:
+                words += [f"--{name.replace('_', '-')}={self._muster_options[name]}"]
         if self.password:
             words += ["--password", self.password]
         environment = dict(os.environ)

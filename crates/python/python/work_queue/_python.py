@@ -6,7 +6,7 @@ import os
 import tempfile
 from typing import Any, Callable
 
-from muster import _files, _queue_calls
+from muster import _answers, _call_words, _files, _interpreter, _runner
 from muster._calls import WorkerCrashed, WrongPython
 from muster._core import TaskReport
 
@@ -64,7 +64,7 @@ class PythonTask(Task):
         """What the function printed."""
         if self._muster_outcome is None:
             return self._muster_written()
-        written: bytes = _queue_calls.printed_by(self._muster_outcome) + self._muster_outcome.stderr
+        written: bytes = _answers.split(self._muster_outcome)[0] + self._muster_outcome.stderr
         return written.decode(errors="replace")
 
     def _muster_reset(self) -> None:
@@ -73,12 +73,14 @@ class PythonTask(Task):
 
     def _muster_server_call(self, queue: Any) -> ServerCall:
         unset = [word for name, value in self._muster_env.items() if value is None for word in ("-u", name)]
-        start = _queue_calls.runner(self._muster_interpreter())
-        packer: _queue_calls.Packer = queue._muster_packer()
-        words, pickles = packer.words(*self._muster_call, _queue_calls.ELSEWHERE)
+        start = _interpreter.runner(self._muster_interpreter())
+        packer: _call_words.Packer = queue._muster_packer()
+        function, args, kwargs = self._muster_call
+        packer.is_thorough = True
+        words, pickles, self._muster_handles = packer.words(packer.prepare(function), args, kwargs, _call_words.ELSEWHERE)
         handle, self._muster_place = tempfile.mkstemp(prefix="muster-answer-")
         os.close(handle)
-        answer = (_queue_calls.ANSWER, self._muster_place, False, "always")
+        answer = (_runner.ANSWER, self._muster_place, False, "always")
         return ("/usr/bin/env", *unset, *start) if unset else start, words, [*pickles, *self._muster_software], [answer]
 
     def _muster_interpreter(self) -> str:
@@ -94,7 +96,7 @@ class PythonTask(Task):
         try:
             if report.outcome is None:
                 raise PythonTaskNoResult(report.reason or "it was not run")
-            self._muster_value = _queue_calls.answer(report.outcome, self._muster_interpreter())[0]
+            self._muster_value = _answers.answer(report.outcome, self._muster_interpreter())
         except WrongPython as error:
             self._muster_value = error
             self._muster_result, self._muster_return_status = wq.WORK_QUEUE_RESULT_FORSAKEN, -1

@@ -17,10 +17,10 @@ import uuid
 import weakref
 from typing import Any, Callable, Iterable, Sequence, TypeVar
 
+from muster._call_words import Packer
 from muster._core import Manager, MusterError, TaskReport
 from muster._executor import Executor
 from muster._queue import Queue
-from muster._queue_calls import Packer
 
 from . import _constants as wq
 from . import _debug

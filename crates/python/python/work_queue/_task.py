@@ -31,6 +31,13 @@ class Resources:
     )  # fmt: skip
     #: The limits that ended a task.
     limits_exceeded: Resources | None = None
+    #: Of measured resources: the task, and how it ended. The type is "normal", "signal" or "limits".
+    command: str | None = None
+    category: str | None = None
+    taskid: str | None = None
+    exit_type: str | None = None
+    exit_status = 0
+    signal = 0
 
     def __init__(self, **known: float) -> None:
         for name in self._names:
@@ -39,6 +46,15 @@ class Resources:
     def __getattr__(self, name: str) -> float:
         # The names above, for type checkers.
         raise AttributeError(f"{name!r} is no resource")
+
+    @classmethod
+    def list_resources(cls) -> list[str]:
+        """The names of all resources."""
+        return list(cls._names)
+
+    def to_dict(self) -> dict[str, Any]:
+        """What is known, by name."""
+        return {name: value for name, value in vars(self).items() if value not in (-1, None)}
 
     def __repr__(self) -> str:
         told = ", ".join(f"{n}={getattr(self, n)}" for n in self._names if getattr(self, n) != -1)
@@ -477,6 +493,11 @@ class Task:
             known[name] = round(known[name] * (1e6 if name in ("wall_time", "cpu_time", "start", "end") else 1))
         measured = Resources(**known)
         measured.limits_exceeded = self.limits_exceeded
+        measured.command, measured.category, measured.taskid = self.command, self.category, str(self.id)
+        if self.result == wq.WORK_QUEUE_RESULT_SIGNAL:
+            measured.exit_type, measured.signal = "signal", self.return_status
+        else:
+            measured.exit_type, measured.exit_status = "limits" if measured.limits_exceeded else "normal", self.return_status
         return measured
 
     @property

@@ -1,7 +1,10 @@
 //! The status as metrics, in the text format of Prometheus or that of OpenMetrics.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use muster_proto::certificates::life_cycle::WARNING_MS;
+use muster_proto::outcome::Loss;
 use muster_proto::wire::{LinkStatus, StatusReply};
 
 /// The format of the text.
@@ -96,11 +99,19 @@ pub fn metrics(project: &str, status: &StatusReply, format: MetricsFormat) -> St
         "muster_attempts_lost",
         "Attempts without a result since the master started.",
     );
-    for (cause, count) in &status.losses {
+    // A counter that begins above zero hides its first increase.
+    let mut losses: BTreeMap<&str, u64> = Loss::ALL.iter().map(|(_, cause)| (*cause, 0)).collect();
+    losses.extend(
+        status
+            .losses
+            .iter()
+            .map(|(cause, count)| (cause.as_str(), *count)),
+    );
+    for (cause, count) in losses {
         writer.sample(
             "muster_attempts_lost_total",
             &[project, ("cause", cause)],
-            *count,
+            count,
         );
     }
     for (name, kind, help, value) in LINK_METRICS {
@@ -125,10 +136,30 @@ pub fn metrics(project: &str, status: &StatusReply, format: MetricsFormat) -> St
         "Resident memory of the master.",
     );
     writer.sample("muster_memory_bytes", &[project], status.rss_bytes);
+    write_certificates(&mut writer, project, status);
     if format == MetricsFormat::OpenMetrics {
         writer.text.push_str("# EOF\n");
     }
     writer.text
+}
+
+fn write_certificates(writer: &mut Writer, project: (&str, &str), status: &StatusReply) {
+    let Some(left) = status.certificates_left else {
+        return;
+    };
+    let (name, help) = (
+        "muster_certificate_left_seconds",
+        "Time until the first certificate of the master, of a site or of their hosts expires.",
+    );
+    writer.begin(name, "gauge", help);
+    writer.sample(name, &[project], left.0 / 1_000_000);
+    let name = "muster_certificate_warning";
+    writer.begin(
+        name,
+        "gauge",
+        "1 if such a certificate expires within a week.",
+    );
+    writer.sample(name, &[project], (left.0 / 1_000 <= WARNING_MS).into());
 }
 
 /// A metric of a link: its name, type, meaning and value.
@@ -173,4 +204,24 @@ fn escaped(value: &str) -> String {
         .replace('\\', "\\\\")
         .replace('"', "\\\"")
         .replace('\n', "\\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::Span;
+
+    use super::*;
+
+    #[test]
+    fn p7_a_certificate_is_a_warning_from_a_week_before_its_end() {
+        for (days, warning) in [(8, 0), (7, 1), (0, 1)] {
+            let status = StatusReply {
+                certificates_left: Some(Span::secs(days * 86_400)),
+                ..StatusReply::default()
+            };
+            let text = metrics("p", &status, MetricsFormat::OpenMetrics);
+            let line = format!("muster_certificate_warning{{project=\"p\"}} {warning}\n");
+            assert!(text.contains(&line), "{text}");
+        }
+    }
 }

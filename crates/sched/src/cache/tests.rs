@@ -191,3 +191,30 @@ fn each_small_file_counts_as_a_block_of_the_disk() {
     assert_eq!(cache.evict().len(), 47);
     assert_eq!((cache.status().files, cache.status().bytes), (3, 30));
 }
+
+#[test]
+fn a_retained_file_that_was_lost_stays_when_it_is_back() {
+    let mut cache = Cache::new(0, []);
+    cache.begin_retention(file(1));
+    cache.mark_missing(file(1).digest, None);
+
+    cache.insert_pinned(file(1));
+    cache.unpin(file(1).digest);
+
+    assert_eq!(cache.evict_all(), []);
+    cache.end_retention(file(1).digest);
+    assert_eq!(cache.evict_all(), [file(1).digest]);
+}
+
+#[test]
+fn an_output_that_equals_a_missing_input_is_evicted_in_time() {
+    let mut cache = Cache::new(0, []);
+    cache.request(task(1), file(1), None);
+    cache.insert_pinned(file(1));
+
+    cache.release(task(1), file(1).digest);
+    cache.unpin(file(1).digest);
+
+    cache.check();
+    assert_eq!(cache.evict(), [file(1).digest]);
+}

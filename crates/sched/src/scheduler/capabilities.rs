@@ -12,6 +12,17 @@ impl Scheduler {
         }
     }
 
+    /// Whether a child's release has these capabilities.
+    pub fn is_capable(&self, child: ChildId, capabilities: Capabilities) -> bool {
+        let number = self.children.find(child);
+        number.is_some_and(|number| {
+            self.children
+                .get(number)
+                .capabilities
+                .contains(capabilities)
+        })
+    }
+
     /// Excludes a child from the classes whose needs it lacks. O(1) for a child of this release.
     pub(super) fn exclude_unsupported(&mut self, child: u32) {
         let child = self.children.get_mut(child);

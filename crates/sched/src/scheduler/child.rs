@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::num::NonZeroU32;
 
+use muster_proto::counted::{Counted, CountedWorker};
+use muster_proto::fit::Request;
 use muster_proto::limits::{LEASES_PER_CHILD_MAX, PREFETCH_MAX, PREFETCH_PER_SLOT_MAX};
 use muster_proto::task::FileRef;
 use muster_proto::{Capabilities, Resources, Role, Span, Time};
@@ -15,6 +17,7 @@ use rustc_hash::FxHashSet;
 
 use super::class::ClassTable;
 use super::quarantine::Health;
+use super::resource_sum::ResourceSum;
 use super::run_times::RunTimes;
 use super::task_table::TaskList;
 use crate::small_map::SmallMap;
@@ -51,76 +54,6 @@ impl ChildKind {
     }
 }
 
-/// A sum of resources over shapes or leases; saturates.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct ResourceSum {
-    cores_milli: u64,
-    gpus: u64,
-    memory_bytes: u64,
-    disk_bytes: u64,
-}
-
-impl ResourceSum {
-    pub fn add(&mut self, amount: &Resources, times: u32) {
-        let times = u64::from(times);
-        let more = |sum: &mut u64, each: u64| *sum = sum.saturating_add(each.saturating_mul(times));
-        more(&mut self.cores_milli, amount.cores_milli.into());
-        more(&mut self.gpus, amount.gpus.into());
-        more(&mut self.memory_bytes, amount.memory_bytes);
-        more(&mut self.disk_bytes, amount.disk_bytes);
-    }
-
-    pub fn subtract(&mut self, amount: &Resources) {
-        self.cores_milli -= u64::from(amount.cores_milli);
-        self.gpus -= u64::from(amount.gpus);
-        self.memory_bytes -= amount.memory_bytes;
-        self.disk_bytes -= amount.disk_bytes;
-    }
-
-    /// Adds another sum.
-    pub fn add_sum(&mut self, other: &ResourceSum) {
-        let more = |sum: &mut u64, other: u64| *sum = sum.saturating_add(other);
-        more(&mut self.cores_milli, other.cores_milli);
-        more(&mut self.gpus, other.gpus);
-        more(&mut self.memory_bytes, other.memory_bytes);
-        more(&mut self.disk_bytes, other.disk_bytes);
-    }
-
-    /// Subtracts another sum.
-    pub fn subtract_sum(&mut self, other: &ResourceSum) {
-        let less = |sum: &mut u64, other: u64| *sum = sum.saturating_sub(other);
-        less(&mut self.cores_milli, other.cores_milli);
-        less(&mut self.gpus, other.gpus);
-        less(&mut self.memory_bytes, other.memory_bytes);
-        less(&mut self.disk_bytes, other.disk_bytes);
-    }
-
-    /// The part of `total` that it is, in 2^-20, of the resource of which it is the greatest.
-    pub fn greatest_part(&self, total: &ResourceSum) -> u64 {
-        let part = |used: u64, total: u64| match total {
-            0 => 0,
-            total => {
-                u64::try_from((u128::from(used) << 20) / u128::from(total)).unwrap_or(u64::MAX)
-            }
-        };
-        let parts = [
-            part(self.cores_milli, total.cores_milli),
-            part(self.gpus, total.gpus),
-            part(self.memory_bytes, total.memory_bytes),
-            part(self.disk_bytes, total.disk_bytes),
-        ];
-        parts.into_iter().fold(0, u64::max)
-    }
-
-    /// Whether `amount` fits into `total` on top of `self`, which is within `total`.
-    fn leaves_room_for(&self, total: &ResourceSum, amount: &Resources) -> bool {
-        u64::from(amount.cores_milli) <= total.cores_milli - self.cores_milli
-            && u64::from(amount.gpus) <= total.gpus - self.gpus
-            && amount.memory_bytes <= total.memory_bytes - self.memory_bytes
-            && amount.disk_bytes <= total.disk_bytes - self.disk_bytes
-    }
-}
-
 /// The leases of one class at one child.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClassLeases {
@@ -139,6 +72,11 @@ impl ClassLeases {
     pub fn has_few_prefetched(&self) -> bool {
         self.prefetched < self.slots
     }
+
+    /// Whether as many tasks run at the child as it could ever run at once.
+    pub fn has_all_slots(&self) -> bool {
+        self.running >= self.slots
+    }
 }
 
 /// A child.
@@ -150,6 +88,8 @@ pub(super) struct Child {
     pub host: String,
     /// The name of its process.
     pub name: String,
+    /// The sites below a foreman.
+    pub sites_below: Vec<String>,
     /// Its position in the order of joining; never given to another child.
     pub joined: NonZeroU32,
     /// The same for the time since it last offered something after it had offered nothing. Tasks avoid a child until then.
@@ -165,6 +105,11 @@ pub(super) struct Child {
     total: ResourceSum,
     /// The sum of the running leases.
     used: ResourceSum,
+    /// The workers among `shapes` that have counted resources.
+    pub counted_workers: Vec<(CountedWorker, u32)>,
+    /// The sum of their counted resources, and of those of the running leases.
+    counted_total: Counted,
+    counted_used: Counted,
     by_class: SmallMap<u32, ClassLeases>,
     prefetched: u32,
     prefetched_ns: u64,
@@ -196,6 +141,7 @@ impl Child {
             site: String::new(),
             host: String::new(),
             name: String::new(),
+            sites_below: Vec::new(),
             joined,
             offering_since: joined,
             number,
@@ -204,6 +150,9 @@ impl Child {
             core_slots: 0,
             total: ResourceSum::default(),
             used: ResourceSum::default(),
+            counted_workers: Vec::new(),
+            counted_total: Counted::NONE,
+            counted_used: Counted::NONE,
             by_class: SmallMap::new(),
             prefetched: 0,
             prefetched_ns: 0,
@@ -226,35 +175,40 @@ impl Child {
     }
 
     /// Returns the number of tasks with this request for which its shapes have room: a sum of counts, never of shapes.
-    pub fn slots(&self, request: &Resources) -> u32 {
-        slots(&self.shapes, request)
+    pub fn slots(&self, request: &Request) -> u32 {
+        slots(&self.shapes, &self.counted_workers, request)
+    }
+
+    /// Returns the number of its leases of a class that are assumed to run.
+    pub fn running_count(&self, class: u32) -> u32 {
+        self.by_class.get(class).map_or(0, |leases| leases.running)
     }
 
     /// The slots and leases of a class.
-    pub fn class_leases(&mut self, class: u32, request: &Resources) -> &mut ClassLeases {
+    pub fn class_leases(&mut self, class: u32, request: &Request) -> &mut ClassLeases {
         if self.by_class.len() >= CLASSES_CACHED_MAX && !self.by_class.contains_key(class) {
             self.by_class
                 .retain(|_, leases| leases.running + leases.prefetched > 0);
         }
-        let shapes = &self.shapes;
+        let (shapes, counted) = (&self.shapes, &self.counted_workers);
         self.by_class.or_insert_with(class, || ClassLeases {
-            slots: slots(shapes, request),
+            slots: slots(shapes, counted, request),
             ..ClassLeases::default()
         })
     }
 
     /// Whether it can start a task of `class` at once.
-    pub fn has_free_slot(&mut self, class: u32, request: &Resources) -> bool {
+    pub fn has_free_slot(&mut self, class: u32, request: &Request) -> bool {
         let ClassLeases { slots, running, .. } = *self.class_leases(class, request);
         running < slots
             && !self.excluded.contains(&class)
             && self.health.allows_lease(self.leases.length)
-            && self.used.leaves_room_for(&self.total, request)
+            && self.has_room_for(request)
             && self.leases.length < LEASES_PER_CHILD_MAX
     }
 
     /// The number of tasks of `class` that it can start at once, as far as one kind of resource says.
-    pub fn free_slots(&mut self, class: u32, request: &Resources) -> u32 {
+    pub fn free_slots(&mut self, class: u32, request: &Request) -> u32 {
         let ClassLeases { slots, running, .. } = *self.class_leases(class, request);
         match self.has_free_slot(class, request) {
             true => slots - running,
@@ -270,7 +224,7 @@ impl Child {
     pub fn may_prefetch(
         &mut self,
         class: u32,
-        request: &Resources,
+        request: &Request,
         mean: Span,
         share: u64,
         has_several_masters: bool,
@@ -307,12 +261,12 @@ impl Child {
     /// Adds a lease of `class`, as running if a slot is free and as prefetched otherwise, within the limits or not.
     ///
     /// Returns whether it counts as running.
-    pub fn add_lease(&mut self, class: u32, request: &Resources, mean: Option<Span>) -> bool {
-        let fits = self.used.leaves_room_for(&self.total, request);
+    pub fn add_lease(&mut self, class: u32, request: &Request, mean: Option<Span>) -> bool {
+        let fits = self.has_room_for(request);
         let leases = self.class_leases(class, request);
         if fits && leases.running < leases.slots {
             leases.running += 1;
-            self.used.add(request, 1);
+            self.occupy(request);
             return true;
         }
         // A task of unknown run time may take all the time there is.
@@ -334,7 +288,7 @@ impl Child {
     }
 
     /// Removes a lease of `class`.
-    pub fn remove_lease(&mut self, class: u32, request: &Resources, classes: &mut ClassTable) {
+    pub fn remove_lease(&mut self, class: u32, request: &Request, classes: &mut ClassTable) {
         let leases = self.class_leases(class, request);
         if leases.running == 0 {
             self.remove_prefetched(class);
@@ -344,6 +298,7 @@ impl Child {
         // If it was one that waited, another takes its place, and the counts are right again.
         leases.running -= 1;
         self.used.subtract(request);
+        self.counted_used.subtract(&request.counted, 1);
         classes.change_running(class, 0, 1);
         self.start_prefetched(classes);
     }
@@ -357,17 +312,21 @@ impl Child {
             .collect();
         // A foreman may have other workers now.
         self.excluded.clear();
-        self.core_slots = self.slots(&Resources::cores(1));
+        self.core_slots = self.slots(&Resources::cores(1).into());
         self.total = ResourceSum::default();
         for (shape, count) in &self.shapes {
-            self.total.add(shape, *count);
+            self.total.add(&(*shape).into(), *count);
+        }
+        (self.counted_total, self.counted_used) = (Counted::NONE, Counted::NONE);
+        for (worker, count) in &self.counted_workers {
+            self.counted_total.add(&worker.counted, *count);
         }
         self.used = ResourceSum::default();
         self.by_class
             .retain(|_, leases| leases.running + leases.prefetched > 0);
         let mut by_class = std::mem::take(&mut self.by_class);
         for (class, leases) in by_class.iter_mut() {
-            leases.slots = self.slots(&classes.get(class).spec.resources);
+            leases.slots = self.slots(&classes.get(class).spec.request);
             self.prefetched += leases.running;
             leases.prefetched += leases.running;
             classes.change_running(class, 0, leases.running);
@@ -413,7 +372,9 @@ impl Child {
 
     /// Returns the position of its host or site in a list of preferred ones; the greatest number if it is not there.
     pub fn preference(&self, preferred: &[String]) -> usize {
-        let is_here = |name: &String| *name == self.host || *name == self.site;
+        let is_here = |name: &String| {
+            *name == self.host || *name == self.site || self.sites_below.contains(name)
+        };
         preferred.iter().position(is_here).unwrap_or(usize::MAX)
     }
 
@@ -432,17 +393,33 @@ impl Child {
         self.total.cores_milli - self.used.cores_milli
     }
 
+    /// Whether a request fits beside the running leases.
+    #[inline]
+    fn has_room_for(&self, request: &Request) -> bool {
+        self.used.leaves_room_for(&self.total, request)
+            && (request.counted.is_empty()
+                || request
+                    .counted
+                    .times_beside(&self.counted_used, &self.counted_total)
+                    > 0)
+    }
+
+    fn occupy(&mut self, request: &Request) {
+        self.used.add(request, 1);
+        self.counted_used.add(&request.counted, 1);
+    }
+
     /// Counts a prefetched lease as running. Returns whether there was one that fits.
     fn start_one(&mut self, class: u32, classes: &mut ClassTable) -> bool {
-        let request = &{ classes.get(class).spec.resources };
+        let request = &classes.get(class).spec.request.clone();
         let leases = *self.class_leases(class, request);
-        let fits = self.used.leaves_room_for(&self.total, request);
+        let fits = self.has_room_for(request);
         if leases.prefetched == 0 || leases.running >= leases.slots || !fits {
             return false;
         }
         self.remove_prefetched(class);
         self.class_leases(class, request).running += 1;
-        self.used.add(request, 1);
+        self.occupy(request);
         classes.change_running(class, 1, 0);
         classes.change_waiting(class, 0, 1);
         true
@@ -496,7 +473,7 @@ impl Child {
         let mut used = ResourceSum::default();
         let (mut prefetched, mut prefetched_ns) = (0, 0);
         for (class, leases) in self.by_class.iter() {
-            let request = &classes.get(class).spec.resources;
+            let request = &classes.get(class).spec.request;
             assert_eq!(
                 leases.slots,
                 self.slots(request),
@@ -509,7 +486,7 @@ impl Child {
             assert!(
                 leases.prefetched == 0
                     || leases.running == leases.slots
-                    || !self.used.leaves_room_for(&self.total, request),
+                    || !self.has_room_for(request),
                 "no lease waits for a slot that is free"
             );
             let held = leased.get(&class).copied().unwrap_or(0);
@@ -534,19 +511,26 @@ impl Child {
             "prefetched leases are counted"
         );
         assert_eq!(used, self.used, "running leases are counted");
-        let shapes_hold = self
-            .used
-            .leaves_room_for(&self.total, &Resources::default());
+        let shapes_hold = self.used.leaves_room_for(&self.total, &Request::default());
         assert!(shapes_hold, "running leases fit the shapes together");
     }
 }
 
-/// Returns the number of tasks with this request for which the shapes have room, each shape by itself.
-fn slots(shapes: &[(Resources, u32)], request: &Resources) -> u32 {
+/// Returns the number of tasks with this request for which the workers have room, each by itself.
+fn slots(shapes: &[(Resources, u32)], counted: &[(CountedWorker, u32)], request: &Request) -> u32 {
     let each = shapes
         .iter()
-        .map(|(shape, count)| request.times_in(shape).saturating_mul(*count));
-    each.fold(0, u32::saturating_add)
+        .map(|(shape, count)| request.times_in_shape(shape).saturating_mul(*count));
+    let by_shapes = each.fold(0, u32::saturating_add);
+    if request.counted.is_empty() {
+        return by_shapes;
+    }
+    let each = counted.iter().map(|(worker, count)| {
+        request
+            .times_in(&worker.shape, &worker.counted)
+            .saturating_mul(*count)
+    });
+    by_shapes.min(each.fold(0, u32::saturating_add))
 }
 
 /// The files that a child probably has, because tasks that need them were placed there; the latest of them.

@@ -2,11 +2,16 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
+use muster_proto::counted::Counted;
+use muster_proto::fit::Request;
 use muster_proto::submit::SubmitKey;
+use muster_proto::task::Command;
 use muster_proto::task::{Policy, Template};
-use muster_proto::{Capabilities, MasterId, Resources, TaskKey, TemplateId, Time};
+use muster_proto::{Capabilities, MasterId, Span, TaskKey, TemplateId, Time};
+use rustc_hash::FxBuildHasher;
 
 use super::child_table::ChildRef;
 use super::placement::SlotKind;
@@ -22,8 +27,10 @@ pub struct ClassId(pub u32);
 pub struct ClassSpec {
     /// The master whose tasks they are, which may keep them away from hosts.
     pub owner: MasterId,
-    /// The resources that each task occupies.
-    pub resources: Resources,
+    /// What each task occupies at its worker.
+    pub request: Request,
+    /// What each task occupies of the counted resources of its project.
+    pub of_project: Counted,
     /// Who submitted them, if that was a person who was invited.
     pub submitter: String,
     /// Their scheduling policy.
@@ -34,14 +41,20 @@ pub struct ClassSpec {
     pub place: String,
     /// The features that a worker must have to run them, as they are written.
     pub features: String,
+    /// A hash of the server that they call, which not every worker can run. 0 for programs.
+    pub server: u64,
     /// Whether a slow one is run a second time at another child, instead of being aborted.
     pub has_speculation: bool,
-    /// The greatest number of them that may be leased at once.
-    pub leased_max: Option<u32>,
-    /// Whether each lease needs a permit ([`crate::Scheduler::permit_one`]).
+    /// Whether a speculative run needs the permit of the master, which counts the runs.
     pub needs_permits: bool,
-    /// Distinguishes classes that are otherwise equal, so that each has its own limits.
+    /// The greatest number of runs that its group may have at once.
+    pub leased_max: Option<u32>,
+    /// The least time between two starts in its group.
+    pub start_interval: Option<Span>,
+    /// The tasks that share these two limits. Without a group they do not apply.
     pub group: Option<LimitGroup>,
+    /// The template that has the class to itself, if one has.
+    pub template: Option<TemplateId>,
     /// What a child's release must be able to do.
     pub needs: Capabilities,
 }
@@ -56,11 +69,12 @@ pub enum LimitGroup {
 }
 
 impl ClassSpec {
-    /// The class of the tasks that a master has of a template.
+    /// The class of the tasks that a master has of a template, without the limits of their submit.
     pub fn of(owner: MasterId, template: &Template) -> Self {
         Self {
             owner,
-            resources: template.resources,
+            request: template.request(),
+            of_project: Counted::NONE,
             submitter: template.submitter.clone().unwrap_or_default(),
             policy: template.policy.clone(),
             category: template.category.clone(),
@@ -69,11 +83,19 @@ impl ClassSpec {
                 .as_ref()
                 .map_or_else(String::new, |place| place.marker.clone()),
             features: template.features.join(" "),
+            server: match &template.command {
+                Command::Call(server) => {
+                    FxBuildHasher.hash_one((server.as_str(), &template.environment)) | 1
+                }
+                Command::Exec(_) | Command::Noop => 0,
+            },
             needs: template.needs().without(Capabilities::OF_MASTERS),
             has_speculation: template.speculation,
-            leased_max: template.running_max,
-            needs_permits: false,
+            needs_permits: template.running_max.is_some() || template.start_interval.is_some(),
+            leased_max: None,
+            start_interval: None,
             group: None,
+            template: None,
         }
     }
 }
@@ -110,8 +132,6 @@ pub(super) struct Class {
     users: u64,
     pub queue: TaskList,
     pub leased: u32,
-    /// Whether the next task may be leased, if the class needs permits.
-    pub has_permit: bool,
     /// Whether its tasks were asked back from children and none has ended since: they take longer than was known.
     pub was_recalled: bool,
     /// The number of times that a child got another task than its first, which suited it better.
@@ -127,12 +147,6 @@ pub(super) struct Class {
 }
 
 impl Class {
-    /// Whether as many of its tasks are leased as may be at present.
-    pub fn is_at_limit(&self) -> bool {
-        let lacks_permit = self.spec.needs_permits && !self.has_permit;
-        lacks_permit || self.spec.leased_max.is_some_and(|most| self.leased >= most)
-    }
-
     /// The children that may have a slot of this kind, in order of joining.
     pub fn candidates(&mut self, kind: SlotKind) -> &mut BTreeSet<ChildRef> {
         match kind {
@@ -209,7 +223,6 @@ impl ClassTable {
             users: 1,
             queue: TaskList::EMPTY,
             leased: 0,
-            has_permit: false,
             was_recalled: false,
             passed_over: 0,
             free_slots: BTreeSet::new(),
@@ -242,7 +255,7 @@ impl ClassTable {
     /// Notes that tasks of a class have begun or ended.
     pub fn change_running(&mut self, number: u32, begun: u32, ended: u32) {
         if let Some(class) = &self.classes[number as usize] {
-            let request = &class.spec.resources;
+            let request = &class.spec.request;
             self.shares
                 .change_running(class.master, request, begun, ended);
         }
@@ -251,7 +264,7 @@ impl ClassTable {
     /// Notes that tasks of a class wait at a child for others to end, or do not any more.
     pub fn change_waiting(&mut self, number: u32, more: u32, fewer: u32) {
         if let Some(class) = &self.classes[number as usize] {
-            let request = &class.spec.resources;
+            let request = &class.spec.request;
             self.shares
                 .change_waiting(class.master, request, more, fewer);
         }

@@ -1,43 +1,104 @@
-//! Says which tasks wait, so that pools start workers for them.
+//! Says which tasks wait and what workers have refused, so that pools start the right workers.
 
-use muster_proto::Span;
+use muster_proto::fit::{WorkerLimits, place_id};
 use muster_proto::limits::{FEATURES_BYTES_MAX, SHAPES_MAX};
 use muster_proto::wire::WaitingTasks;
+use muster_proto::{Span, TaskKey};
 
-use super::Scheduler;
+use super::{ChildId, Scheduler};
 
 impl Scheduler {
-    /// Returns the tasks that wait for a slot, by what they need, in the order of service. Of a class with a limit, only those that it
-    /// permits.
+    /// Returns the tasks that wait for a slot, by what they need, in the order of service. Of a
+    /// class with a limit, only those that it permits.
     pub fn waiting_tasks(&self) -> Vec<WaitingTasks> {
         let mut waiting: Vec<WaitingTasks> = Vec::new();
         for rank in &self.service_order {
-            let class = self.classes.get(rank.class);
-            let leased_max = class.spec.leased_max.unwrap_or(u32::MAX);
-            let room = leased_max.saturating_sub(class.leased);
-            let recent = self.categories.get(class.category).run_times.recent();
-            let span = class.spec.policy.wall_max.or(recent).unwrap_or(Span::ZERO);
-            let resources = class.spec.resources;
-            let count = u64::from(class.queue.length.min(room));
-            let features = &class.spec.features;
-            if features.len() > FEATURES_BYTES_MAX {
+            let tasks = self.describe_class(rank.class);
+            if tasks.features.len() > FEATURES_BYTES_MAX {
                 continue;
             }
-            let is_like = |known: &WaitingTasks| {
-                known.resources == resources && known.span == span && known.features == *features
-            };
-            let known = waiting.iter().position(is_like);
-            match known {
-                Some(at) => waiting[at].count += count,
+            match waiting
+                .iter()
+                .position(|known| known.is_like(&tasks) && known.span == tasks.span)
+            {
+                Some(at) => waiting[at].count += tasks.count,
                 None if waiting.len() == SHAPES_MAX => break,
-                None => waiting.push(WaitingTasks {
-                    resources,
-                    span,
-                    count,
-                    features: features.clone(),
-                }),
+                None => waiting.push(tasks),
             }
         }
         waiting
     }
+
+    /// Returns the kinds of waiting tasks that no child could run. Costs O(classes x children).
+    pub fn unserved_tasks(&self) -> Vec<WaitingTasks> {
+        let classes = self
+            .service_order
+            .iter()
+            .take(SHAPES_MAX)
+            .map(|rank| rank.class);
+        classes
+            .filter(|class| !self.has_child_for(*class))
+            .map(|class| self.describe_class(class))
+            .collect()
+    }
+
+    /// Returns the kind of a task that waits for a slot.
+    pub fn kind_of_waiting(&self, key: TaskKey) -> Option<WaitingTasks> {
+        let task = self.tasks.get(self.tasks.find(key)?);
+        task.state
+            .child()
+            .is_none()
+            .then(|| self.describe_class(task.class))
+    }
+
+    /// Adds what is known here of a worker: its time, and the directories that it has not found.
+    pub fn complete_limits(&self, worker: ChildId, limits: &mut WorkerLimits) {
+        let Some(child) = self
+            .children
+            .find(worker)
+            .map(|number| self.children.get(number))
+        else {
+            return;
+        };
+        // The first time counts: a worker that connects again has less.
+        limits.time = limits.time.or(child.ends.map(|(_, whole)| whole));
+        for class in child.excluded.iter().map(|class| self.classes.get(*class)) {
+            let mut features = class.spec.features.split_ascii_whitespace();
+            let has_other_reason = !child.capabilities.contains(class.needs)
+                || features.any(|feature| !limits.features.contains(feature));
+            if !class.spec.place.is_empty()
+                && !has_other_reason
+                && limits.unseen_places.len() < UNSEEN_PLACES_MAX
+            {
+                limits.unseen_places.insert(place_id(&class.spec.place));
+            }
+        }
+    }
+
+    fn describe_class(&self, number: u32) -> WaitingTasks {
+        let class = self.classes.get(number);
+        let spec = &class.spec;
+        let room = match self.limit_of_group(spec) {
+            Some(_) => 0,
+            None => self
+                .limits
+                .room(spec)
+                .min(self.project.room(&spec.of_project)),
+        };
+        let recent = self.categories.get(class.category).run_times.recent();
+        WaitingTasks {
+            resources: spec.request.resources,
+            span: spec.policy.wall_max.or(recent).unwrap_or(Span::ZERO),
+            count: u64::from(class.queue.length.min(room)),
+            features: spec.features.clone(),
+            counted: spec.request.counted.clone(),
+            gpu_share_milli: spec.request.gpu_share_milli,
+            is_estimate: spec.policy.wall_max.is_none() && recent.is_some(),
+            submitter: Some(spec.submitter.clone()).filter(|name| !name.is_empty()),
+            place: place_id(&spec.place),
+        }
+    }
 }
+
+/// The directories that are remembered of one worker.
+const UNSEEN_PLACES_MAX: usize = 64;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use muster_proto::fit::outlasts;
 use muster_proto::limits::DRAINS_MAX;
 use muster_proto::machine::Deadline;
 use muster_proto::wire::DrainWindow;
@@ -119,12 +120,12 @@ impl Scheduler {
             return false;
         };
         let class = self.classes.get(class);
-        match class.spec.policy.wall_max {
-            Some(limit) => self.now + limit >= ends,
-            None => {
-                let recent = self.categories.get(class.category).run_times.recent();
-                recent.is_some_and(|recent| recent < whole && self.now + recent >= ends)
-            }
-        }
+        let usual = self.categories.get(class.category).run_times.recent();
+        outlasts(
+            class.spec.policy.wall_max,
+            usual,
+            ends.since(self.now),
+            whole,
+        )
     }
 }

@@ -1,5 +1,7 @@
 //! Explains why a task waits, for `muster explain`.
 
+use muster_proto::counted::CountedWorker;
+use muster_proto::fit::Request;
 use muster_proto::{Capabilities, Resources, TaskKey, Time};
 
 use super::Scheduler;
@@ -17,6 +19,12 @@ pub enum WaitReason {
         /// The shape that lacks the fewest kinds of resource; of equals the largest.
         nearest: Option<Resources>,
     },
+    /// No child that is large enough has its counted resources.
+    NoCountedResources,
+    /// The project has less of a counted resource than it needs.
+    ProjectHasTooFew,
+    /// Other tasks occupy the counted resources of the project, or get them first.
+    ProjectResourcesInUse,
     /// Children that it fits are of an earlier release, and no other one can run it.
     EarlierRelease {
         /// What that release lacks.
@@ -62,20 +70,21 @@ impl Scheduler {
         };
         let number = self.tasks.get(task).class;
         let class = self.classes.get(number);
-        let request = &class.spec.resources;
+        let request = &class.spec.request;
         let placeable = || self.children.iter().filter(|child| child.is_placeable());
         if placeable().all(|child| child.slots(request) == 0)
             && let Some(until) = self.first_quarantine_end(request)
         {
             return Some(WaitReason::Quarantined { until });
         }
+        if self.project.limit_of(&class.spec.of_project) == Some(WaitReason::ProjectHasTooFew) {
+            return Some(WaitReason::ProjectHasTooFew);
+        }
         if placeable().next().is_none() {
             return Some(WaitReason::NoChild);
         }
         if placeable().all(|child| child.slots(request) == 0) {
-            return Some(WaitReason::NothingFits {
-                nearest: nearest_shape(request, placeable()),
-            });
+            return Some(explain_misfit(request, placeable()));
         }
         let is_excluded = |child: &Child| child.excluded.contains(&number);
         if placeable().all(|child| child.slots(request) == 0 || is_excluded(child)) {
@@ -101,11 +110,8 @@ impl Scheduler {
         if !placeable().any(|child| may_run(child) && !self.lacks_time(number, child)) {
             return Some(WaitReason::NoTime);
         }
-        if class.spec.needs_permits && !class.has_permit {
-            return Some(WaitReason::Paced);
-        }
-        if let Some(most) = class.spec.leased_max.filter(|_| class.is_at_limit()) {
-            return Some(WaitReason::AtLimit { most });
+        if let Some(limit) = self.limit_of(number) {
+            return Some(limit);
         }
         let before = self
             .service_order
@@ -122,20 +128,38 @@ impl Scheduler {
         }
     }
 
-    /// Returns the greatest amount of a resource that a worker for such a request has; 0 if there is none.
-    pub fn greatest(&self, request: &Resources, amount: impl Fn(&Resources) -> u64) -> u64 {
-        let shapes = self.children.iter().flat_map(|child| &child.shapes);
-        let fitting = shapes.filter(|(shape, _)| request.times_in(shape) > 0);
-        fitting.map(|(shape, _)| amount(shape)).max().unwrap_or(0)
+    /// Returns the shapes of the workers of all children, each with what its child's release can do.
+    pub fn shapes(&self) -> impl Iterator<Item = (&Resources, muster_proto::Capabilities)> {
+        self.children.iter().flat_map(|child| {
+            child
+                .shapes
+                .iter()
+                .map(|(shape, _)| (shape, child.capabilities))
+        })
+    }
+
+    /// Returns the workers of all children that have counted resources.
+    pub fn counted_workers(&self) -> impl Iterator<Item = &CountedWorker> {
+        self.children
+            .iter()
+            .flat_map(|child| child.counted_workers.iter().map(|(worker, _)| worker))
     }
 
     /// Returns the time at which the first child in quarantine that holds `request` is tried again.
-    fn first_quarantine_end(&self, request: &Resources) -> Option<Time> {
+    fn first_quarantine_end(&self, request: &Request) -> Option<Time> {
         let fits = |number: &u32| self.children.get(*number).slots(request) > 0;
         let mut quarantined = self.quarantined.iter();
         quarantined
             .find(|(_, number)| fits(number))
             .map(|(until, _)| *until)
+    }
+}
+
+/// Returns why a request fits none of these children.
+fn explain_misfit<'a>(request: &Request, children: impl Iterator<Item = &'a Child>) -> WaitReason {
+    match nearest_shape(&request.resources, children) {
+        Some(nearest) if request.resources.fits(&nearest) => WaitReason::NoCountedResources,
+        nearest => WaitReason::NothingFits { nearest },
     }
 }
 

@@ -7,11 +7,12 @@ use std::ops::Bound::{Excluded, Unbounded};
 use muster_proto::task::{Algorithm, FileRef};
 use muster_proto::{Span, TaskKey};
 
+use super::child::Child;
 use super::child_table::ChildRef;
 use super::class::Rank;
 use super::shares::REPLY;
 use super::task_table::{NO_TASK, SchedulingState};
-use super::{ChildId, Scheduler};
+use super::{ChildId, Scheduler, WaitReason};
 
 /// A task that goes to a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,6 +58,7 @@ impl Scheduler {
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
         self.blocked_classes.clear();
+        self.project.clear_awaited();
         self.held_until = None;
         self.group_new_tasks(inputs);
         let full = out.len() + budget;
@@ -179,7 +181,11 @@ impl Scheduler {
         let mut inputs = Vec::new();
         let mut now = Some(rank);
         while out.len() < full && now.is_some_and(|now| due.is_none_or(|due| now < due)) {
-            if self.classes.get(class).is_at_limit() {
+            if let Some(limit) = self.limit_of(class) {
+                if limit == WaitReason::ProjectResourcesInUse && self.has_child_for(class) {
+                    self.project
+                        .keep_for(&self.classes.get(class).spec.of_project);
+                }
                 // It waits for its own tasks, not for a slot.
                 break;
             }
@@ -207,7 +213,6 @@ impl Scheduler {
                 false => self.dequeue(task),
             }
             self.begin_lease(task, child);
-            self.classes.get_mut(placed_class).has_permit = false;
             let holder = self.children.get_mut(child);
             for file in inputs.drain(..) {
                 holder.files.insert(file, holder.kind.files_max());
@@ -279,6 +284,12 @@ impl Scheduler {
             | SchedulingState::Running { .. }
             | SchedulingState::Straggling { .. } => None,
         };
+        if !self.affinities.is_empty()
+            && let Some(child) = self.preferred_child(class, task)
+        {
+            inputs.clear();
+            return Some((child, SlotKind::Running));
+        }
         let algorithm = self.classes.get(class).spec.policy.algorithm;
         let wanted = if algorithm == Algorithm::FirstCome {
             1
@@ -384,14 +395,16 @@ impl Scheduler {
         else {
             return false;
         };
-        let request = &class.spec.resources;
+        let request = &class.spec.request;
         match kind {
             SlotKind::Running => {
                 known.has_free_slot(number, request) && self.leaves_room(number, child)
             }
             SlotKind::Prefetched => {
                 let mean = self.categories.get(class.category).run_times.recent();
-                let Some(mean) = mean.filter(|_| !class.was_recalled) else {
+                let may_wait =
+                    class.spec.start_interval.is_none() && class.spec.of_project.is_empty();
+                let Some(mean) = mean.filter(|_| !class.was_recalled && may_wait) else {
                     return false;
                 };
                 // Half of the queue is kept back, so that the last tasks go to the children that are idle first.
@@ -405,7 +418,7 @@ impl Scheduler {
                     .iter()
                     .filter(|other| **other != number);
                 !others.any(|other| {
-                    let request = &self.classes.get(*other).spec.resources;
+                    let request = &self.classes.get(*other).spec.request;
                     known.class_leases(*other, request).slots > 0
                 })
             }
@@ -414,14 +427,25 @@ impl Scheduler {
 
     /// Whether a child other than `avoid` could ever run a task of the class. Costs O(children) if none can.
     pub(super) fn can_avoid(&self, class: u32, avoid: NonZeroU32) -> bool {
-        let request = &self.classes.get(class).spec.resources;
-        let mut others = self
-            .children
+        self.children
             .iter()
-            .filter(|child| child.offering_since != avoid && child.is_placeable())
-            .filter(|child| !child.excluded.contains(&class) && !self.is_drained(class, child))
-            .filter(|child| !self.lacks_time(class, child));
-        others.any(|child| child.slots(request) > 0)
+            .any(|child| child.offering_since != avoid && self.could_run(class, child))
+    }
+
+    /// Whether any child could run a task of the class. Costs O(children) if none can.
+    pub(super) fn has_child_for(&self, class: u32) -> bool {
+        self.children
+            .iter()
+            .any(|child| self.could_run(class, child))
+    }
+
+    /// Whether a child could run a task of the class if it had no other.
+    fn could_run(&self, class: u32, child: &Child) -> bool {
+        child.is_placeable()
+            && !child.excluded.contains(&class)
+            && !self.is_drained(class, child)
+            && !self.lacks_time(class, child)
+            && child.slots(&self.classes.get(class).spec.request) > 0
     }
 }
 

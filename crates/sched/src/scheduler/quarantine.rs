@@ -34,7 +34,7 @@ impl AttemptQuality {
     fn of_run(ran: &RunResult) -> Option<AttemptQuality> {
         match ran.result {
             Ok(()) => Some(AttemptQuality::Succeeded),
-            Err(Failure::Cancelled) => None,
+            Err(Failure::Cancelled | Failure::Exit(muster_proto::task::GO_ON)) => None,
             Err(_) => Some(AttemptQuality::Failed),
         }
     }
@@ -230,23 +230,37 @@ impl Scheduler {
         holder.is_some_and(|holder| self.can_avoid(task.class, holder.offering_since))
     }
 
-    /// Takes ready tasks that no child could run, however long they wait: those that it fits have left or are in quarantine.
-    pub fn take_stranded(&mut self) -> Vec<TaskKey> {
+    /// Takes ready tasks that no child could run, however long they wait. Their loss is
+    /// [`Loss::NotServed`] if the children that they fit have refused them, are drained or end too soon.
+    /// Otherwise those have left or are in quarantine.
+    pub fn take_stranded(&mut self) -> Vec<(TaskKey, Loss)> {
         let mut stranded = Vec::new();
         for rank in &self.service_order {
             let class = self.classes.get(rank.class);
-            let could_run = |child: &Child| {
-                !child.health.is_quarantined()
-                    && child.slots(&class.spec.resources) > 0
-                    && !child.excluded.contains(&rank.class)
-                    && !self.is_drained(rank.class, child)
+            let fitting = || {
+                self.children.iter().filter(|child| {
+                    !child.health.is_quarantined() && child.slots(&class.spec.request) > 0
+                })
             };
-            if !self.children.iter().any(could_run) {
-                let tasks = self.tasks.iter(&class.queue);
-                stranded.extend(tasks.map(|task| self.tasks.get(task).key));
+            let refuses = |child: &Child| {
+                child.excluded.contains(&rank.class)
+                    || self.is_drained(rank.class, child)
+                    || self.lacks_time(rank.class, child)
+            };
+            if fitting().all(refuses) {
+                let loss = if fitting().next().is_some() {
+                    Loss::NotServed
+                } else {
+                    Loss::Evicted
+                };
+                stranded.extend(
+                    self.tasks
+                        .iter(&class.queue)
+                        .map(|task| (self.tasks.get(task).key, loss)),
+                );
             }
         }
-        for key in &stranded {
+        for (key, _) in &stranded {
             self.remove(*key);
         }
         stranded

@@ -21,7 +21,7 @@ impl Scheduler {
             if free == 0 {
                 continue;
             }
-            let request = self.classes.get(class).spec.resources;
+            let request = self.classes.get(class).spec.request.clone();
             let before = held.len();
             let mut has_workers = false;
             for number in self.children.numbers() {
@@ -63,7 +63,7 @@ impl Scheduler {
 
     /// The number of tasks of a class that could start at once.
     fn free_slots(&mut self, class: u32) -> u32 {
-        let request = self.classes.get(class).spec.resources;
+        let request = self.classes.get(class).spec.request.clone();
         let may_run = |sched: &Scheduler, child: &Child| {
             child.is_placeable()
                 && !child.excluded.contains(&class)

@@ -37,6 +37,12 @@ impl Scheduler {
                 }
                 return true;
             }
+            let request = &self.classes.get(blocked).spec.request;
+            let worker = self.children.get_mut(child.number);
+            if worker.class_leases(blocked, request).has_all_slots() {
+                // It waits for its own tasks, for example for their GPUs. The rest is of no use to it.
+                continue;
+            }
             let Some(reserved) = self.reserve(blocked) else {
                 return true;
             };
@@ -82,10 +88,14 @@ impl Scheduler {
 
     /// Whether the tasks of a class need more of something than those of another that children hold.
     fn is_larger_than_others(&self, class: u32) -> bool {
-        let request = &self.classes.get(class).spec.resources;
+        let request = &self.classes.get(class).spec.request;
         let leased = self.classes.iter().filter(|(_, other)| other.leased > 0);
         let mut leased = leased.take(CLASSES_COMPARED_MAX);
-        leased.any(|(_, other)| !request.fits(&other.spec.resources))
+        leased.any(|(_, other)| {
+            !request.resources.fits(&other.spec.request.resources)
+                || request.gpu_milli() > other.spec.request.gpu_milli()
+                || request.counted.times_in(&other.spec.request.counted) == 0
+        })
     }
 
     /// Returns the tasks that wait at a worker that was reserved since the last call, so that it returns them.
@@ -131,7 +141,7 @@ impl Scheduler {
         {
             return false;
         }
-        let request = &self.classes.get(class).spec.resources;
+        let request = &self.classes.get(class).spec.request;
         let child = self.children.get_mut(child);
         child.class_leases(class, request).slots > 0 && !child.has_free_slot(class, request)
     }
@@ -145,7 +155,7 @@ impl Scheduler {
         {
             return Some(known);
         }
-        let request = self.classes.get(class).spec.resources;
+        let request = self.classes.get(class).spec.request.clone();
         let fits = |child: &&Child| {
             child.kind == ChildKind::Worker
                 && child.is_placeable()
@@ -188,16 +198,21 @@ impl Scheduler {
             if out.len() >= full {
                 return false;
             }
-            let request = self.classes.get(class).spec.resources;
+            if self.limit_of(class).is_some() {
+                continue;
+            }
+            let request = self.classes.get(class).spec.request.clone();
             let queue = &self.classes.get(class).queue;
             let first = queue.first;
             let holder = self.children.get_mut(child);
-            if queue.length == 0 || !holder.class_leases(class, &request).has_few_prefetched() {
+            if queue.length == 0
+                || !holder.is_placeable()
+                || !holder.class_leases(class, &request).has_few_prefetched()
+            {
                 continue;
             }
             self.dequeue(first);
             self.begin_lease(first, child);
-            self.classes.get_mut(class).has_permit = false;
             let key = self.tasks.get(first).key;
             let child = self.children.get(child).id;
             out.push(Placement { key, child });

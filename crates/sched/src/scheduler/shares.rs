@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::{MasterId, Resources, Span, Time};
+use muster_proto::fit::Request;
+use muster_proto::{MasterId, Span, Time};
 
-use super::child::ResourceSum;
+use super::resource_sum::ResourceSum;
 use super::run_times::RunTimes;
 
 /// Every master with classes, by number and by id.
@@ -93,14 +94,14 @@ impl Shares {
     }
 
     /// Notes that tasks of a master have begun or ended.
-    pub fn change_running(&mut self, number: u32, request: &Resources, begun: u32, ended: u32) {
+    pub fn change_running(&mut self, number: u32, request: &Request, begun: u32, ended: u32) {
         let used = &mut self.get_mut(number).used;
         used.add(request, begun);
         (0..ended).for_each(|_| used.subtract(request));
     }
 
     /// Notes that tasks of a master wait at children for others to end, or do not any more.
-    pub fn change_waiting(&mut self, number: u32, request: &Resources, more: u32, fewer: u32) {
+    pub fn change_waiting(&mut self, number: u32, request: &Request, more: u32, fewer: u32) {
         let waiting = &mut self.get_mut(number).waiting;
         waiting.add(request, more);
         let mut gone = ResourceSum::default();

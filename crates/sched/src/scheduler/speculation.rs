@@ -10,6 +10,9 @@ use super::{ChildId, ChildKind, Placement, Scheduler};
 impl Scheduler {
     /// Starts a speculative run of a task at another worker with a free slot, if there is one.
     pub(super) fn begin_speculative_run(&mut self, task: u32) -> Option<Placement> {
+        if self.limit_of(self.tasks.get(task).class).is_some() {
+            return None;
+        }
         self.count_free_beside(task, CHILDREN_LOOKED_AT);
         let mut free = self.candidates.iter().map(|child| child.number);
         // A foreman may hold a task back, and learns late that it has ended.
@@ -23,6 +26,25 @@ impl Scheduler {
         self.run_twice.insert(key);
         let child = self.children.get(number).id;
         Some(Placement { key, child })
+    }
+
+    /// Starts the speculative run that the master has permitted, if the task still runs only once.
+    pub fn speculate(&mut self, key: TaskKey) -> Option<Placement> {
+        let task = self
+            .tasks
+            .find(key)
+            .filter(|_| !self.run_twice.contains(&key))?;
+        let is_running = matches!(self.tasks.get(task).state, SchedulingState::Running { .. });
+        is_running
+            .then(|| self.begin_speculative_run(task))
+            .flatten()
+    }
+
+    /// Notes that the speculative run of a task has started.
+    pub fn mark_second_started(&mut self, now: muster_proto::Time, key: TaskKey) {
+        if let Some(second) = self.tasks.find(second_key(key)) {
+            self.count_start(now, second);
+        }
     }
 
     /// The child with the speculative run of a task.

@@ -18,6 +18,8 @@ pub struct Stragglers {
     pub aborted: Vec<Placement>,
     /// Those that go on, each with the child at which the caller starts them once more.
     pub speculative_runs: Vec<Placement>,
+    /// Those for whose speculative run the caller asks the master.
+    pub requests: Vec<TaskKey>,
 }
 
 impl Scheduler {
@@ -30,7 +32,7 @@ impl Scheduler {
         let mut stragglers = Stragglers::default();
         for class in self.watched_classes.clone() {
             if self.classes.get(class).spec.has_speculation {
-                self.begin_speculative_runs(now, class, &mut stragglers.speculative_runs);
+                self.begin_speculative_runs(now, class, &mut stragglers);
                 continue;
             }
             let out = &mut stragglers.aborted;
@@ -52,17 +54,19 @@ impl Scheduler {
         stragglers
     }
 
-    fn begin_speculative_runs(
-        &mut self,
-        now: Time,
-        class: u32,
-        speculative_runs: &mut Vec<Placement>,
-    ) {
+    fn begin_speculative_runs(&mut self, now: Time, class: u32, stragglers: &mut Stragglers) {
         while let Some(straggler) = self.first_straggler(class)
             && straggler.due <= now
         {
+            if self.classes.get(class).spec.needs_permits {
+                if self.count_free_beside(straggler.task, 1) > 0 {
+                    stragglers.requests.push(self.tasks.get(straggler.task).key);
+                }
+                self.extend_limit(class, &straggler);
+                continue;
+            }
             match self.begin_speculative_run(straggler.task) {
-                Some(second) => speculative_runs.push(second),
+                Some(second) => stragglers.speculative_runs.push(second),
                 None => self.extend_limit(class, &straggler),
             }
         }
@@ -120,6 +124,7 @@ impl Scheduler {
         self.straggler_deadline()
             .into_iter()
             .chain(held)
+            .chain(self.pacing_deadline())
             .chain(quarantine)
             .chain(self.drain_deadline())
             .min()

@@ -42,7 +42,8 @@ impl Scheduler {
         kind: SlotKind,
     ) -> Option<u32> {
         let most = PASSED_OVER_MAX.max(2 * self.children.placeable());
-        if u64::from(self.classes.get(number).passed_over) >= most {
+        let is_continued = self.affinities.contains_key(&self.tasks.get(first).key);
+        if is_continued || u64::from(self.classes.get(number).passed_over) >= most {
             return None;
         }
         let better = match self.classes.get(number).spec.policy.algorithm {
@@ -133,7 +134,7 @@ impl Scheduler {
             number: child,
         };
         avoid != Some(known.offering_since)
-            && !self.classes.get(class).is_at_limit()
+            && self.limit_of(class).is_none()
             && self.has_slot(class, child, kind)
     }
 }

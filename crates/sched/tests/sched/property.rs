@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::task::{Algorithm, FileRef, Policy};
 use muster_proto::{Digest, MasterId, Resources, Span, TaskId, TaskKey, Time};
 use muster_sched::{
-    ChildId, ChildKind, ClassId, ClassSpec, PlacementProgress, QueueEnd, Scheduler, TaskInputs,
+    ChildId, ChildKind, ClassId, ClassSpec, LimitGroup, PlacementProgress, QueueEnd, Scheduler,
+    TaskInputs,
 };
 
 #[test]
@@ -108,17 +109,22 @@ impl World {
             world.classes.push((
                 world.sched.acquire_class(ClassSpec {
                     owner: MasterId(1),
-                    resources,
+                    request: resources.into(),
+                    of_project: muster_proto::counted::Counted::NONE,
                     policy,
                     category,
                     place: String::new(),
                     features: String::new(),
+                    server: 0,
                     has_speculation: n % 4 == 2,
                     leased_max: (n % 4 == 0).then_some(3),
                     submitter: String::new(),
                     needs_permits: false,
-                    group: None,
+                    group: (n % 4 == 0)
+                        .then_some(LimitGroup::Template(muster_proto::TemplateId(n as u32))),
                     needs: muster_proto::Capabilities::NONE,
+                    start_interval: None,
+                    template: None,
                 }),
                 resources,
             ));

@@ -6,6 +6,8 @@
 //! offer NAME SHAPE ...                               replaces what it offers
 //! pause NAME | resume NAME | leave NAME (shows what it held)
 //! task NAME[..NAME] [SHAPE] [category=C] [priority=P] [algorithm=A] [preferred=H,S] [abort=150] [in=a:10,b:20] [at_most=2] [owner=2] [twice]
+//!     [share=250] [needs=port:2] [of_project=licence:1]   thousandths of a GPU, and counted resources
+//! child ... has=port:4 | project licence:2             the counted resources of its first shape, and of the project
 //! retry NAME [avoid=CHILD]                           the task again, at the front
 //! adopt NAME CHILD | forget NAME (shows its child) | started NAME ... | lost NAME ... | ran NAME[..NAME] 100ms
 //! second lost NAME | second first NAME                one of two runs ends, and the other goes on: the second, or the first
@@ -18,11 +20,14 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use muster_proto::counted::{Counted, CountedWorker};
+use muster_proto::fit::Request;
 use muster_proto::outcome::{Failure, Loss, RunResult};
 use muster_proto::task::{Algorithm, FileRef, Policy};
 use muster_proto::{Digest, MasterId, Resources, Span, TaskId, TaskKey, Time};
 use muster_sched::{
-    ChildId, ChildKind, ClassId, ClassSpec, PlacementProgress, QueueEnd, Scheduler, TaskInputs,
+    ChildId, ChildKind, ClassId, ClassSpec, LimitGroup, PlacementProgress, QueueEnd, Scheduler,
+    TaskInputs,
 };
 
 #[test]
@@ -179,7 +184,7 @@ impl World {
             }
             "stranded" => {
                 let stranded = self.sched.take_stranded();
-                stranded.iter().map(|key| self.name(*key)).collect()
+                stranded.iter().map(|(key, _)| self.name(*key)).collect()
             }
             "leave" => {
                 let held = self.sched.remove_child(self.child(words[0]));
@@ -205,6 +210,10 @@ impl World {
             "leases" => {
                 let keys: Vec<_> = self.sched.leases_of(self.child(words[0])).collect();
                 keys.iter().map(|key| self.name(*key)).collect()
+            }
+            "project" => {
+                self.sched.set_project_resources(counted(Some(words[0])));
+                Vec::new()
             }
             "held" => vec![self.sched.lease_count(self.child(words[0])).to_string()],
             "why" => vec![format!("{:?}", self.sched.explain_wait(self.key(words[0])))],
@@ -259,7 +268,14 @@ impl World {
             .copied()
             .filter(|word| word.starts_with("cores="))
             .collect();
-        self.sched.set_offer(child, &shapes(&offered));
+        let offered = shapes(&offered);
+        if !value("has=").is_empty() {
+            let (shape, count) = offered[0];
+            let counted = counted(Some(value("has=")));
+            self.sched
+                .set_counted_workers(child, &[(CountedWorker { shape, counted }, count)]);
+        }
+        self.sched.set_offer(child, &offered);
     }
 
     fn submit(&mut self, names: &str, words: &[&str]) {
@@ -287,17 +303,26 @@ impl World {
         let category = value("category=").unwrap_or("").to_owned();
         let class = self.sched.acquire_class(ClassSpec {
             owner: MasterId(value("owner=").map_or(1, |word| word.parse().unwrap())),
-            resources: shapes(&[request])[0].0,
+            request: Request {
+                resources: shapes(&[request])[0].0,
+                gpu_share_milli: value("share=").map_or(0, |word| word.parse().unwrap()),
+                counted: counted(value("needs=")),
+            },
+            of_project: counted(value("of_project=")),
             policy,
             category,
             place: String::new(),
             features: String::new(),
+            server: 0,
             has_speculation: words.contains(&"twice"),
             leased_max: value("at_most=").map(|word| word.parse().unwrap()),
             submitter: String::new(),
             needs_permits: false,
-            group: None,
+            group: value("at_most=")
+                .map(|_| LimitGroup::Template(muster_proto::TemplateId(self.tasks.len() as u32))),
             needs: muster_proto::Capabilities::NONE,
+            start_interval: None,
+            template: None,
         });
         for name in range(names) {
             self.tasks.push((name.clone(), class));
@@ -397,6 +422,15 @@ fn shape(word: &str) -> (Resources, u32) {
         }
     }
     (resources, count.parse().unwrap())
+}
+
+/// `port:2,scanner:1`: amounts of counted resources.
+fn counted(list: Option<&str>) -> Counted {
+    let amounts = list.into_iter().flat_map(|list| list.split(','));
+    let amounts = amounts.map(|word| word.split_once(':').unwrap());
+    amounts
+        .map(|(name, amount)| (name, amount.parse().unwrap()))
+        .collect()
 }
 
 /// `data:10`: ten bytes whose digest is made of the name.

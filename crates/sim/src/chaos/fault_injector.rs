@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use muster_proto::limits::FOREMAN_GRACE;
 use muster_proto::outcome::Loss;
 use muster_proto::{Role, Span, Time};
 
-use crate::actor::{ActorId, Observer};
+use crate::actor::{ActorId, Observer, RunSpec};
 use crate::chaos::fault_plan::{FaultKind, FaultPlan};
+use crate::chaos_task::run_result;
+use crate::network::REDIAL_MAX;
 use crate::role_machine::RoleMachine;
 use crate::world::World;
 use muster_proto::rng::Rng;
@@ -70,10 +73,12 @@ impl FaultInjector {
             }
             Some(FaultKind::DiskLoss) => self.lose_foreman_disk(world),
             Some(FaultKind::Partition) => self.partition_link(world),
+            Some(FaultKind::CutLongRun) => self.cut_long_run(world),
             Some(FaultKind::FlappingLink) => self.plan_flapping(world),
             Some(FaultKind::Pause) => self.pause_process(world),
             Some(FaultKind::StaleFrame) => world.replay_stale_frame(&mut self.rng),
             Some(FaultKind::CorruptContent) => self.corrupt_foreman_content(world),
+            Some(FaultKind::LostSiteFiles) => lose_site_files(world),
             Some(FaultKind::HostFault) => self.break_worker(world, Loss::HostFault),
             Some(FaultKind::FullDisk) => self.break_worker(world, Loss::DiskFull),
             Some(FaultKind::SharedName) => self.share_worker_name(world),
@@ -196,6 +201,38 @@ impl FaultInjector {
         (low, *self.rng.pick(world.parents(low)))
     }
 
+    /// Cuts the link of a worker with a long run, or that of its foreman, for a little longer than the
+    /// usual grace time. So the run comes back when it has been replaced.
+    fn cut_long_run<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
+        let (now, lasts) = (world.now(), Span::millis(self.rng.between(19_000, 26_000)));
+        let is_long =
+            |run: &RunSpec| run.started + run_result(run).measured.wall > now + lasts + REDIAL_MAX;
+        let busy: Vec<ActorId> = world
+            .actors()
+            .filter(|it| world.running(*it).any(is_long))
+            .collect();
+        if busy.is_empty() {
+            return;
+        }
+        let worker = *self.rng.pick(&busy);
+        let above = world.parents(worker)[0];
+        let (child, lasts) = if world.parents(above).is_empty() || self.rng.permille(700) {
+            (worker, lasts)
+        } else {
+            (above, lasts + FOREMAN_GRACE)
+        };
+        let parent = *self.rng.pick(world.parents(child));
+        cut_link(
+            world,
+            LinkCut {
+                child,
+                parent,
+                heals_at: now + lasts,
+                directions: 2,
+            },
+        );
+    }
+
     /// Cuts a link in one direction or both.
     fn partition_link<O: Observer>(&mut self, world: &mut World<RoleMachine, O>) {
         let (child, parent) = self.pick_link(world);
@@ -254,6 +291,21 @@ impl FaultInjector {
             &workers
         };
         (!some.is_empty()).then(|| *self.rng.pick(some))
+    }
+}
+
+/// Deletes the files that foremen retain for their masters, as a purge of scratch space does.
+fn lose_site_files<O: Observer>(world: &mut World<RoleMachine, O>) {
+    for actor in world.actors() {
+        if let Some(RoleMachine::Foreman(foreman)) = world.state_machine(actor) {
+            let retained: Vec<_> = foreman
+                .spool()
+                .retained
+                .keys()
+                .map(|(_, digest)| *digest)
+                .collect();
+            world.lose_contents(actor, &retained);
+        }
     }
 }
 

@@ -19,6 +19,8 @@ pub enum FaultKind {
     DiskLoss,
     /// No packets pass between two processes for a while, in one direction or both.
     Partition,
+    /// A link above a long run is cut until that run has been replaced.
+    CutLongRun,
     /// A link is cut and healed repeatedly.
     FlappingLink,
     /// A process is stopped for a while.
@@ -27,6 +29,8 @@ pub enum FaultKind {
     StaleFrame,
     /// Contents in a foreman's store are corrupted.
     CorruptContent,
+    /// The outputs and data that a foreman retains vanish from its store.
+    LostSiteFiles,
     /// A worker's host cannot run tasks for a while.
     HostFault,
     /// A worker's disk is full for a while.
@@ -37,8 +41,9 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// The kinds after which a process may run on without its links.
-    const SILENCING: [FaultKind; 3] = [
+    const SILENCING: [FaultKind; 4] = [
         FaultKind::Partition,
+        FaultKind::CutLongRun,
         FaultKind::FlappingLink,
         FaultKind::Pause,
     ];
@@ -47,9 +52,11 @@ impl FaultKind {
         FaultKind::Crash,
         FaultKind::DiskLoss,
         FaultKind::Partition,
+        FaultKind::CutLongRun,
         FaultKind::FlappingLink,
         FaultKind::Pause,
         FaultKind::StaleFrame,
+        FaultKind::LostSiteFiles,
         FaultKind::HostFault,
         FaultKind::FullDisk,
         FaultKind::SharedName,
@@ -185,8 +192,10 @@ fn choose_faults(rng: &mut Rng, may: &[FaultKind]) -> Vec<(FaultKind, u64)> {
         chosen.push(*rng.pick(may));
     }
     // A silent process loses its place to another one of its name, and both run its tasks.
-    if chosen.contains(&FaultKind::SharedName) {
+    if chosen.contains(&FaultKind::SharedName) && (chosen.len() == 1 || rng.permille(300)) {
         chosen.retain(|kind| !FaultKind::SILENCING.contains(kind));
+    } else {
+        chosen.retain(|kind| *kind != FaultKind::SharedName);
     }
     let weighed = chosen.into_iter().map(|kind| (kind, rng.between(1, 5)));
     weighed.collect()

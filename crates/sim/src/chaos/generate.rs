@@ -1,29 +1,26 @@
 //! Generates a world from a seed: actors, work and faults.
 
 mod shared;
+mod submits;
+mod users;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
 
-use muster_proto::allocation::AllocationMode;
-use muster_proto::submit::SubmitKey;
-use muster_proto::task::{
-    Algorithm, Command, Dependency, DependencyKind, InputFile, InputKind, OutputFile,
-    OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody, Template,
-};
-use muster_proto::task::{Argv, FileRef};
-use muster_proto::{MasterId, Peer, RelPath, Resources, Role, Span, TaskId, Time};
+use muster_foreman::SiteRules;
+use muster_proto::counted::Counted;
+use muster_proto::features::PROCESSOR;
+use muster_proto::rng::Rng;
+use muster_proto::{MasterId, Peer, Resources, Role, Span};
+use muster_sched::SiteGrace;
 
 use crate::actor::{ActorId, ActorSpec};
 use crate::chaos::fault_plan::FaultPlan;
 use crate::chaos::{Profile, Topology};
-use crate::chaos_task::{ChaosTask, digest_from_seed, output_name};
+use crate::chaos_task::{CARD, LICENCE, SEATS};
 use crate::checkers::ActorsByRole;
-use crate::role_machine::RoleConfig;
-use crate::user::{Script, UserAction};
+use crate::role_machine::{MasterSettings, RoleConfig};
 use crate::world::{Clock, Codec, Mutant, WorldConfig};
-use muster_proto::rng::Rng;
 
 /// A generated world.
 #[derive(Debug)]
@@ -95,9 +92,11 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         rate_permille: 1_000 + rng.below(2 * drift + 1) - drift,
         offset: Span(rng.below(1_000_000)),
     };
+    let clocks: Vec<Clock> = builder.actors.iter().map(|_| clock()).collect();
+    builder.actors_by_role.clocks.clone_from(&clocks);
     GeneratedWorld {
         config,
-        clocks: builder.actors.iter().map(|_| clock()).collect(),
+        clocks,
         actors: builder.actors,
         actors_by_role: builder.actors_by_role,
         fault_plan,
@@ -138,12 +137,15 @@ impl TopologyBuilder {
         latency_us: u64,
     ) -> ActorId {
         let actor = ActorId(self.actors.len());
+        let peer = Peer {
+            role,
+            site: site_of(actor.0),
+            name: format!("{role}{}", actor.0),
+        };
+        self.actors_by_role.peers.push(peer.clone());
+        self.actors_by_role.parents.push(parents.clone());
         self.actors.push(ActorSpec {
-            peer: Peer {
-                role,
-                site: format!("site{}", actor.0 % 3),
-                name: format!("{role}{}", actor.0),
-            },
+            peer,
             config,
             parents,
             latency_us,
@@ -163,6 +165,14 @@ impl TopologyBuilder {
             let part = RoleConfig::Master {
                 seed: rng.next(),
                 queue,
+                settings: MasterSettings {
+                    project: Some(format!("master{}", self.actors.len())),
+                    site_grace: draw_site_grace(rng),
+                    output_cache_bytes: *rng.pick(&[0, 200_000, 1 << 30, 1 << 30]),
+                    resources: Counted::from_iter([SEATS]),
+                    location: 0,
+                    take_over: None,
+                },
             };
             let master = self.add_actor(Role::Master, part, Vec::new(), 0);
             self.masters.push(master);
@@ -180,19 +190,23 @@ impl TopologyBuilder {
                 pick_some(&self.masters, rng)
             };
             let part = RoleConfig::Foreman {
-                weights: BTreeMap::new(),
+                rules: SiteRules::default(),
+                site_grace: draw_site_grace(rng),
+                site: Some(site_of(self.actors.len())),
                 name: format!("foreman{}", self.actors.len()),
                 seed: rng.next(),
                 cache_bytes_max: *rng.pick(&[0, 50_000, 1 << 30]),
             };
             let latency_us = *rng.pick(&[300, 5_000, 40_000, 120_000]);
             let foreman = self.add_actor(Role::Foreman, part, dials, latency_us);
+            self.note_graces(foreman);
             self.foremen.push(foreman);
             self.actors_by_role.foremen.push(foreman);
         }
     }
 
-    /// Adds at least one worker below every parent, so that every task can run.
+    /// Adds at least one worker below every parent, so that every task can run. The first one
+    /// below a master has the feature that some tasks need.
     fn add_workers(&mut self, rng: &mut Rng, profile: &Profile) {
         let parents: Vec<ActorId> = self.masters.iter().chain(&self.foremen).copied().collect();
         let more = rng.between(0, profile.workers_max);
@@ -203,183 +217,91 @@ impl TopologyBuilder {
             };
             let shape = Resources {
                 cores_milli: 1_000 * rng.between(1, 4) as u32,
-                gpus: u32::from(rng.permille(300)),
+                gpus: *rng.pick(&[0, 0, 0, 1, 2]),
                 memory_bytes: rng.between(2, 8) << 30,
                 disk_bytes: 100 << 30,
             };
-            self.add_worker(rng, parent, shape);
+            let mut features: BTreeSet<String> = (2..=rng.between(2, 3))
+                .map(|level| format!("{PROCESSOR}{level}"))
+                .collect();
+            if self.masters.get(n as usize).is_some() || rng.permille(400) {
+                features.insert(LICENCE.to_owned());
+            }
+            self.add_worker(rng, parent, shape, features);
         }
     }
 
-    fn add_worker(&mut self, rng: &mut Rng, parent: ActorId, shape: Resources) {
+    fn add_worker(
+        &mut self,
+        rng: &mut Rng,
+        parent: ActorId,
+        shape: Resources,
+        features: BTreeSet<String>,
+    ) {
         let told = if self.doubles_offers {
             shape.plus(&shape)
         } else {
             shape
         };
         let name = format!("worker{}", self.actors.len());
+        // The worker that has every feature has enough for every task.
+        let cards = if features.contains(LICENCE) {
+            rng.between(2, 3)
+        } else {
+            rng.below(3)
+        };
+        let counted = Counted::from_iter([(CARD, cards as u32)]);
         let part = RoleConfig::Worker {
             host: name.clone(),
             name,
             shape: told,
+            features: features.clone(),
+            counted: counted.clone(),
             cache_bytes_max: *rng.pick(&[0, 50_000, 1 << 30]),
         };
         let worker = self.add_actor(Role::Worker, part, vec![parent], rng.between(100, 2_000));
         self.actors[worker.0].shape = shape;
         self.actors_by_role.workers.push((worker, shape));
+        self.actors_by_role.features.insert(worker, features);
+        self.actors_by_role.counted.insert(worker, counted);
     }
 
-    fn add_users(&mut self, rng: &mut Rng, profile: &Profile) {
-        for master in self.masters.clone() {
-            for _ in 0..rng.between(1, 2) {
-                let largest = self.shape_of_worker_under(master);
-                let mut actions = Vec::new();
-                for _ in 0..rng.between(1, profile.submits_max) {
-                    let at = Time(rng.below(60_000_000));
-                    let (template, tasks) = self.draw_submit(rng, profile, largest);
-                    actions.push((at, UserAction::Submit(Arc::new(template), tasks)));
-                }
-                if rng.permille(400) {
-                    let divisor = rng.between(2, 9);
-                    let remainder = rng.below(divisor);
-                    actions.push((
-                        Time(rng.below(90_000_000)),
-                        UserAction::Cancel { divisor, remainder },
-                    ));
-                }
-                actions.sort_by_key(|(at, _)| *at);
-                let script = Script {
-                    session: rng.next(),
-                    actions,
-                    status_interval: Span::secs(rng.between(3, 30)),
-                };
-                let latency_us = rng.between(500, 50_000);
-                self.add_actor(
-                    Role::User,
-                    RoleConfig::User(script),
-                    vec![master],
-                    latency_us,
-                );
+    /// Tells the checkers how long each parent waits for a foreman at least.
+    fn note_graces(&mut self, foreman: ActorId) {
+        let spec = &self.actors[foreman.0];
+        for parent in &spec.parents {
+            if let RoleConfig::Master {
+                settings: MasterSettings { site_grace, .. },
+                ..
+            }
+            | RoleConfig::Foreman { site_grace, .. } = &self.actors[parent.0].config
+            {
+                let grace = site_grace
+                    .sites
+                    .get(&spec.peer.site)
+                    .copied()
+                    .or(site_grace.all);
+                self.actors_by_role
+                    .site_graces
+                    .extend(grace.map(|grace| ((*parent, foreman), grace)));
             }
         }
     }
-
-    /// Returns the shape of the worker directly below a master.
-    fn shape_of_worker_under(&self, master: ActorId) -> Resources {
-        let direct = self
-            .actors
-            .iter()
-            .filter(|actor_spec| actor_spec.peer.role == Role::Worker);
-        let mut direct = direct.filter(|actor_spec| actor_spec.parents.contains(&master));
-        direct
-            .next()
-            .map(|actor_spec| actor_spec.shape)
-            .unwrap_or_default()
-    }
-
-    fn draw_submit(
-        &mut self,
-        rng: &mut Rng,
-        profile: &Profile,
-        largest: Resources,
-    ) -> (Template, Vec<TaskBody>) {
-        let outputs = *rng.pick(&[0, 0, 1, 3]);
-        let slow = *rng.pick(&[4_000, 20_000, 500_000, 4_000_000, 20_000_000]);
-        let failure_permille = *rng.pick(&[0, 0, 100, 500]);
-        let template = Template {
-            command: Command::Exec(Argv::new(&["play"]).unwrap_or_default()),
-            inputs: draw_inputs(rng, "t"),
-            outputs: (0..outputs).map(optional_output).collect(),
-            resources: draw_request(rng, largest),
-            policy: Policy {
-                priority: rng.between(0, 4) as i32 - 2,
-                retries: rng.between(0, 3) as u16,
-                wall_max: rng.permille(200).then_some(Span(slow)),
-                fast_abort_percent: rng.permille(200).then_some(400),
-                algorithm: rng.pick(&Algorithm::ALL).0,
-                preferred: vec!["site1".to_owned()],
-            },
-            // One category per submit: in a shared one, tasks much slower than the rest would be aborted as
-            // stragglers each time.
-            category: format!("c{}", self.tasks_made),
-            ..draw_settings(self.tasks_made)
-        };
-        let mut tasks = Vec::new();
-        for _ in 0..rng.between(1, profile.tasks_max) {
-            self.tasks_made += 1;
-            let play = ChaosTask {
-                task_uid: self.tasks_made,
-                run_time_us: rng.between(slow / 10, slow + slow / 2),
-                failure_permille,
-                outputs,
-                memory_bytes: draw_memory(&mut Rng::new(self.tasks_made).fork(4)),
-            };
-            let second_tries = if play.memory_bytes > USUAL_MEMORY_BYTES {
-                3
-            } else {
-                0
-            };
-            let tries = 1 + u64::from(template.policy.retries) + second_tries;
-            self.total_work += Span(2 * play.run_time_us * tries);
-            self.longest_run = self.longest_run.max(Span(play.run_time_us));
-            let inputs = draw_inputs(rng, "b");
-            // From a generator of its own, so that the other draws stay as they are.
-            let dependency = draw_dependency(&mut Rng::new(self.tasks_made).fork(2));
-            tasks.push(TaskBody {
-                argv: play.to_argv().unwrap_or_default(),
-                inputs: inputs.into(),
-                dependencies: dependency.into_iter().collect(),
-                ..TaskBody::default()
-            });
-        }
-        (template, tasks)
-    }
 }
 
-/// Draws the settings of a submit, with an environment that no other has. Some submits have
-/// speculative execution, and some an allocation by their category.
-fn draw_settings(submit: u64) -> Template {
-    let mut rng = Rng::new(submit).fork(3);
-    let speculation = rng.permille(500);
-    let mode = rng.permille(500).then(|| rng.pick(&AllocationMode::ALL).0);
-    Template {
-        environment: vec![("SUBMIT".to_owned(), submit.to_string())],
-        speculation,
-        allocation: mode.unwrap_or_default(),
-        submit: Some(SubmitKey(u128::from(submit).to_le_bytes())),
-        ..Template::default()
-    }
+fn site_of(actor: usize) -> String {
+    format!("site{}", actor % 3)
 }
 
-/// Draws the memory of a task. Some exceed their request or allocation, and get a second try.
-fn draw_memory(rng: &mut Rng) -> u64 {
-    if rng.permille(100) {
-        3 << 29
-    } else {
-        USUAL_MEMORY_BYTES
+fn draw_site_grace(rng: &mut Rng) -> SiteGrace {
+    let mut draw = || {
+        rng.permille(250)
+            .then(|| Span::secs(*rng.pick(&[2, 15, 120])))
+    };
+    SiteGrace {
+        all: draw(),
+        sites: BTreeMap::from_iter(draw().map(|grace| ("site1".to_owned(), grace))),
     }
-}
-
-/// The memory of most tasks.
-const USUAL_MEMORY_BYTES: u64 = 400 << 20;
-
-/// Makes some tasks wait for earlier ones. The user puts tasks that exist in the place of these numbers.
-fn draw_dependency(rng: &mut Rng) -> Option<Dependency> {
-    if !rng.permille(60) {
-        return None;
-    }
-    let first = rng.between(1, 40);
-    let kinds = [
-        DependencyKind::Ended,
-        DependencyKind::Ended,
-        DependencyKind::Succeeded,
-        DependencyKind::Failed,
-    ];
-    Some(Dependency {
-        first: TaskId(first),
-        last: TaskId(first + rng.below(3)),
-        kind: rng.pick(&kinds).clone(),
-    })
 }
 
 fn pick_some(actors: &[ActorId], rng: &mut Rng) -> Vec<ActorId> {
@@ -392,37 +314,4 @@ fn pick_some(actors: &[ActorId], rng: &mut Rng) -> Vec<ActorId> {
         some.push(*rng.pick(actors));
     }
     some
-}
-
-/// Draws a request that fits `largest`.
-fn draw_request(rng: &mut Rng, largest: Resources) -> Resources {
-    Resources {
-        cores_milli: *rng.pick(&[500, 1_000, largest.cores_milli]),
-        gpus: if rng.permille(200) { largest.gpus } else { 0 },
-        memory_bytes: *rng.pick(&[0, 1 << 30, largest.memory_bytes]),
-        disk_bytes: *rng.pick(&[0, 1 << 30]),
-    }
-}
-
-/// Draws inputs from a small set of files, so that tasks share some.
-fn draw_inputs(rng: &mut Rng, prefix: &str) -> Vec<InputFile> {
-    let count = *rng.pick(&[0, 0, 0, 1, 2]);
-    let file = |n: u64, seed: u64| InputFile {
-        name: RelPath::new(&format!("{prefix}{n}")).expect("a letter and a number are a path"),
-        file: FileRef {
-            digest: digest_from_seed(seed),
-            bytes: 1_000 + seed * 10_000,
-        },
-        kind: InputKind::Data,
-    };
-    (0..count).map(|n| file(n, rng.below(12))).collect()
-}
-
-fn optional_output(n: u64) -> OutputFile {
-    OutputFile {
-        name: output_name(n),
-        need: OutputNeed::Optional,
-        when: ReturnWhen::Always,
-        location: OutputLocation::Master,
-    }
 }

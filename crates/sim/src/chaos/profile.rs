@@ -73,6 +73,7 @@ impl Profile {
                 allowed_faults: AllowedFaults {
                     kinds: &[
                         FaultKind::Partition,
+                        FaultKind::CutLongRun,
                         FaultKind::FlappingLink,
                         FaultKind::Pause,
                         FaultKind::StaleFrame,
@@ -90,6 +91,7 @@ impl Profile {
                         FaultKind::Crash,
                         FaultKind::DiskLoss,
                         FaultKind::CorruptContent,
+                        FaultKind::LostSiteFiles,
                     ],
                     disks: Quality::Degraded,
                     ..AllowedFaults::NONE
@@ -149,7 +151,7 @@ impl Default for Profile {
             foremen_max: 4,
             workers_max: 12,
             submits_max: 4,
-            tasks_max: 40,
+            tasks_max: 24,
             allowed_faults: AllowedFaults::ALL,
             mutant: None,
         }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::checkers::Share;
+use crate::checkers::{Coverage, Share};
 
 /// The results of some seeds: the contract `muster.sim.storm/1` without the wall time, which the caller measures.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -28,6 +28,9 @@ pub struct ChaosReport {
     /// Tasks that masters ran again because a site had lost their outputs.
     #[serde(skip)]
     pub recomputed: u64,
+    /// The features that were reached.
+    #[serde(skip)]
+    pub coverage: Coverage,
 }
 
 impl ChaosReport {
@@ -42,6 +45,7 @@ impl ChaosReport {
         self.tasks += more.tasks;
         self.runs += more.runs;
         self.recomputed += more.recomputed;
+        self.coverage.merge(&more.coverage);
         self.share = match (self.share, more.share) {
             (Some(one), Some(other)) => Some(one.worst_of(other)),
             (one, other) => one.or(other),

@@ -3,6 +3,18 @@
 mod mutants;
 
 use super::*;
+use crate::checkers::{Feature, Pair, Scope};
+
+/// The features that take effect on less than one task in a few hundred.
+const RARE: [Feature; 5] = [
+    Feature::Recomputation,
+    Feature::ChangedInput,
+    Feature::Overtaking,
+    Feature::Speculation,
+    Feature::FastAbort,
+];
+/// The seeds within which every feature is reached. The test stops as soon as it has all.
+const COVERING_SEEDS_MAX: u64 = 2_000;
 
 #[test]
 fn t1_the_same_seed_gives_the_same_events() {
@@ -13,25 +25,31 @@ fn t1_the_same_seed_gives_the_same_events() {
     assert_ne!(hash(0), hash(1));
 }
 
+/// Pairs with a rare feature need thousands of seeds to meet on one task: `cargo xtask soak`.
 #[test]
-fn chaos_runs_break_no_promise() {
-    let report = run_seeds(0..30, &Profile::default());
-    assert!(report.failures.is_empty(), "{}", told(&report));
-    assert!(
-        report.tasks > 500 && report.runs > report.tasks / 2,
-        "there was work"
-    );
-}
-
-#[test]
-fn lost_files_of_sites_are_made_again_during_faults() {
-    let profile = Profile::named("disks").expect("there is one");
-    let first = (117..1_000).find(|seed| {
-        let report = run_seeds(*seed..*seed + 1, &profile);
+fn chaos_runs_break_no_promise_and_reach_every_feature_and_pair() {
+    let mut report = ChaosReport::default();
+    let missing = |report: &ChaosReport| {
+        let mut missing = report.coverage.missing(Scope::Task);
+        missing.retain(|Pair(one, other)| !RARE.contains(one) && !RARE.contains(other));
+        missing.extend(report.coverage.missing(Scope::World));
+        missing
+    };
+    while report.seeds < COVERING_SEEDS_MAX && !missing(&report).is_empty() {
+        report.merge(run_seeds(
+            report.seeds..report.seeds + 1,
+            &Profile::default(),
+        ));
         assert!(report.failures.is_empty(), "{}", told(&report));
-        report.recomputed > 0
-    });
-    assert!(first.is_some(), "a disk was lost with what stayed on it");
+    }
+    assert_eq!(missing(&report), [], "not reached");
+    let reached = |pair: &Pair| report.coverage.contains(Scope::Task, *pair);
+    assert_eq!(
+        Pair::all().filter(reached).find_map(Pair::exclusion),
+        None,
+        "an excluded pair was reached"
+    );
+    println!("all reached after {} seeds", report.seeds);
 }
 
 #[test]

@@ -3,11 +3,14 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt::Write;
 
+use muster_master::MasterEvent;
+use muster_proto::machine::Record;
 use muster_proto::outcome::{AttemptEnd, AttemptReport};
 use muster_proto::wire::Frame;
 use muster_proto::{AttemptNo, MasterId, TaskId, TaskKey, Time};
 
-use crate::actor::{ActorId, Observation, Observer};
+use crate::actor::{ActorId, Observation, Observer, OperatorAction};
+use crate::checkers::ActorsByRole;
 
 /// Records the events of some tasks, and starts and deaths of the processes concerned.
 #[derive(Debug, Default)]
@@ -15,15 +18,23 @@ pub struct Transcript {
     tasks: BTreeSet<TaskKey>,
     /// The actors that have dealt with the tasks so far.
     actors: BTreeSet<ActorId>,
+    /// The masters of the tasks.
+    masters: BTreeSet<ActorId>,
     lines: VecDeque<String>,
 }
 
 impl Transcript {
     /// Creates a transcript of `tasks`, or of all events if there are none.
-    pub fn for_tasks(tasks: impl IntoIterator<Item = TaskKey>) -> Self {
+    pub fn for_tasks(tasks: &[TaskKey], actors: &ActorsByRole) -> Self {
+        let masters = actors
+            .masters
+            .iter()
+            .filter(|(_, queue)| tasks.iter().any(|key| key.master == *queue));
+        let masters: BTreeSet<ActorId> = masters.map(|(actor, _)| *actor).collect();
         Self {
-            tasks: tasks.into_iter().collect(),
-            actors: BTreeSet::new(),
+            tasks: tasks.iter().copied().collect(),
+            actors: masters.clone(),
+            masters,
             lines: VecDeque::new(),
         }
     }
@@ -46,7 +57,13 @@ impl Transcript {
     /// Describes what a frame says about the tasks, if anything.
     fn describe_frame(&mut self, frame: &Frame, between: [ActorId; 2]) -> Option<String> {
         let kind = frame.kind();
-        if matches!(frame, Frame::Status(_) | Frame::StatusReply(_)) {
+        if matches!(
+            frame,
+            Frame::Status(_)
+                | Frame::StatusReply(_)
+                | Frame::ReadOutput(_)
+                | Frame::ReadOutputReply(_)
+        ) {
             return None;
         }
         if self.tasks.is_empty() {
@@ -67,6 +84,46 @@ impl Transcript {
         Some(format!(
             "{kind:?} without it, last={last} settled={settled}"
         ))
+    }
+
+    /// Describes what a master's record says about the tasks, if anything.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "frames show the rest")]
+    fn describe_record(&self, record: &[u8]) -> Option<String> {
+        let lines: Vec<(TaskId, String)> = match MasterEvent::decode(record).ok()? {
+            MasterEvent::Submitted(it) if it.session == muster_master::RECOMPUTE_SESSION => vec![
+                (it.first, format!("recomputes t{}", it.sequence)),
+                (
+                    TaskId(it.sequence),
+                    format!("is recomputed by {}", it.first),
+                ),
+            ],
+            MasterEvent::Accounted(outcomes) => outcomes
+                .iter()
+                .map(|it| (it.task, format!("has ended, done={}", it.is_done())))
+                .collect(),
+            MasterEvent::Retried(tasks) => tasks
+                .iter()
+                .map(|(task, new)| (*new, format!("retries {task}")))
+                .collect(),
+            MasterEvent::Received(task, made) => made
+                .iter()
+                .map(|it| (task, format!("gets {} of {}", it.output, it.producer)))
+                .collect(),
+            MasterEvent::Checkpointed(task, saved) => {
+                vec![(task, format!("has saved {}", saved.run_time))]
+            }
+            _ => Vec::new(),
+        };
+        let own = lines
+            .iter()
+            .filter(|(task, _)| self.tasks.iter().any(|key| key.task == *task));
+        let own: Vec<String> = own.map(|(task, what)| format!("{task} {what}")).collect();
+        (!own.is_empty()).then(|| own.join(", "))
+    }
+
+    fn of_actor(&self, actor: ActorId, event: &str) -> Option<String> {
+        self.is_relevant(&[actor])
+            .then(|| format!("{} {event}", actor.0))
     }
 
     fn is_relevant(&self, actors: &[ActorId]) -> bool {
@@ -108,6 +165,8 @@ impl Transcript {
             Frame::Ack(ack) => tries(ack.master, &ack.attempts),
             Frame::Cancel(cancel) => tries(cancel.master, &cancel.attempts),
             Frame::Stop(stop) => tries(stop.master, &stop.attempts),
+            Frame::Vacate(vacate) => tries(vacate.master, &vacate.attempts),
+            Frame::Speculate(frame) => tries(frame.master, &frame.attempts),
             Frame::Recall(recall) => tries(recall.master, &recall.attempts),
             Frame::Started(started) => tries(started.master, &started.attempts),
             Frame::Inventory(inventory) => {
@@ -115,7 +174,8 @@ impl Transcript {
                     .held
                     .iter()
                     .filter(|held| self.tasks.contains(&held.attempt.key));
-                mine.map(|held| held.attempt.to_string()).collect()
+                mine.map(|held| format!("{} after {}", held.attempt, held.run_time))
+                    .collect()
             }
             Frame::Outcomes(outcomes) => {
                 named(&mut outcomes.outcomes.iter().map(|outcome| outcome.task))
@@ -133,15 +193,11 @@ impl Transcript {
 impl Observer for Transcript {
     fn observe(&mut self, now: Time, observation: &Observation<'_>) {
         let line = match observation {
-            Observation::ProcessStarted { actor, incarnation } => self
-                .is_relevant(&[*actor])
-                .then(|| format!("{} starts, life {incarnation}", actor.0)),
-            Observation::ProcessKilled { actor } => self
-                .is_relevant(&[*actor])
-                .then(|| format!("{} is killed", actor.0)),
-            Observation::DiskLost { actor } => self
-                .is_relevant(&[*actor])
-                .then(|| format!("{} loses its disk", actor.0)),
+            Observation::ProcessStarted { actor, incarnation } => {
+                self.of_actor(*actor, &format!("starts, life {incarnation}"))
+            }
+            Observation::ProcessKilled { actor } => self.of_actor(*actor, "is killed"),
+            Observation::DiskLost { actor } => self.of_actor(*actor, "loses its disk"),
             Observation::LinkUp { actor, peer } => self
                 .is_relevant(&[*actor, *peer])
                 .then(|| format!("{} has a link to {}", actor.0, peer.0)),
@@ -158,14 +214,9 @@ impl Observer for Transcript {
             } => self
                 .describe_frame(frame, [*from, *to])
                 .map(|gist| format!("{} hears {} {gist}", to.0, from.0)),
-            Observation::RunStarted {
-                actor,
-                run: run_spec,
-            } => {
-                let attempt = run_spec.attempt;
-                self.includes(attempt.key)
-                    .then(|| format!("{} starts {attempt}", actor.0))
-            }
+            Observation::RunStarted { actor, run } => self
+                .includes(run.attempt.key)
+                .then(|| format!("{} starts {}", actor.0, run.attempt)),
             Observation::RunEnded {
                 actor,
                 attempt,
@@ -189,6 +240,13 @@ impl Observer for Transcript {
                 .tasks
                 .is_empty()
                 .then(|| format!("{} forgot {digest:?}", actor.0)),
+
+            Observation::Operated { actor, action } => {
+                self.of_actor(*actor, &describe_action(action))
+            }
+            Observation::RecordDurable { actor, record } if self.masters.contains(actor) => self
+                .describe_record(record)
+                .map(|gist| format!("{} records {gist}", actor.0)),
             Observation::RecordDurable { .. } => None,
             Observation::InvariantBroken {
                 checker,
@@ -206,8 +264,19 @@ const LINES_MAX: usize = 400;
 
 fn describe_report(report: &AttemptReport) -> String {
     let end = match &report.end {
-        AttemptEnd::Ran(ran) => format!("{:?}", ran.result),
+        AttemptEnd::Ran(ran) => match ran.checkpoint() {
+            Some(saved) => format!("{:?} saving {}", ran.result, saved.run_time),
+            None => format!("{:?}", ran.result),
+        },
         AttemptEnd::Lost(loss) => format!("lost {loss:?}"),
     };
     format!("{}#{} {end}", report.task, report.attempt_no)
+}
+
+fn describe_action(action: &OperatorAction) -> String {
+    if let OperatorAction::SetRules(rules) = action {
+        format!("gets rules: {:?}, {:?}", rules.state, rules.people)
+    } else {
+        format!("is operated: {action:?}")
+    }
 }

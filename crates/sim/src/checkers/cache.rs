@@ -5,14 +5,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_foreman::SpoolEvent;
+use muster_foreman::{SiteRules, SpoolEvent};
+use muster_proto::features::suffice;
 use muster_proto::machine::{FetchResult, Record};
 use muster_proto::outcome::{AttemptEnd, Loss, RunResult};
 use muster_proto::task::Template;
-use muster_proto::wire::{Assign, Frame, Recall, Stop};
-use muster_proto::{AttemptId, AttemptNo, Digest, Epoch, MasterId, TaskId, TaskKey, TemplateId};
+use muster_proto::wire::{Assign, Frame, Recall, Stop, Vacate};
+use muster_proto::{
+    AttemptId, AttemptNo, Digest, Epoch, MasterId, Span, TaskId, TaskKey, TemplateId,
+};
 
-use crate::actor::{ActorId, Observation};
+use crate::actor::{ActorId, Observation, OperatorAction};
 use crate::checkers::{ActorsByRole, Findings};
 
 /// The files that foremen and workers need, according to the frames that they received.
@@ -25,6 +28,13 @@ pub struct CacheChecker {
     leases: BTreeMap<(ActorId, TaskKey), Lease>,
     /// Actors whose disk was full. They delete inputs of leases that wait for space, and fetch them again.
     disk_full: BTreeSet<ActorId>,
+    /// Actors that return new leases at once, because they leave or have rules.
+    refusing: BTreeSet<ActorId>,
+    /// The leases that foremen had when they got a later attempt.
+    replaced: BTreeMap<(ActorId, TaskKey), Lease>,
+    /// The tasks that children have listed for foremen, which may have adopted them.
+    listed: BTreeSet<(ActorId, TaskKey)>,
+    features: BTreeMap<ActorId, BTreeSet<String>>,
     /// Files of results that no parent has acknowledged.
     results: BTreeMap<(ActorId, AttemptId), Vec<Digest>>,
     /// Outputs that are retained at foremen, and the master that they are retained for.
@@ -56,13 +66,17 @@ impl CacheChecker {
             epochs: BTreeMap::new(),
             leases: BTreeMap::new(),
             disk_full: BTreeSet::new(),
+            refusing: BTreeSet::new(),
+            replaced: BTreeMap::new(),
+            listed: BTreeSet::new(),
+            features: actors.features.clone(),
             results: BTreeMap::new(),
             site_outputs: BTreeSet::new(),
         }
     }
 
-    /// Returns the bytes of `held` that nothing at `actor` can need.
-    pub fn unneeded_bytes(&self, actor: ActorId, held: &BTreeMap<Digest, u64>) -> u64 {
+    /// Returns the files of `held` that nothing at `actor` can need, with their sizes.
+    pub fn unneeded(&self, actor: ActorId, held: &BTreeMap<Digest, u64>) -> BTreeMap<Digest, u64> {
         let first_task = TaskKey {
             master: MasterId(0),
             task: TaskId(0),
@@ -87,8 +101,8 @@ impl CacheChecker {
         let needed: BTreeSet<&Digest> = inputs.chain(outputs).chain(staying).collect();
         held.iter()
             .filter(|(digest, _)| !needed.contains(digest))
-            .map(|(_, bytes)| bytes)
-            .sum()
+            .map(|(digest, bytes)| (*digest, *bytes))
+            .collect()
     }
 
     pub(super) fn observe(&mut self, observation: &Observation<'_>, findings: &mut Findings<'_>) {
@@ -138,8 +152,12 @@ impl CacheChecker {
             Observation::LinkDown { actor, .. } if self.foremen.contains(actor) => {
                 self.mark_uncertain(*actor, |_| true);
             }
+            Observation::Operated { actor, action } => self.operated(*actor, action),
             Observation::ProcessKilled { actor } => {
                 self.disk_full.remove(actor);
+                if self.workers.contains(actor) {
+                    self.refusing.remove(actor);
+                }
                 self.leases.retain(|(holder, _), _| holder != actor);
                 self.epochs.retain(|(holder, _), _| holder != actor);
                 if self.workers.contains(actor) {
@@ -155,6 +173,19 @@ impl CacheChecker {
             }
             Observation::ContentDeleted { actor, digest } => {
                 self.check_deletion(*actor, *digest, findings)
+            }
+            _ => {}
+        }
+    }
+
+    fn operated(&mut self, actor: ActorId, action: &OperatorAction) {
+        match action {
+            OperatorAction::SetRules(rules) if *rules == SiteRules::default() => {
+                self.refusing.remove(&actor);
+            }
+            OperatorAction::SetRules(_) | OperatorAction::Terminate => {
+                self.refusing.insert(actor);
+                self.mark_uncertain(actor, |_| true);
             }
             _ => {}
         }
@@ -196,6 +227,7 @@ impl CacheChecker {
             Ok(
                 SpoolEvent::Met(..)
                 | SpoolEvent::Process(..)
+                | SpoolEvent::Project(_)
                 | SpoolEvent::Leased(_)
                 | SpoolEvent::Cleared(_),
             )
@@ -209,6 +241,10 @@ impl CacheChecker {
         }
         match frame {
             Frame::Assign(assign) => self.tasks_assigned(to, assign),
+            Frame::Inventory(inventory) => {
+                let running = inventory.held.iter().filter(|it| it.run_time > Span::ZERO);
+                self.listed.extend(running.map(|it| (to, it.attempt.key)));
+            }
             Frame::Cancel(cancel) => {
                 for (task, attempt_no) in &cancel.attempts {
                     let key = TaskKey {
@@ -226,7 +262,9 @@ impl CacheChecker {
                 }
             }
             // An attempt that does not run ends at once, and one that runs when it has exited.
-            Frame::Stop(Stop { master, attempts }) | Frame::Recall(Recall { master, attempts }) => {
+            Frame::Vacate(Vacate { master, attempts })
+            | Frame::Stop(Stop { master, attempts })
+            | Frame::Recall(Recall { master, attempts }) => {
                 for (task, _) in attempts {
                     let (master, task) = (*master, *task);
                     let lease = self.leases.get_mut(&(to, TaskKey { master, task }));
@@ -288,13 +326,32 @@ impl CacheChecker {
             let Some(template) = self.templates.get(&(to, assign.master, task.template)) else {
                 continue;
             };
-            let inputs = template.inputs.iter().chain(&task.body.inputs);
+            // A foreman keeps an adopted attempt if that is far ahead.
+            let is_refused = self.listed.remove(&(to, key))
+                || self.refusing.contains(&to)
+                || self
+                    .features
+                    .get(&to)
+                    .is_some_and(|has| !suffice(has, template));
+            let inputs = template.files().chain(task.body.files());
             let lease = Lease {
                 attempt_no: task.attempt_no,
                 inputs: inputs.map(|input| input.file.digest).collect(),
-                certainty: Certainty::Certain,
+                certainty: if is_refused {
+                    Certainty::Uncertain
+                } else {
+                    Certainty::Certain
+                },
             };
-            self.leases.insert((to, key), lease);
+            if let Some(before) = self.leases.insert((to, key), lease)
+                && self.foremen.contains(&to)
+            {
+                // A foreman keeps the earlier attempt if that is far ahead.
+                self.replaced.insert((to, key), before);
+                self.leases
+                    .entry((to, key))
+                    .and_modify(|it| it.certainty = Certainty::Uncertain);
+            }
         }
     }
 
@@ -316,6 +373,21 @@ impl CacheChecker {
         let lease = self.leases.get(&place);
         if lease.is_some_and(|lease| lease.attempt_no == attempt_no) {
             self.leases.remove(&place);
+            self.leases.extend(self.replaced.remove(&place).map(|it| {
+                (
+                    place,
+                    Lease {
+                        certainty: Certainty::Uncertain,
+                        ..it
+                    },
+                )
+            }));
+        } else if self
+            .replaced
+            .get(&place)
+            .is_some_and(|it| it.attempt_no == attempt_no)
+        {
+            self.replaced.remove(&place);
         }
     }
 

@@ -48,6 +48,19 @@ impl CancelChecker {
                     self.cancelled_at.entry((*to, attempt)).or_insert(now);
                 }
             }
+            // A foreman may place an attempt again that a site below it has returned.
+            Observation::FrameReceived {
+                to,
+                frame: Frame::Assign(assign),
+                ..
+            } => {
+                for task in &assign.tasks {
+                    self.cancelled_at.remove(&(
+                        *to,
+                        AttemptId::new(assign.master, task.task, task.attempt_no),
+                    ));
+                }
+            }
             Observation::RunStarted {
                 actor,
                 run: run_spec,

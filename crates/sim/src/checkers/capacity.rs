@@ -1,7 +1,9 @@
-//! Checks that no worker runs more at once than its resources allow.
+//! Checks that no worker runs more at once than its resources, its GPUs and its counted resources allow.
 
 use std::collections::BTreeMap;
 
+use muster_proto::counted::Counted;
+use muster_proto::fit::{Request, WHOLE_GPU};
 use muster_proto::{AttemptId, Resources};
 
 use crate::actor::{ActorId, Observation};
@@ -11,31 +13,47 @@ use crate::checkers::{ActorsByRole, Findings};
 #[derive(Debug)]
 pub struct CapacityChecker {
     shapes: BTreeMap<ActorId, Resources>,
-    running: BTreeMap<ActorId, BTreeMap<AttemptId, Resources>>,
+    counted: BTreeMap<ActorId, Counted>,
+    running: BTreeMap<ActorId, BTreeMap<AttemptId, Occupied>>,
+}
+
+/// What a run has asked for, and the GPUs that it has got.
+#[derive(Debug)]
+struct Occupied {
+    request: Request,
+    gpus: Vec<u32>,
 }
 
 impl CapacityChecker {
     pub(super) fn new(actors: &ActorsByRole) -> Self {
         Self {
             shapes: actors.workers.iter().copied().collect(),
+            counted: actors.counted.clone(),
             running: BTreeMap::new(),
         }
     }
 
     pub(super) fn observe(&mut self, observation: &Observation<'_>, findings: &mut Findings<'_>) {
         match observation {
-            Observation::RunStarted {
-                actor,
-                run: run_spec,
-            } => {
-                let running = self.running.entry(*actor).or_default();
-                running.insert(run_spec.attempt, run_spec.resources);
-                let sum = running
-                    .values()
-                    .fold(Resources::default(), |sum, one| sum.plus(one));
-                if let Some(shape) = self.shapes.get(actor).filter(|shape| !sum.fits(shape)) {
-                    let what = format!("worker {} has {shape} and runs {sum}", actor.0);
-                    findings.add("capacity", what, vec![run_spec.attempt.key]);
+            Observation::RunStarted { actor, run } => {
+                let request = Request {
+                    resources: run.resources,
+                    ..run.template.request()
+                };
+                let occupied = Occupied {
+                    request,
+                    gpus: run.gpus.clone(),
+                };
+                self.running
+                    .entry(*actor)
+                    .or_default()
+                    .insert(run.attempt, occupied);
+                if let Some(what) = self.find_excess(*actor) {
+                    findings.add(
+                        "capacity",
+                        format!("worker {} {what}", actor.0),
+                        vec![run.attempt.key],
+                    );
                 }
             }
             Observation::RunEnded { actor, attempt, .. }
@@ -46,5 +64,31 @@ impl CapacityChecker {
             }
             _ => {}
         }
+    }
+
+    /// Describes what the runs of a worker occupy beyond what it has.
+    fn find_excess(&self, worker: ActorId) -> Option<String> {
+        let shape = self.shapes.get(&worker)?;
+        let (mut sum, mut counted) = (Resources::default(), Counted::NONE);
+        let mut gpu_use: BTreeMap<u32, u32> = BTreeMap::new();
+        for Occupied { request, gpus } in self.running.get(&worker)?.values() {
+            if gpus.len() != request.resources.gpus as usize {
+                return Some(format!("gives the GPUs {gpus:?} for {}", request.resources));
+            }
+            sum = sum.plus(&Resources {
+                gpus: 0,
+                ..request.resources
+            });
+            counted.add(&request.counted, 1);
+            for gpu in gpus {
+                *gpu_use.entry(*gpu).or_default() += request.milli_of_each_gpu();
+            }
+        }
+        let has_gpus = gpu_use
+            .iter()
+            .all(|(gpu, used)| *gpu < shape.gpus && *used <= WHOLE_GPU);
+        let own = self.counted.get(&worker).cloned().unwrap_or_default();
+        (!sum.fits(shape) || !has_gpus || counted.times_in(&own) == 0)
+            .then(|| format!("has {shape} {own} and runs {sum} {counted} on the GPUs {gpu_use:?}"))
     }
 }

@@ -8,7 +8,7 @@ use muster_proto::outcome::{AttemptEnd, AttemptReport};
 use muster_proto::wire::{Assign, Cancel, Frame, Inventory};
 use muster_proto::{AttemptId, AttemptNo, MasterId, Span, TaskKey, TemplateId, Time};
 
-use crate::actor::{ActorId, Observation};
+use crate::actor::{ActorId, Observation, OperatorAction};
 use crate::checkers::{ActorsByRole, Findings};
 
 /// The attempts of each child, as its parent knows them.
@@ -16,9 +16,10 @@ use crate::checkers::{ActorsByRole, Findings};
 pub struct LeaseChecker {
     masters: BTreeSet<ActorId>,
     foremen: BTreeSet<ActorId>,
+    site_graces: BTreeMap<(ActorId, ActorId), Span>,
     held: BTreeMap<(ActorId, TaskKey), HeldAttempt>,
-    /// Tasks listed so far by an incomplete inventory, by parent and child.
-    inventories: BTreeMap<(ActorId, ActorId), BTreeSet<TaskKey>>,
+    /// Attempts listed so far by an incomplete inventory, by parent and child.
+    inventories: BTreeMap<(ActorId, ActorId), BTreeSet<AttemptId>>,
     /// The time since which a parent's link to a child is up.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
     suspects: Vec<SuspectedConflict>,
@@ -34,6 +35,23 @@ struct HeldAttempt {
     leased_at: Time,
     /// The time until which it must not be leased again after its link was lost.
     not_before: Option<Time>,
+    /// When its parent learnt of it from an inventory. A crash soon after that loses the record.
+    adopted_at: Option<Time>,
+    /// Whether another child has listed a run of its task. A cancellation may then be on its way.
+    is_contested: bool,
+}
+
+impl HeldAttempt {
+    fn new(child: ActorId, attempt_no: AttemptNo, leased_at: Time) -> Self {
+        Self {
+            child,
+            attempt_no,
+            leased_at,
+            not_before: None,
+            adopted_at: None,
+            is_contested: false,
+        }
+    }
 }
 
 /// A task was leased again while an earlier attempt may be held; allowed if a cancellation of that attempt follows.
@@ -48,12 +66,15 @@ struct SuspectedConflict {
 
 /// The time within which such a cancellation must be sent: longer than any fsync.
 const CANCEL_SENT_WITHIN: Span = Span::secs(30);
+/// The longest fsync.
+const SYNC_MAX: Span = Span::secs(5);
 
 impl LeaseChecker {
     pub(super) fn new(actors: &ActorsByRole) -> Self {
         Self {
             masters: actors.masters.iter().map(|(master, _)| *master).collect(),
             foremen: actors.foremen.iter().copied().collect(),
+            site_graces: actors.site_graces.clone(),
             held: BTreeMap::new(),
             inventories: BTreeMap::new(),
             linked_since: BTreeMap::new(),
@@ -107,6 +128,16 @@ impl LeaseChecker {
                 self.inventories.remove(&(*actor, *peer));
             }
             Observation::LinkDown { actor, peer } => self.link_lost(*actor, *peer, now),
+            // Its parent has taken the inventory of its namesake for its own.
+            Observation::Operated {
+                actor,
+                action: OperatorAction::Rename,
+            } => self.suspects.retain(|it| it.child != *actor),
+            // The copy does not know who has got leases since.
+            Observation::Operated {
+                actor,
+                action: OperatorAction::Restore,
+            } => self.held.retain(|(parent, _), _| parent != actor),
             Observation::ProcessKilled { actor } => self.parent_died(*actor, now),
             _ => {}
         }
@@ -153,12 +184,7 @@ impl LeaseChecker {
                     at: now,
                 });
             }
-            let holding = HeldAttempt {
-                child,
-                attempt_no: assigned.attempt_no,
-                leased_at: sent,
-                not_before: None,
-            };
+            let holding = HeldAttempt::new(child, assigned.attempt_no, sent);
             self.held.insert((parent, key), holding);
         }
     }
@@ -229,15 +255,24 @@ impl LeaseChecker {
         let listing = self.inventories.entry((parent, child)).or_default();
         for held in &told.held {
             let AttemptId { key, attempt_no } = held.attempt;
-            listing.insert(key);
-            let holding = self.held.entry((parent, key)).or_insert(HeldAttempt {
-                child,
-                attempt_no,
-                leased_at: now,
-                not_before: None,
-            });
+            listing.insert(held.attempt);
+            let adopted = || HeldAttempt {
+                adopted_at: Some(now),
+                ..HeldAttempt::new(child, attempt_no, now)
+            };
+            let holding = self.held.entry((parent, key)).or_insert_with(adopted);
+            if holding.child != child && held.run_time > Span::ZERO {
+                holding.is_contested = true;
+                if holding.not_before.is_some() {
+                    // It may have overtaken the attempt of a child that cannot be told.
+                    *holding = adopted();
+                }
+            }
             if (holding.child, holding.attempt_no) == (child, attempt_no) {
-                holding.not_before = None;
+                // Leases that the parent has made after the grace may still wait for its journal.
+                if holding.not_before.take().is_some_and(|until| until <= now) {
+                    (holding.leased_at, holding.adopted_at) = (now, Some(now));
+                }
             }
         }
         if !told.last {
@@ -254,7 +289,11 @@ impl LeaseChecker {
             self.held.retain(|(above, key), holding| {
                 let is_gone =
                     *above == parent && holding.child == child && holding.leased_at < since;
-                !is_gone || listed.contains(key)
+                !is_gone
+                    || listed.contains(&AttemptId {
+                        key: *key,
+                        attempt_no: holding.attempt_no,
+                    })
             });
         }
     }
@@ -264,8 +303,13 @@ impl LeaseChecker {
         self.linked_since.remove(&(parent, child));
         self.suspects
             .retain(|doubt| (doubt.parent, doubt.child) != (parent, child));
+        self.held
+            .retain(|(above, _), it| (*above, it.child) != (parent, child) || !it.is_contested);
         let grace = if self.foremen.contains(&child) {
-            FOREMAN_GRACE
+            self.site_graces
+                .get(&(parent, child))
+                .copied()
+                .unwrap_or(FOREMAN_GRACE)
         } else {
             WORKER_GRACE
         };
@@ -283,9 +327,12 @@ impl LeaseChecker {
         self.suspects.retain(|doubt| doubt.parent != parent);
         self.inventories.retain(|(above, _), _| *above != parent);
         self.linked_since.retain(|(above, _), _| *above != parent);
-        if !self.masters.contains(&parent) {
-            self.held.retain(|(above, _), _| *above != parent);
-        }
+        let is_durable = |holding: &HeldAttempt| {
+            self.masters.contains(&parent)
+                && holding.adopted_at.is_none_or(|at| at + SYNC_MAX < now)
+        };
+        self.held
+            .retain(|(above, _), holding| *above != parent || is_durable(holding));
         if !self.masters.contains(&parent) && !self.foremen.contains(&parent) {
             // A dead worker holds nothing, though its parent may know that only by a namesake.
             self.held.retain(|_, holding| holding.child != parent);

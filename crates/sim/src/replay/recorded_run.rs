@@ -92,6 +92,13 @@ impl RecordedRun {
             | MasterEvent::Freed(_)
             | MasterEvent::Dropped(_)
             | MasterEvent::Drained(_)
+            | MasterEvent::Received(..)
+            | MasterEvent::Checkpointed(..)
+            | MasterEvent::AttemptFailed(..)
+            | MasterEvent::Outdated(..)
+            | MasterEvent::Amended(_)
+            | MasterEvent::OutputsDropped(_)
+            | MasterEvent::DataRead(..)
             | MasterEvent::Ready(_)
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::Continued(..) => {}
@@ -129,6 +136,9 @@ impl RecordedRun {
             | StatePart::Identity(..)
             | StatePart::DependentInCopy(_)
             | StatePart::Ends(_)
+            | StatePart::CachedOutputs(_)
+            | StatePart::Readers(_)
+            | StatePart::Recomputed(..)
             | StatePart::Submit(_) => {}
         }
     }

@@ -143,6 +143,7 @@ impl ScenarioBuilder<'_> {
                 let part = RoleConfig::Master {
                     seed: self.rng.next(),
                     queue,
+                    settings: crate::role_machine::MasterSettings::default(),
                 };
                 let mut actor_spec = actor_spec(Role::Master, (&name, &name), part, Vec::new());
                 actor_spec.task_cost = spec.task_cost.0;
@@ -191,7 +192,12 @@ impl ScenarioBuilder<'_> {
             };
             let own_link = self.world.add_channels(spec.link.carried_bytes_per_s());
             let part = RoleConfig::Foreman {
-                weights: self.weights.clone(),
+                site: None,
+                rules: muster_foreman::SiteRules {
+                    weights: self.weights.clone(),
+                    ..Default::default()
+                },
+                site_grace: muster_sched::SiteGrace::default(),
                 name: name.clone(),
                 seed: self.rng.next(),
                 cache_bytes_max: spec.cache.0,
@@ -271,6 +277,7 @@ impl ScenarioBuilder<'_> {
                     session,
                     actions,
                     status_interval: Span::secs(u64::from(u32::MAX)),
+                    fetches_site_outputs: false,
                 };
                 let name = format!("user{}", master.0 + 1);
                 let part = RoleConfig::User(script);

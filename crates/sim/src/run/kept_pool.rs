@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_pool::{
-    BatchSystem, Definition, Desired, JobTime, ListedJob, ListedState, Listing, Plan, Pool,
-    WorkerUse,
+    BatchSystem, Definition, JobTime, ListedJob, ListedState, Listing, Plan, Pool, WorkerUse,
 };
 use muster_proto::Time;
 use muster_proto::rng::Rng;
@@ -49,9 +48,6 @@ impl KeptPool {
     pub fn new(spec: &PoolSpec, kept: &KeptSpec, reader: ActorId, rng: Rng) -> KeptPool {
         let to_ms = |time: crate::scenario::Duration| time.0.0 / 1_000;
         let definition = Definition {
-            name: spec.name.clone(),
-            id: "sim".to_owned(),
-            system: BatchSystem::Slurm,
             min_workers: kept.min_workers,
             max_workers: kept.max_workers,
             backlog: kept.backlog,
@@ -60,19 +56,8 @@ impl KeptPool {
             idle_ms: to_ms(kept.idle),
             cores_milli: Some(spec.cores * 1_000),
             memory_bytes: Some(spec.memory.0),
-            gpus: None,
-            no_memory: false,
-            prolog: None,
-            features: Vec::new(),
-            epilog: None,
-            wrap: None,
-            options: Vec::new(),
-            environment: BTreeMap::new(),
-            job_dir: None,
-            parent: None,
-            desired: Desired::Running,
-            resumed: 0,
-            person: None,
+            disk_bytes: Some(spec.disk.0),
+            ..Definition::new(&spec.name, "sim", BatchSystem::Slurm)
         };
         KeptPool {
             reader,
@@ -146,7 +131,7 @@ impl KeptPool {
             }
             let answer = match is_refused || self.happens(self.silence_chance) {
                 true => Err("no answer".to_owned()),
-                false => Ok(job.to_string()),
+                false => Ok(job.to_string().into()),
             };
             self.pool.submitted(*job, answer);
         }
@@ -171,6 +156,7 @@ impl KeptPool {
         let jobs = known.chain(queued).map(|(job, is_up)| ListedJob {
             name: self.definition.job_name(job),
             id: job.to_string(),
+            cluster: None,
             state: match is_up {
                 true => ListedState::Running,
                 false => ListedState::Waiting,

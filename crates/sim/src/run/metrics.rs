@@ -168,7 +168,12 @@ impl RunMetrics {
             UserAction::Submit(template, _) | UserAction::SubmitGenerated(template, _) => {
                 self.file_traffic.add_shared_inputs(template)
             }
-            UserAction::Cancel { .. } => {}
+            UserAction::Cancel { .. }
+            | UserAction::Retry
+            | UserAction::Amend(..)
+            | UserAction::RunAgain(_)
+            | UserAction::FindData(_)
+            | UserAction::Drain(_) => {}
         }
     }
 
@@ -449,6 +454,7 @@ impl Observer for RunMetrics {
                 description,
             } => panic!("{checker}: {description}"),
             Observation::DiskLost { .. }
+            | Observation::Operated { .. }
             | Observation::LinkUp { .. }
             | Observation::LinkDown { .. }
             | Observation::RecordDurable { .. }

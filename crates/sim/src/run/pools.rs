@@ -662,6 +662,8 @@ impl Pool {
             name: self.worker_name(pilot),
             host: format!("{}-m{}", self.spec.name, machine + 1),
             shape: self.worker_shape(),
+            features: std::collections::BTreeSet::new(),
+            counted: muster_proto::counted::Counted::NONE,
             cache_bytes_max: self.cache_bytes_max,
         }
     }

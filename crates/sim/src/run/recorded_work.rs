@@ -105,7 +105,13 @@ mod tests {
         let actions = work(&lengths, usize::MAX).submit_actions(0);
         let sizes = actions.iter().map(|(_, act)| match act {
             UserAction::Submit(_, bodies) => bodies.len(),
-            UserAction::SubmitGenerated(..) | UserAction::Cancel { .. } => 0,
+            UserAction::SubmitGenerated(..)
+            | UserAction::Retry
+            | UserAction::Amend(..)
+            | UserAction::RunAgain(_)
+            | UserAction::FindData(_)
+            | UserAction::Drain(_)
+            | UserAction::Cancel { .. } => 0,
         });
         assert_eq!(sizes.collect::<Vec<_>>(), [BATCH_MAX, 5]);
         let report = run_recorded(

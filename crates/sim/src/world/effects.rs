@@ -28,7 +28,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 Output::Hurry { .. } => {}
                 Output::Forget { digest, gate } => self.delete_content(actor, digest, gate),
                 Output::Close { link, .. } => self.close_link(actor, link),
-                Output::Local(LocalEffect::StartRun(run_spec)) => self.start_run(actor, run_spec),
+                Output::Local(LocalEffect::StartRun(run_spec)) => self.start_run(actor, *run_spec),
+                Output::Local(LocalEffect::StopRun(run)) => self.stop_run(actor, run),
+                Output::Local(LocalEffect::ReadData(request)) => self.read_data(actor, request),
                 Output::Local(LocalEffect::RecallRun(run)) => self.recall_run(actor, run),
                 Output::Local(LocalEffect::KillRun(run)) => self.kill_run(actor, run),
                 Output::Local(LocalEffect::FreeCaches) => {}
@@ -158,8 +160,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     pub(super) fn remove_content(&mut self, actor: ActorId, digest: Digest) {
-        self.actors[actor.0].details.contents.remove(&digest);
-        self.observe(&Observation::ContentDeleted { actor, digest });
+        if self.actors[actor.0]
+            .details
+            .contents
+            .remove(&digest)
+            .is_some()
+        {
+            self.observe(&Observation::ContentDeleted { actor, digest });
+        }
     }
 
     /// Sends a frame. It is lost if its link is gone.

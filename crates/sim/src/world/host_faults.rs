@@ -5,7 +5,9 @@ use muster_proto::machine::Input;
 use muster_proto::outcome::Loss;
 use muster_proto::{AttemptId, Peer, Span};
 
-use crate::actor::{ActorId, LocalInput, Observation, Observer, RoleStateMachine, RunSpec};
+use crate::actor::{
+    ActorId, LocalInput, Observation, Observer, OperatorAction, RoleStateMachine, RunSpec,
+};
 use crate::network::{ConnId, EndpointState, Side};
 use crate::world::links::CloseMode;
 use crate::world::{Mutant, ScheduledEvent, World};
@@ -61,6 +63,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     fn rename(&mut self, actor: ActorId, name: String) {
+        self.announce(actor, &OperatorAction::Rename);
         self.kill_process(actor, Some(RENAME_TIME));
         let spec = &mut self.actors[actor.0].details.spec;
         B::rename(&mut spec.config, &name);

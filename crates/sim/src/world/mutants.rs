@@ -4,12 +4,17 @@
 //! performed, or an input before it is delivered. All hooks are in this file, and do nothing unless their mutant is
 //! active.
 
-use muster_proto::machine::FetchResult;
+use std::sync::Arc;
+
+use muster_master::MasterEvent;
+use muster_proto::machine::{FetchResult, Record};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
+use muster_proto::task::TaskBody;
 use muster_proto::wire::{Frame, Reports};
-use muster_proto::{Digest, LinkId, Role, Span};
+use muster_proto::{Capabilities, Digest, LinkId, Role, Span};
 
 use crate::actor::{ActorId, Observer, RoleStateMachine};
+use crate::chaos_task::{LICENCE, STATE, path};
 use crate::world::World;
 
 /// A deliberate defect, to test that a checker finds it.
@@ -57,33 +62,26 @@ pub enum Mutant {
     PushOffNamesake,
     /// Workers get different templates under one number.
     ReuseTemplateNumbers,
-}
-
-impl Mutant {
-    /// Every mutant.
-    pub const ALL: [Mutant; 21] = [
-        Mutant::AckBeforeDurable,
-        Mutant::AckBeforeSpooled,
-        Mutant::DropRecord,
-        Mutant::WriteTwice,
-        Mutant::KeepTorn,
-        Mutant::IgnoreEpoch,
-        Mutant::LoseInventoryReports,
-        Mutant::DropReport,
-        Mutant::LoseRedelivery,
-        Mutant::ConfuseAttempts,
-        Mutant::IgnoreInventory,
-        Mutant::SkipGrace,
-        Mutant::IgnoreCancel,
-        Mutant::OfferTooMuch,
-        Mutant::ForgetPinned,
-        Mutant::UnverifiedFetch,
-        Mutant::NeverIdle,
-        Mutant::BlameForHost,
-        Mutant::BlameForDisk,
-        Mutant::PushOffNamesake,
-        Mutant::ReuseTemplateNumbers,
-    ];
+    /// A snapshot holds only the files that `--checkpoint` names, and no other output.
+    SaveOnlyState,
+    /// A snapshot does not hold standard output.
+    SaveNoStdout,
+    /// The inputs that a task has deleted come back.
+    SaveNoDeletions,
+    /// A program that was told to stop and has saved counts as done.
+    StoppedIsDone,
+    /// A master drops the snapshots of runs that were stopped.
+    DropSnapshots,
+    /// A restart resets the counts of `--retries`.
+    ForgetRetries,
+    /// A local file wins over the output of another task with its name.
+    LocalFileWins,
+    /// A second try is sized by workers that lack the task's feature.
+    SizeByAnyWorker,
+    /// `--delay` spaces leases instead of starts.
+    PaceLeases,
+    /// A run that returns is cancelled, however far it has come.
+    CancelReturningRun,
 }
 
 /// An occasional mutant acts once in this many cases.
@@ -177,7 +175,71 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 }
                 Some(frame)
             }
-            (_, _) => Some(frame),
+            (Some(mutant), _) => {
+                self.mutate_long_tasks(mutant, to, &mut frame);
+                Some(frame)
+            }
+            (None, _) => Some(frame),
+        }
+    }
+
+    /// Changes a frame about checkpoints, made inputs, second tries, limits or site data.
+    fn mutate_long_tasks(&self, mutant: Mutant, to: ActorId, frame: &mut Frame) {
+        match (mutant, self.role_of(to), frame) {
+            (_, Role::Worker, Frame::Assign(assign)) => assign
+                .tasks
+                .iter_mut()
+                .for_each(|it| mutate_body(mutant, &mut it.body)),
+            (Mutant::DropSnapshots, Role::Master, Frame::Reports(reports)) => {
+                for report in &mut reports.reports {
+                    if let AttemptEnd::Ran(ran) = &mut report.end
+                        && ran.result == Err(Failure::Cancelled)
+                        && let Some(interruption) = &mut Arc::make_mut(ran).interruption
+                    {
+                        interruption.checkpoint = None;
+                    }
+                }
+            }
+            (Mutant::SizeByAnyWorker, Role::Master, Frame::Offer(offer)) => {
+                for worker in &mut offer.featured {
+                    worker.features.insert(LICENCE.to_owned());
+                }
+            }
+            (Mutant::PaceLeases, Role::Master, Frame::Offer(offer)) => {
+                offer.capabilities = offer.capabilities.without(Capabilities::START_REPORTS)
+            }
+            (Mutant::CancelReturningRun, Role::Master, Frame::Inventory(inventory)) => {
+                for held in &mut inventory.held {
+                    held.run_time = held.run_time.min(Span(1));
+                }
+            }
+            (_, _, _) => {}
+        }
+    }
+
+    /// Changes the result of a run before its worker gets it.
+    pub(super) fn mutate_result(&self, ran: &mut RunResult) {
+        if self.has_mutant(Mutant::StoppedIsDone)
+            && ran.result == Err(Failure::Cancelled)
+            && ran.checkpoint().is_some()
+        {
+            (ran.result, ran.interruption) = (Ok(()), None);
+        }
+    }
+
+    /// Changes a journal before a process starts on it.
+    pub(super) fn mutate_journal(&mut self, actor: ActorId) {
+        if !self.has_mutant(Mutant::ForgetRetries)
+            || self.role_of(actor) != Role::Master
+            || self.state_machine(actor).is_some()
+        {
+            return;
+        }
+        for record in self.actors[actor.0].journal.records_mut() {
+            if let Ok(MasterEvent::AttemptFailed(..)) = MasterEvent::decode(record) {
+                record.clear();
+                MasterEvent::Delivered(Vec::new()).encode(record);
+            }
         }
     }
 
@@ -205,6 +267,29 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if self.has_mutant(Mutant::SkipGrace) {
             self.actors[actor.0].clock.offset += BEYOND_EVERY_GRACE;
         }
+    }
+}
+
+/// Takes a part of its progress away from an assigned task. The files of a snapshot are still
+/// staged, under names that no program reads.
+fn mutate_body(mutant: Mutant, body: &mut TaskBody) {
+    let Some(progress) = &mut body.progress else {
+        return;
+    };
+    match (mutant, &mut progress.checkpoint) {
+        (Mutant::SaveOnlyState, Some(saved)) => saved
+            .files
+            .iter_mut()
+            .filter(|it| it.name.as_str() != STATE)
+            .for_each(|it| it.name = path("unused")),
+        (Mutant::SaveNoStdout, Some(saved)) if !saved.files.is_empty() => {
+            saved.stderr = saved.stdout.take()
+        }
+        (Mutant::SaveNoDeletions, Some(saved)) => saved.stderr = saved.layout.take(),
+        (Mutant::LocalFileWins, _) => progress
+            .made_inputs
+            .retain(|made| body.inputs.iter().all(|it| it.name != made.name)),
+        (_, _) => {}
     }
 }
 

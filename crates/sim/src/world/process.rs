@@ -7,8 +7,8 @@ use muster_proto::peer::Role;
 use muster_proto::{Digest, Span, Time};
 use muster_sched::{BroadcastTrees, SmallMap};
 
-use crate::actor::{ActorId, Observation, Observer, RoleStateMachine};
-use crate::disk::Journal;
+use crate::actor::{ActorId, LocalInput, Observation, Observer, OperatorAction, RoleStateMachine};
+use crate::disk::{Backup, Journal};
 use crate::network::{PartitionState, REDIAL_MIN};
 use crate::world::link_table::LinkTable;
 use crate::world::{Mutant, ParentDialer, Process, ScheduledEvent, World};
@@ -17,6 +17,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Starts a process from its disk, unless it is up.
     pub(super) fn start_process(&mut self, actor: ActorId) {
         let now = self.local_time(actor);
+        self.mutate_journal(actor);
         let keeps_torn = self.has_mutant(Mutant::KeepTorn);
         let host = &mut self.actors[actor.0];
         if host.process.is_some() {
@@ -108,6 +109,35 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.handle_input(actor, Input::Drain);
     }
 
+    /// Tells the observer what an operator does.
+    pub fn announce(&mut self, actor: ActorId, action: &OperatorAction) {
+        self.observe(&Observation::Operated { actor, action });
+    }
+
+    /// Gives a process an input that only its role has.
+    pub fn tell(&mut self, actor: ActorId, input: LocalInput) {
+        self.handle_input(actor, Input::Local(input));
+    }
+
+    /// Replaces the durable records of a journal by fewer. Returns whether they are fewer.
+    pub fn compact_journal(&mut self, actor: ActorId, records: Vec<Vec<u8>>) -> bool {
+        self.actors[actor.0].journal.compact(records)
+    }
+
+    /// Returns a copy of all that is durable on a host's disk.
+    pub fn back_up(&self, actor: ActorId) -> Backup {
+        Backup {
+            records: self.journal(actor).durable_records().to_vec(),
+            contents: self.contents(actor).clone(),
+        }
+    }
+
+    /// Replaces the disk of a host whose process is down by a copy.
+    pub fn restore(&mut self, actor: ActorId, backup: Backup) {
+        let host = &mut self.actors[actor.0];
+        (host.journal, host.details.contents) = (Journal::of(backup.records), backup.contents);
+    }
+
     /// Deletes the disk of a host whose process is down.
     pub fn lose_disk(&mut self, actor: ActorId) {
         let host = &mut self.actors[actor.0];
@@ -130,6 +160,14 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let at = pick(known.len() as u64) as usize;
             self.actors[actor.0].details.contents.remove(&known[at]);
         }
+    }
+
+    /// Removes contents from a host's store. Its process does not notice.
+    pub fn lose_contents(&mut self, actor: ActorId, digests: &[Digest]) {
+        self.actors[actor.0]
+            .details
+            .contents
+            .retain(|digest, _| !digests.contains(digest));
     }
 
     /// Pauses a process for `span`, as SIGSTOP does.
@@ -194,5 +232,6 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.network.loss_permille = 0;
         self.config.duplicate_permille = 0;
         self.config.fetch_failure_permille = 0;
+        self.config.disk_full_permille = 0;
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use muster_proto::Span;
 use muster_proto::machine::Input;
+use muster_proto::outcome::Loss;
 use muster_proto::wire::OutputChunk;
 use muster_worker::OutputRead;
 
@@ -43,7 +44,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    fn execute_run(&mut self, actor: ActorId, run_spec: RunSpec) {
+    fn execute_run(&mut self, actor: ActorId, mut run_spec: RunSpec) {
+        run_spec.started = self.now;
         if self.refuse_run(actor, &run_spec) {
             return;
         }
@@ -51,10 +53,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let (incarnation, attempt, run) = (host.incarnation, run_spec.attempt, run_spec.run);
         let held = &host.details.contents;
         let lacks = run_spec
-            .inputs
-            .iter()
-            .find(|input| !held.contains_key(input));
-        let lacks = lacks.copied();
+            .files()
+            .map(|input| input.file.digest)
+            .find(|digest| !held.contains_key(digest));
         let Some(process) = &mut host.process else {
             return;
         };
@@ -96,7 +97,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 let speed = self.actors[actor.0].speed;
                 program.run_time(run_spec.attempt, &run_spec.argv, speed)
             }
-            None => Some(chaos_task::run_time(run_spec)),
+            None => Some(chaos_task::run_result(run_spec).measured.wall),
         }
     }
 
@@ -124,18 +125,19 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let attempt = run_spec.attempt;
         let host = &mut self.actors[actor.0];
-        let ran = match TaskModel::index_from_argv(&run_spec.argv)
+        let mut ran = match TaskModel::index_from_argv(&run_spec.argv)
             .and_then(|n| self.config.task_models.get(n))
         {
             Some(program) => {
                 let wall = program.run_time(attempt, &run_spec.argv, host.speed);
                 program.run_result(attempt, &run_spec.argv, wall.unwrap_or_default())
             }
-            None => chaos_task::run_result(&run_spec, &host.details.spec.peer.name),
+            None => chaos_task::run_result(&run_spec),
         };
         host.details
             .contents
             .extend(ran.files().map(|file| (file.digest, file.bytes)));
+        self.mutate_result(&mut ran);
         let ended = Observation::RunEnded {
             actor,
             attempt,
@@ -146,6 +148,51 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         self.handle_input(
             actor,
             Input::Local(LocalInput::RunEnded(run, Box::new(ran))),
+        );
+    }
+
+    /// Tells a run to exit. One that has not started is lost, and a task of a scenario is killed.
+    pub(super) fn stop_run(&mut self, actor: ActorId, run: u64) {
+        let (now, incarnation) = (self.now, self.actors[actor.0].incarnation);
+        let Some(process) = self.process(actor, incarnation) else {
+            return;
+        };
+        let queued = process
+            .queued_runs
+            .values()
+            .flatten()
+            .find(|it| it.run == run);
+        if let Some(attempt) = queued.map(|it| it.attempt) {
+            self.remove_queued_run(actor, incarnation, run);
+            let loss = Loss::Evicted;
+            return self.event_queue.schedule(
+                now,
+                ScheduledEvent::RunLost {
+                    actor,
+                    incarnation,
+                    run,
+                    attempt,
+                    loss,
+                },
+            );
+        }
+        let Some(run_spec) = process.runs.get_mut(run) else {
+            return;
+        };
+        if TaskModel::index_from_argv(&run_spec.argv).is_some() {
+            return self.kill_run(actor, run);
+        }
+        let elapsed = now.since(run_spec.started);
+        run_spec.stop_after = Some(run_spec.stop_after.map_or(elapsed, |own| own.min(elapsed)));
+        // It ends no later than it would have, so the earlier event finds no run.
+        let end = run_spec.started + chaos_task::run_result(run_spec).measured.wall;
+        self.event_queue.schedule(
+            end.max(now),
+            ScheduledEvent::RunDone {
+                actor,
+                incarnation,
+                run,
+            },
         );
     }
 

@@ -377,6 +377,7 @@ impl Observer for EventRecorder {
             Observation::FrameReceived { .. }
             | Observation::ProcessStarted { .. }
             | Observation::ProcessKilled { .. }
+            | Observation::Operated { .. }
             | Observation::DiskLost { .. }
             | Observation::ContentDeleted { .. }
             | Observation::RunStarted { .. }

@@ -331,7 +331,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Keeps contents whose deletion was pending when they were requested again.
-    fn cancel_deletion(&mut self, actor: ActorId, digest: Digest) {
+    pub(super) fn cancel_deletion(&mut self, actor: ActorId, digest: Digest) {
         if let Some(process) = &mut self.actors[actor.0].process {
             process
                 .gated_effects
@@ -339,12 +339,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         }
     }
 
-    /// Stores the inputs of a submit, as a user's client does before it submits.
+    /// Stores the inputs of a submit, as a user's client does before it submits. Site data stays
+    /// at its site.
     pub(super) fn store_inputs(&mut self, master: ActorId, frame: &Frame) {
         if let Frame::Submit(submit) = frame {
             let own = submit.tasks.iter().flat_map(|task| task.files());
             let inputs = submit.template.files().chain(own);
-            for input in inputs {
+            for input in inputs.filter(|it| it.name.as_str() != crate::chaos_task::SITE_DATA) {
                 self.put_content(master, input.file.digest, input.file.bytes);
                 self.cancel_deletion(master, input.file.digest);
             }
@@ -401,7 +402,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let end = self.fetch_result_from((peer, peer_life), digest, bytes);
         if end == FetchResult::Absent {
             self.handle_input(peer, Input::Missed { digest });
-            if self.actors[peer.0].is_fetching(digest) {
+            // A child does not wait for its parent on behalf of that parent.
+            let is_above = self.parents(peer).contains(&actor);
+            if !is_above && self.actors[peer.0].is_fetching(digest) {
                 // The source fetches them itself now.
                 let event = ScheduledEvent::FetchDone {
                     actor,

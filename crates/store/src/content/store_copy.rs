@@ -1,8 +1,9 @@
 //! Copies or links contents from another store on the same host.
 
+use std::fs::Permissions;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use muster_proto::Digest;
@@ -69,6 +70,18 @@ impl ContentStore {
             io::Seek::rewind(&mut source.file)?;
         }
         self.copy_source(&mut source, digest, FileUse::Data, on_progress)
+    }
+
+    /// Takes a file by a hard link, and makes it read-only. The caller guarantees that nothing writes to it.
+    ///
+    /// # Errors
+    /// [`ContentError::WrongDigest`] if it has other contents; it cannot be linked.
+    pub fn link_in(&self, path: &Path, digest: Digest) -> Result<(), ContentError> {
+        let mut source = SourceFile::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK)?;
+        source
+            .file
+            .set_permissions(Permissions::from_mode(FileUse::Data.mode()))?;
+        self.link_verified(&mut source, digest)
     }
 
     /// Creates a hard link to the file of `source` in this store.

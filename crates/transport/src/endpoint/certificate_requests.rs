@@ -1,7 +1,4 @@
-//! Requests for certificates over the network: one request and one reply on a connection of its own.
-//!
-//! Every process that listens takes them, also from hosts that have no certificate yet. One that can read the authority's key answers;
-//! any other passes the request on to its own parents.
+//! Sends requests for certificates: one request and one reply on a connection of its own.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,134 +6,123 @@ use std::time::Duration;
 use muster_proto::Role;
 use muster_proto::certificates::{
     CERTIFICATE_MESSAGE_BYTES_MAX, CertificateRefusal, CertificateReply, CertificateRequest,
-    HOPS_MAX,
 };
 use muster_proto::wire::CloseCode;
-use quinn::{Connection, RecvStream, SendStream, VarInt};
-use tokio::task::spawn_blocking;
+use quinn::{RecvStream, SendStream};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::dial::{DialError, Patience, dial_within};
+use super::dial::{DialError, Patience, dial_once};
 use super::unanswered_tries::TCP_DELAY;
-use super::{CloseReason, LinkKind, certificate_of, log_refusal};
-use crate::identity::{Credentials, requests};
+use super::{CloseReason, Link, LinkKind};
+use crate::identity::Credentials;
+use crate::tasks::Tasks;
 
-/// Requests that are answered or passed on at the same time.
-pub(super) const REQUESTS_MAX: usize = 32;
-/// The time for a request to arrive, and for its reply to leave.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time that the parents have to answer.
-const RELAY_TIMEOUT: Duration = Duration::from_secs(12);
-/// The time that one of them has.
-const ASK_TIMEOUT: Duration = Duration::from_secs(8);
-/// The time in which a process must answer the first packet.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
-/// The longest request: some certificates.
-const REQUEST_BYTES_MAX: usize = 16 << 10;
-
-/// Answers the request that comes on a connection, and closes it.
-pub(super) async fn serve(connection: Connection, credentials: Credentials) {
-    let received = async {
-        let (sending, mut receiving) = connection.accept_bi().await.ok()?;
-        let bytes = read(&mut receiving, REQUEST_BYTES_MAX).await?;
-        Some((sending, CertificateRequest::decode(&bytes)?))
-    };
-    let received = timeout(TRANSFER_TIMEOUT, received).await;
-    if connection.close_reason().is_some() {
-        // The peer only looked whether it is answered.
-        return;
-    }
-    let Ok(Some((mut sending, request))) = received else {
-        log_refusal(
-            connection.remote_address().ip(),
-            &CertificateRefusal::Malformed,
-        );
-        return connection.close(VarInt::from_u32(CloseCode::Protocol as u32), b"");
-    };
-    let reply = match credentials.authority_dir() {
-        Some(dir) => spawn_blocking(move || requests::answer(&dir, &request))
-            .await
-            .unwrap_or(CertificateReply::Refused(CertificateRefusal::Failed)),
-        None => {
-            let reply = timeout(RELAY_TIMEOUT, pass_on(request.clone(), &credentials)).await;
-            let unreached = CertificateReply::Refused(CertificateRefusal::NoAuthority);
-            match reply {
-                Ok(reply) if reply != unreached => reply,
-                Ok(_) | Err(_) => {
-                    let shown = certificate_of(&connection);
-                    shown
-                        .and_then(|shown| {
-                            requests::answer_from_reserve(&credentials, &request, &shown)
-                        })
-                        .unwrap_or(unreached)
-                }
-            }
-        }
-    };
-    let replied = async {
-        write(&mut sending, &reply.encode()).await?;
-        sending.stopped().await.ok()
-    };
-    timeout(TRANSFER_TIMEOUT, replied).await.ok();
-    connection.close(VarInt::from_u32(CloseCode::Done as u32), b"");
-}
-
-/// Passes a request on to the parents of this process, one after the other.
-async fn pass_on(mut request: CertificateRequest, credentials: &Credentials) -> CertificateReply {
-    request.hops = request.hops.saturating_add(1);
-    if request.hops <= HOPS_MAX {
-        for address in credentials.parents() {
-            let reply = ask(address, credentials, &request).await;
-            if let Ok(reply) = reply
-                && reply != CertificateReply::Refused(CertificateRefusal::NoAuthority)
-            {
-                return reply;
-            }
-        }
-    }
-    CertificateReply::Refused(CertificateRefusal::NoAuthority)
-}
-
-/// Sends a request to the process at `address`.
+/// Sends a request to the processes at `addresses`, and returns the first reply that comes from an
+/// authority or has credentials. A process that is slow to answer does not hold up the next.
 ///
 /// # Errors
-/// The step that failed; see [`DialError`].
-pub(crate) async fn ask(
-    address: SocketAddr,
+/// No process answers.
+pub(crate) async fn ask_any(
+    addresses: &[SocketAddr],
     credentials: &Credentials,
     request: &CertificateRequest,
+) -> Result<CertificateReply, String> {
+    let mut waiting: Vec<SocketAddr> = Vec::new();
+    for address in addresses {
+        waiting.extend((!waiting.contains(address)).then_some(*address));
+    }
+    let (sender, mut replies) = mpsc::channel(waiting.len().max(1));
+    let (mut waiting, mut asked) = (waiting.into_iter(), Tasks::new());
+    let (mut last, mut open) = (Err("no address is known".to_owned()), 0);
+    loop {
+        if let Some(address) = waiting.next() {
+            let (credentials, bytes, sender) =
+                (credentials.clone(), request.encode(), sender.clone());
+            asked.spawn("certificate request", async move {
+                sender
+                    .send(ask(address, &credentials, &bytes).await)
+                    .await
+                    .ok();
+            });
+            open += 1;
+        } else if open == 0 {
+            return last;
+        }
+        let Ok(Some(reply)) = timeout(NEXT_ADDRESS_AFTER, replies.recv()).await else {
+            continue;
+        };
+        open -= 1;
+        match reply {
+            Ok(reply @ CertificateReply::Refused(CertificateRefusal::NoAuthority)) => {
+                last = Ok(reply)
+            }
+            Ok(reply) => return Ok(reply),
+            Err(error) => last = last.map_err(|_| error.to_string()),
+        }
+    }
+}
+
+async fn ask(
+    address: SocketAddr,
+    credentials: &Credentials,
+    request: &[u8],
 ) -> Result<CertificateReply, DialError> {
+    let link = connect(address, credentials).await?;
+    let reply = exchange(&link, request)
+        .await
+        .and_then(|bytes| CertificateReply::decode(&bytes));
+    let reason = if link.is_closed() {
+        link.closed().await
+    } else {
+        CloseReason::TimedOut
+    };
+    // Otherwise the peer would wait for this process, which may exit now.
+    link.finish(CloseCode::Done).await;
+    reply.ok_or(DialError::Handshake { address, reason })
+}
+
+/// Opens a connection for certificates.
+pub(crate) async fn connect(
+    address: SocketAddr,
+    credentials: &Credentials,
+) -> Result<Link, DialError> {
     let patience = Patience {
         answer: ANSWER_TIMEOUT,
         before_tcp: Some(TCP_DELAY),
     };
     let expected = [Role::Master, Role::Foreman, Role::Catalog];
-    let link = dial_within(
+    dial_once(
         address,
         credentials,
         (LinkKind::Certificates, &expected),
         patience,
     )
-    .await?;
-    let exchanged = async {
-        let (mut sending, mut receiving) = link.open().await.ok()?;
-        write(&mut sending, &request.encode()).await?;
-        CertificateReply::decode(&read(&mut receiving, CERTIFICATE_MESSAGE_BYTES_MAX).await?)
-    };
-    let reply = timeout(ASK_TIMEOUT, exchanged).await.ok().flatten();
-    let reason = match link.is_closed() {
-        true => link.closed().await,
-        false => CloseReason::TimedOut,
-    };
-    link.close(CloseCode::Done);
-    reply.ok_or(DialError::Handshake { address, reason })
+    .await
 }
 
-async fn write(sending: &mut SendStream, bytes: &[u8]) -> Option<()> {
+/// Sends a message on a new stream, and returns the reply.
+pub(super) async fn exchange(link: &Link, message: &[u8]) -> Option<Vec<u8>> {
+    let exchanged = async {
+        let (mut sending, mut receiving) = link.open().await.ok()?;
+        write(&mut sending, message).await?;
+        read(&mut receiving, CERTIFICATE_MESSAGE_BYTES_MAX).await
+    };
+    timeout(ASK_TIMEOUT, exchanged).await.ok().flatten()
+}
+
+pub(super) async fn write(sending: &mut SendStream, bytes: &[u8]) -> Option<()> {
     sending.write_all(bytes).await.ok()?;
     sending.finish().ok()
 }
 
-async fn read(receiving: &mut RecvStream, bytes_max: usize) -> Option<Vec<u8>> {
+pub(super) async fn read(receiving: &mut RecvStream, bytes_max: usize) -> Option<Vec<u8>> {
     receiving.read_to_end(bytes_max).await.ok()
 }
+
+/// The time that a process has for its reply.
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(8);
+/// The time in which a process must answer the first packet.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
+/// The time after which the next process is asked as well.
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);

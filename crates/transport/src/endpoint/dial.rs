@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::Role;
+use muster_proto::certificates::life_cycle::Need;
 use muster_proto::wire::CloseCode;
 use quinn::{ClientConfig, ConnectError, ConnectionError, Endpoint};
 use rustls::CertificateError;
@@ -114,17 +115,24 @@ pub(crate) async fn dial_within(
             ..
         })
     );
-    if is_unknown
-        && what.0 != LinkKind::Certificates
-        && credentials.may_ask_now()
-        && Box::pin(renew(credentials, &[address])).await.is_ok()
-    {
-        return dial_once(address, credentials, what, patience).await;
+    if is_unknown && !credentials.has_authority() && credentials.is_due_for(Need::UrgentRenewal) {
+        let renewed = Box::pin(renew(credentials, &[address])).await;
+        credentials.note_attempt(
+            if renewed.is_ok() {
+                Need::Nothing
+            } else {
+                Need::UrgentRenewal
+            },
+            None,
+        );
+        if renewed.is_ok() {
+            return dial_once(address, credentials, what, patience).await;
+        }
     }
     dialled
 }
 
-async fn dial_once(
+pub(super) async fn dial_once(
     address: SocketAddr,
     credentials: &Credentials,
     (kind, expected): (LinkKind, &[Role]),
@@ -210,19 +218,16 @@ impl Target<'_> {
         let address = self.address;
         let no_answer = || DialError::NoAnswer { address };
         let proxied = match Proxy::for_peer(address) {
-            Some(proxy) => match proxy.connect(address).await {
-                Ok(stream) => Some(stream),
-                Err(why) => {
-                    tracing::debug!(%address, %why, "no way through the proxy");
-                    None
-                }
-            },
-            None => None,
+            Some(proxy) => proxy.connect(address).await.map_err(Some),
+            None => Err(None),
         };
         let stream = match proxied {
-            Some(stream) => stream,
-            None => {
+            Ok(stream) => stream,
+            Err(why) => {
                 let connected = timeout(answer_timeout, TcpStream::connect(address)).await;
+                if let Some(why) = why.filter(|_| !matches!(connected, Ok(Ok(_)))) {
+                    why.log_once(address);
+                }
                 connected.ok().and_then(Result::ok).ok_or_else(no_answer)?
             }
         };
@@ -256,7 +261,10 @@ impl Target<'_> {
         let reason = match inner {
             Some(rustls::Error::AlertReceived(alert)) => CloseReason::of_alert((*alert).into()),
             Some(rustls::Error::InvalidCertificate(refusal)) => {
-                let is_foreign = *refusal == CertificateError::UnknownIssuer;
+                let is_foreign = matches!(
+                    refusal,
+                    CertificateError::UnknownIssuer | CertificateError::BadSignature
+                );
                 let reason = CloseReason::Rejected(match is_foreign {
                     true => OTHER_FEDERATION.to_owned(),
                     false => format!("invalid peer certificate: {refusal:?}"),

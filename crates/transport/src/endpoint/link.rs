@@ -7,6 +7,7 @@ use std::time::Duration;
 use muster_proto::wire::CloseCode;
 use muster_proto::{Digest, Peer, Span, Time};
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
+use rustls::pki_types::CertificateDer;
 
 use super::{Admitted, LinkKind, LinkRate, RateLimiter, tuning};
 use crate::identity::{Credentials, TrustedKeys};
@@ -23,6 +24,8 @@ pub struct Link {
     rate_limiter: Arc<RateLimiter>,
     /// The digests of the peer's keys.
     keys: Arc<[Digest]>,
+    /// The certificate that it has shown.
+    certificate: Arc<CertificateDer<'static>>,
     trusted: Arc<TrustedKeys>,
     heard: Arc<Mutex<Heard>>,
 }
@@ -51,6 +54,7 @@ impl Link {
             peer: admitted.peer,
             kind: admitted.kind,
             keys: admitted.keys.into(),
+            certificate: Arc::new(admitted.certificate),
             trusted: admitted.trusted,
             carrier,
             rate_limiter: Arc::default(),
@@ -65,6 +69,16 @@ impl Link {
             rate_limiter,
             ..self
         }
+    }
+
+    /// Lets the peer act as another, with that one's rights.
+    pub fn with_peer(self, peer: Peer) -> Link {
+        Link { peer, ..self }
+    }
+
+    /// The key of the member to which the peer belongs: that of its host, or its own.
+    pub fn member_key(&self) -> Option<Digest> {
+        self.keys.last().copied()
     }
 
     /// The limiter for file contents on this link.
@@ -172,7 +186,7 @@ impl Link {
         self.keys.first() == credentials.keys().first()
     }
 
-    /// Closes the link if the peer's key is revoked meanwhile. Returns then.
+    /// Closes the link if the peer's key is revoked meanwhile, or its authority is retired. Returns then.
     pub async fn close_when_revoked(&self) {
         let mut changes = self.trusted.changes();
         loop {
@@ -183,6 +197,10 @@ impl Link {
             }
             if changes.changed().await.is_err() {
                 return std::future::pending().await;
+            }
+            if self.trusted.issuer_of(&self.certificate).is_none() {
+                // A peer that has renewed its certificate connects again.
+                return self.close(CloseCode::Done);
             }
         }
     }
@@ -322,7 +340,9 @@ impl From<ConnectionError> for CloseReason {
             ConnectionError::TransportError(error) if u64::from(error.code) == EXPIRED_CODE => {
                 CloseReason::NotValidToday(error.to_string())
             }
-            ConnectionError::TransportError(error) if u64::from(error.code) == FOREIGN_CODE => {
+            ConnectionError::TransportError(error)
+                if FOREIGN_CODES.contains(&u64::from(error.code)) =>
+            {
                 CloseReason::Rejected(OTHER_FEDERATION.to_owned())
             }
             error @ (ConnectionError::TransportError(_)
@@ -334,7 +354,7 @@ impl From<ConnectionError> for CloseReason {
 
 fn describe_alert(alert: u64) -> String {
     match ALERT_CODES + alert {
-        FOREIGN_CODE => OTHER_FEDERATION.to_owned(),
+        code if FOREIGN_CODES.contains(&code) => OTHER_FEDERATION.to_owned(),
         _ => format!("the peer refused the handshake (alert {alert})"),
     }
 }
@@ -342,8 +362,9 @@ fn describe_alert(alert: u64) -> String {
 /// Says that both ends have keys of different authorities.
 pub(super) const OTHER_FEDERATION: &str = "one of the two hosts has keys of another federation, or of before `muster key rotate`: \
      `muster join` gets new ones";
-/// QUIC's code for the TLS alert `unknown_ca`.
-const FOREIGN_CODE: u64 = ALERT_CODES + 48;
+/// QUIC's codes for the TLS alerts `unknown_ca` and `decrypt_error`. All keys of a federation have
+/// one name, so a certificate of an earlier one seems to have a wrong signature.
+const FOREIGN_CODES: [u64; 2] = [ALERT_CODES + 48, ALERT_CODES + 51];
 /// QUIC's code for the TLS alert `certificate_expired`, which also stands for a certificate that is not valid yet.
 const EXPIRED_CODE: u64 = ALERT_CODES + 45;
 /// The first of QUIC's codes for TLS alerts.

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use super::accept_tunnels::{AcceptTunnels, tcp_listener};
 use super::arrivals::Arrivals;
-use super::certificate_requests::{self, REQUESTS_MAX};
+use super::certificate_service::CertificateService;
 use super::link::{Carrier, CloseReason, Link};
 use super::stateless_reset;
 use super::tuning::{self, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, Route};
@@ -74,6 +74,7 @@ pub fn listen(
     let address = endpoint
         .local_addr()
         .map_err(|source| EndpointError::Socket { address, source })?;
+    credentials.set_port(address.port());
     let (sender, links) = mpsc::channel(HANDSHAKES_MAX);
     let policy = PeerPolicy {
         federation: credentials.federation().to_owned(),
@@ -82,7 +83,7 @@ pub fn listen(
     };
     let context = Arc::new(HandshakeContext {
         credentials: credentials.clone(),
-        requests: Semaphore::new(REQUESTS_MAX),
+        certificates: CertificateService::new(credentials.clone()),
         general,
         loopback,
         policy,
@@ -163,8 +164,7 @@ pub(super) struct HandshakeContext {
     policy: PeerPolicy,
     pub(super) links: mpsc::Sender<Link>,
     pub(super) credentials: Credentials,
-    /// Limits requests for certificates.
-    requests: Semaphore,
+    certificates: CertificateService,
 }
 
 /// What a handshake has led to.
@@ -218,10 +218,7 @@ async fn accept_all(context: Arc<HandshakeContext>, endpoint: Endpoint) {
 impl HandshakeContext {
     /// Answers a request for a certificate, unless there are too many.
     pub(super) async fn answer(&self, connection: Connection) {
-        match self.requests.try_acquire() {
-            Ok(_permit) => certificate_requests::serve(connection, self.credentials.clone()).await,
-            Err(_) => connection.close(VarInt::from_u32(CloseCode::Full as u32), b""),
-        }
+        self.certificates.serve(connection).await;
     }
 
     /// Performs one handshake. A failure is logged.

@@ -1,8 +1,10 @@
 //! Reaches peers by way of an HTTP proxy, as the environment names it, from networks that let nothing else out.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -45,12 +47,53 @@ pub enum ProxyError {
     },
 }
 
+impl ProxyError {
+    /// Logs it, unless it is what was logged last. A peer may be unreachable for days.
+    pub(super) fn log_once(&self, address: SocketAddr) {
+        static LAST: Mutex<String> = Mutex::new(String::new());
+        let why = self.to_string();
+        if std::mem::replace(
+            &mut *LAST.lock().unwrap_or_else(PoisonError::into_inner),
+            why.clone(),
+        ) != why
+        {
+            tracing::warn!(%address, why, "no connection through the proxy");
+        }
+    }
+}
+
 /// The time that a proxy has to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest answer of a proxy.
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 /// The port of a proxy that is given without one, as curl has it.
 const DEFAULT_PORT: &str = "1080";
+
+/// The names under which this process has looked addresses up. Proxies allow hosts by name.
+static HOST_NAMES: Mutex<BTreeMap<IpAddr, String>> = Mutex::new(BTreeMap::new());
+/// More names than a process has parents.
+const HOST_NAMES_MAX: usize = 4_096;
+
+/// Remembers that `HOST:PORT` has led to an address, for requests to a proxy and for `no_proxy`.
+pub fn remember_host_name(text: &str, address: SocketAddr) {
+    let host = text.rsplit_once(':').map_or(text, |(host, _)| host);
+    let is_name = host.parse::<IpAddr>().is_err()
+        && host
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    let mut names = HOST_NAMES.lock().unwrap_or_else(PoisonError::into_inner);
+    if is_name && names.len() < HOST_NAMES_MAX {
+        names.insert(address.ip(), host.to_lowercase());
+    }
+}
+
+fn host_name_of(far: SocketAddr) -> Option<String> {
+    HOST_NAMES
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .get(&far.ip())
+        .cloned()
+}
 
 impl Proxy {
     /// Returns the proxy for connections to `far`, by `https_proxy`, `all_proxy` and `no_proxy`.
@@ -62,7 +105,14 @@ impl Proxy {
         let proxy = variable(["https_proxy", "HTTPS_PROXY"]);
         let proxy = proxy.or_else(|| variable(["all_proxy", "ALL_PROXY"]))?;
         let without = variable(["no_proxy", "NO_PROXY"]).unwrap_or_default();
-        if far.ip().is_loopback() || without.split(',').any(|part| is_in(part.trim(), far.ip())) {
+        let name = host_name_of(far);
+        let is_meant = |entry: &str| {
+            is_in(entry, far.ip())
+                || name
+                    .as_deref()
+                    .is_some_and(|name| is_in_domain(entry, name))
+        };
+        if far.ip().is_loopback() || without.split([',', ' ']).any(is_meant) {
             return None;
         }
         Proxy::parse(&proxy)
@@ -95,6 +145,19 @@ impl Proxy {
     /// # Errors
     /// The proxy cannot be reached, or refuses.
     pub async fn connect(&self, far: SocketAddr) -> Result<TcpStream, ProxyError> {
+        let Some(name) = host_name_of(far) else {
+            return self.connect_to(&far.to_string()).await;
+        };
+        match self.connect_to(&format!("{name}:{}", far.port())).await {
+            // The name may be one that only this host knows.
+            Err(refusal @ ProxyError::Refused { .. }) => {
+                self.connect_to(&far.to_string()).await.map_err(|_| refusal)
+            }
+            connected => connected,
+        }
+    }
+
+    async fn connect_to(&self, far: &str) -> Result<TcpStream, ProxyError> {
         let connected = timeout(CONNECT_TIMEOUT, self.ask(far)).await;
         let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let (stream, answer) = connected.map_err(|source| ProxyError::Unreachable {
@@ -112,7 +175,7 @@ impl Proxy {
         }
     }
 
-    async fn ask(&self, far: SocketAddr) -> io::Result<(TcpStream, String)> {
+    async fn ask(&self, far: &str) -> io::Result<(TcpStream, String)> {
         let mut stream = TcpStream::connect(&self.address).await?;
         let login = self.login.as_ref().map_or_else(String::new, |login| {
             let login = data_encoding::BASE64.encode(&without_percents(login));
@@ -151,7 +214,7 @@ fn without_percents(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Whether an entry of `no_proxy` means an address: `*`, the address itself, or a network such as 10.0.0.0/8. Names are not looked up.
+/// Whether an entry of `no_proxy` means an address: `*`, the address itself, or a network such as 10.0.0.0/8.
 fn is_in(entry: &str, ip: IpAddr) -> bool {
     let (network, bits) = match entry.split_once('/') {
         Some((network, bits)) => (network, bits.parse().ok()),
@@ -168,6 +231,15 @@ fn is_in(entry: &str, ip: IpAddr) -> bool {
     let bits: u32 = bits.unwrap_or(length).min(length);
     let differing = (own ^ other).checked_shr(128 - bits).unwrap_or(0);
     network.is_ipv4() == ip.is_ipv4() && differing == 0
+}
+
+/// Whether an entry of `no_proxy` is the name of a host, or of a domain above it.
+fn is_in_domain(entry: &str, name: &str) -> bool {
+    let domain = entry.trim_start_matches(['*', '.']).to_lowercase();
+    !domain.is_empty()
+        && name
+            .strip_suffix(&domain)
+            .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 #[cfg(test)]
@@ -191,6 +263,15 @@ mod tests {
         );
         assert_eq!(parse("socks5://proxy:1080"), None);
         assert_eq!(without_percents("me:p%40s%s%"), b"me:p@s%s%");
+    }
+
+    #[test]
+    fn hosts_without_a_proxy_are_named_singly_or_by_their_domains() {
+        let is_meant = |entry| is_in_domain(entry, "head.campus.example");
+        assert!(
+            is_meant("head.campus.example") && is_meant(".Campus.example") && is_meant("example")
+        );
+        assert!(!is_meant("pus.example") && !is_meant("") && !is_meant("head"));
     }
 
     #[test]

@@ -138,7 +138,7 @@ impl ClientCertVerifier for ClientVerifier {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        _intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         // It identifies no peer, and so can open no link: `PeerPolicy` sees to that.
@@ -146,7 +146,7 @@ impl ClientCertVerifier for ClientVerifier {
             return Ok(ClientCertVerified::assertion());
         }
         let clients = &self.0.known().clients;
-        clients.verify_client_cert(end_entity, intermediates, now)
+        clients.verify_client_cert(end_entity, &[], now)
     }
 
     fn verify_tls12_signature(

@@ -1,10 +1,11 @@
 //! A process's credentials: its certificate, its key, and the authorities that it trusts.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
+use muster_proto::certificates::SHARED_WORKER;
+use muster_proto::certificates::life_cycle::{HeldCertificate, Need, Standing};
 use muster_proto::peer::is_name;
 use muster_proto::{Digest, Peer};
 use rustls::pki_types::pem::PemObject;
@@ -13,16 +14,17 @@ use rustls::sign::CertifiedKey;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::key_files::{self, WriteMode};
-use super::peer::keys_of;
+use super::peer::{WORKER_NAME, is_shared, keys_of, peer_of_chain};
+use super::sources::Sources;
 use super::trusted_keys::TrustedKeys;
-use super::{Authority, CertificateError, IdentityError, SUBJECT_PREFIX, peer_of};
+use super::{Authority, CertificateError, IdentityError, SUBJECT_PREFIX, peer_of, self_signed};
 use crate::clock::wall_ms;
 use crate::endpoint::tls;
 
 /// The identity of a process, kept in its state directory over restarts. Clones share it.
 ///
 /// The certificate defines the identity. It is checked when a value is created. It is replaced by a newer one before it
-/// expires; peer, federation and key stay.
+/// expires; peer and federation stay.
 #[derive(Clone)]
 pub struct Credentials {
     peer: Peer,
@@ -36,21 +38,6 @@ struct Inner {
     sources: Mutex<Sources>,
 }
 
-/// Where the next certificate comes from, and where it is kept.
-#[derive(Default)]
-struct Sources {
-    /// The directory of the authority, if this process can read its key.
-    authority: Option<PathBuf>,
-    /// The directory with `identity.pem`.
-    saved_in: Option<PathBuf>,
-    /// The processes that pass on requests for certificates, latest first.
-    parents: Vec<SocketAddr>,
-    /// Before this time, renewing is not tried again.
-    retry_ms: u64,
-    /// Certificates with their keys for workers that ask while the authority is not reached.
-    reserve: Vec<Credentials>,
-}
-
 /// A certificate and its key.
 pub(crate) struct Certificate {
     leaf: CertificateDer<'static>,
@@ -62,6 +49,11 @@ pub(crate) struct Certificate {
     pub(crate) introduced: Arc<CertifiedKey>,
     begins_ms: u64,
     ends_ms: u64,
+    keys: Vec<Digest>,
+    /// Whether the workers of a site share it.
+    is_shared: bool,
+    /// States the name of such a worker.
+    name: Option<CertificateDer<'static>>,
     pem: String,
 }
 
@@ -104,7 +96,8 @@ impl Credentials {
     pub fn from_pem(text: &str) -> Result<Credentials, PemError> {
         let certificate = Certificate::parse(text)?;
         let federation = federation_of(&certificate.authority)?;
-        let peer = peer_of(&certificate.leaf, &federation).map_err(PemError::Peer)?;
+        let peer = peer_of_chain(&certificate.leaf, certificate.name.as_slice(), &federation)
+            .map_err(PemError::Peer)?;
         let trusted = TrustedKeys::of(certificate.authority.clone())?;
         Ok(Credentials::new(peer, federation, certificate, trusted))
     }
@@ -149,7 +142,7 @@ impl Credentials {
 
     /// The digests of the key, and of the key by which the certificate was asked for, if that was another.
     pub fn keys(&self) -> Vec<Digest> {
-        keys_of(&self.certificate().leaf)
+        self.certificate().keys.clone()
     }
 
     /// When the certificate expires, in milliseconds since 1970.
@@ -164,117 +157,130 @@ impl Credentials {
         self
     }
 
-    /// The directory of the authority, if this process can use it.
-    pub(crate) fn authority_dir(&self) -> Option<PathBuf> {
-        self.with_sources(|sources| sources.authority.clone())
+    /// Returns what the certificate needs now.
+    pub fn need(&self) -> Need {
+        let (held, trusted) = (self.certificate_now(), &self.inner.trusted);
+        let host = self.with_sources(|sources| sources.host_key());
+        let standing = if trusted.revocation(&held.keys).is_some()
+            || !trusted.has_authority(&held.authority)
+        {
+            Standing::Refused
+        } else if host.is_some_and(|host| held.keys.get(1).copied() != host) && !held.is_shared {
+            Standing::OfOtherHost
+        } else if held.authority != trusted.authority() {
+            Standing::Superseded
+        } else {
+            Standing::Current
+        };
+        let (begins_ms, ends_ms) = (held.begins_ms, held.ends_ms);
+        HeldCertificate {
+            begins_ms,
+            ends_ms,
+            standing,
+        }
+        .need(wall_ms())
     }
 
-    /// Whether this process can use the authority, and so renews its certificate by itself.
-    pub fn has_authority(&self) -> bool {
-        self.authority_dir().is_some()
+    /// Whether these are the credentials that the workers of a site share.
+    pub fn is_shared(&self) -> bool {
+        self.certificate_now().is_shared
     }
 
-    /// The processes that pass on requests for certificates.
-    pub fn parents(&self) -> Vec<SocketAddr> {
-        self.with_sources(|sources| sources.parents.clone())
+    /// Returns the shared credentials of a site's workers for the one with this name.
+    pub(crate) fn named(&self, name: &str) -> Result<Credentials, IdentityError> {
+        let held = self.certificate_now();
+        let peer = Peer {
+            name: name.to_owned(),
+            ..self.peer.clone()
+        };
+        let certificate = held.with_leaf(held.leaf.clone(), held.authority.clone(), &peer)?;
+        Ok(Credentials::new(
+            peer,
+            self.federation.clone(),
+            certificate,
+            Arc::clone(&self.inner.trusted),
+        ))
     }
 
-    /// Remembers a process that is linked, and so passes on requests for certificates.
-    pub fn add_parent(&self, address: SocketAddr) {
-        self.with_sources(|sources| {
-            sources.parents.retain(|known| *known != address);
-            sources.parents.insert(0, address);
-            sources.parents.truncate(PARENTS_MAX);
-        });
-    }
-
-    /// Keeps credentials for a worker that asks while the authority is not reached.
-    pub fn add_reserve(&self, worker: Credentials) {
-        self.with_sources(|sources| sources.reserve.push(worker));
-    }
-
-    /// Drops credentials of the reserve that expire within `left_ms`, and returns how many there are.
-    pub fn trim_reserve(&self, left_ms: u64) -> usize {
-        let least = wall_ms() + left_ms;
-        self.with_sources(|sources| {
-            sources.reserve.retain(|worker| worker.expires_ms() > least);
-            sources.reserve.len()
-        })
-    }
-
-    pub(super) fn take_reserve(&self) -> Option<Credentials> {
-        self.trim_reserve(0);
-        self.with_sources(|sources| sources.reserve.pop())
-    }
-
-    /// Whether the certificate is to be renewed: a third of its life is left, or a newer authority has followed its own.
-    pub fn is_renewal_due(&self) -> bool {
-        self.certificate().is_due(&self.inner.trusted)
-    }
-
-    /// Replaces the certificate by one that was asked for.
-    pub(crate) fn replace_by(&self, leaf: Vec<u8>) -> Result<(), IdentityError> {
-        let leaf = CertificateDer::from(leaf);
-        match self.inner.trusted.known().has_issued(&leaf, wall_ms()) {
-            true => self.replace(&leaf),
-            false => Err(IdentityError::OtherAuthority),
+    /// The peer that the certificate itself names.
+    pub(crate) fn certified_peer(&self) -> Peer {
+        if self.is_shared() {
+            Peer {
+                name: SHARED_WORKER.to_owned(),
+                ..self.peer.clone()
+            }
+        } else {
+            self.peer.clone()
         }
     }
 
     /// Replaces the certificate by a newer one for the same key and peer, and keeps it.
-    pub(super) fn replace(&self, leaf: &CertificateDer<'_>) -> Result<(), IdentityError> {
+    pub(crate) fn replace(&self, leaf: CertificateDer<'static>) -> Result<(), IdentityError> {
         let old = self.certificate_now();
-        let authority = self.inner.trusted.authority();
-        let text = pem_of(leaf, &old.key, &authority);
-        let newer = Certificate::parse(&text).map_err(IdentityError::Unusable)?;
-        let is_same = peer_of(leaf, &self.federation).is_ok_and(|peer| peer == self.peer);
-        if !is_same || keys_of(leaf).first() != keys_of(&old.leaf).first() {
+        let authority = self
+            .inner
+            .trusted
+            .issuer_of(&leaf)
+            .ok_or(IdentityError::OtherAuthority)?;
+        if peer_of(&leaf, &self.federation) != Ok(self.certified_peer()) {
             return Err(IdentityError::Unusable(PemError::OtherKey));
         }
-        let mut current =
-            { self.inner.certificate.write() }.unwrap_or_else(PoisonError::into_inner);
-        *current = Arc::new(newer);
-        drop(current);
-        match self.with_sources(|sources| sources.saved_in.clone()) {
-            Some(dir) => key_files::write_atomically(&file_in(&dir), &text, WriteMode::Replace),
-            None => Ok(()),
-        }
+        self.install(Arc::new(old.with_leaf(leaf, authority, &self.peer)?))
     }
 
-    /// The certificate, renewed if that is due and this process can use the authority.
-    pub(crate) fn certificate(&self) -> Arc<Certificate> {
-        let current = self.certificate_now();
-        if !current.is_due(&self.inner.trusted) {
-            return current;
+    /// Takes the key and the certificate of other credentials for the same peer, and keeps them.
+    pub(crate) fn adopt(&self, other: &Credentials) -> Result<(), IdentityError> {
+        if other.peer != self.peer || other.federation != self.federation {
+            return Err(IdentityError::Unusable(PemError::OtherKey));
         }
-        if let Some(dir) = self.authority_dir()
-            && self.is_retry_due()
+        other
+            .trusted()
+            .signed()
+            .map(|trust| self.inner.trusted.learn(&trust));
+        self.install(other.certificate_now())
+    }
+
+    fn install(&self, certificate: Arc<Certificate>) -> Result<(), IdentityError> {
+        *self
+            .inner
+            .certificate
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = Arc::clone(&certificate);
+        let Some(dir) = self.with_sources(|sources| sources.saved_in.clone()) else {
+            return Ok(());
+        };
+        // A host that has joined again meanwhile keeps its new key.
+        let saved =
+            key_files::read(&file_in(&dir))?.and_then(|text| Certificate::parse(&text).ok());
+        if certificate.keys.len() == 1
+            && !self.has_authority()
+            && saved.is_some_and(|saved| saved.keys != certificate.keys)
         {
-            let renewed = Authority::open_or_create(&dir)
-                .and_then(|authority| authority.renew(&current.leaf, &self.peer))
-                .and_then(|leaf| self.replace(&leaf));
-            if let Err(error) = renewed {
-                tracing::warn!(%error, "cannot renew this process's certificate");
-            }
+            return Ok(());
+        }
+        key_files::write_atomically(&file_in(&dir), &certificate.pem, WriteMode::Replace)
+    }
+
+    /// The certificate, renewed or replaced if that is due and this process can use the authority.
+    pub(crate) fn certificate(&self) -> Arc<Certificate> {
+        if let Some(dir) = self.authority_dir()
+            && self.is_attempt_due()
+        {
+            let renewed = self.renew_by_authority(&dir);
+            self.note_attempt(self.need(), renewed.err().as_ref());
         }
         self.certificate_now()
     }
 
-    /// Whether this process may ask others for a certificate now: it cannot sign itself, and has not asked lately.
-    pub(crate) fn may_ask_now(&self) -> bool {
-        !self.has_authority() && self.is_retry_due()
-    }
-
-    /// Whether enough time has passed since this was last true.
-    fn is_retry_due(&self) -> bool {
-        let now = wall_ms();
-        self.with_sources(|sources| {
-            let is_due = now >= sources.retry_ms;
-            if is_due {
-                sources.retry_ms = now + RETRY_MS;
+    fn renew_by_authority(&self, dir: &Path) -> Result<(), IdentityError> {
+        let authority = Authority::open_or_create(dir)?;
+        self.inner.trusted.reread();
+        match self.need() {
+            Need::NewKey | Need::Replacement => self.adopt(&authority.issue(&self.peer)?),
+            Need::Nothing | Need::Renewal | Need::UrgentRenewal | Need::Recovery => {
+                self.replace(authority.renew(&self.certificate_now().leaf, &self.certified_peer())?)
             }
-            is_due
-        })
+        }
     }
 
     fn certificate_now(&self) -> Arc<Certificate> {
@@ -282,53 +288,69 @@ impl Credentials {
         Arc::clone(&current)
     }
 
-    fn with_sources<T>(&self, act: impl FnOnce(&mut Sources) -> T) -> T {
+    pub(super) fn with_sources<T>(&self, act: impl FnOnce(&mut Sources) -> T) -> T {
         act(&mut { self.inner.sources.lock() }.unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Certificate {
     fn parse(text: &str) -> Result<Certificate, PemError> {
-        let (certificates, key) = parse_pem(text)?;
+        let (mut certificates, key) = parse_pem(text)?;
+        let name = (certificates.len() == 3).then(|| certificates.remove(2));
         let [leaf, authority] =
             <[_; 2]>::try_from(certificates).map_err(|_| PemError::MissingPart)?;
-        Certificate::new(leaf, key, authority, text.to_owned())
+        Certificate::new(leaf, key, authority, name)
     }
 
     pub(super) fn new(
         leaf: CertificateDer<'static>,
         key: PrivateKeyDer<'static>,
         authority: CertificateDer<'static>,
-        pem: String,
+        name: Option<CertificateDer<'static>>,
     ) -> Result<Certificate, PemError> {
-        let certified = |chain: Vec<CertificateDer<'static>>| {
-            let key = key.clone_key();
-            CertifiedKey::from_der(chain, key, &tls::provider()).map_err(|_| PemError::OtherKey)
+        let certified = |mut chain: Vec<CertificateDer<'static>>| {
+            chain.extend(name.clone());
+            CertifiedKey::from_der(chain, key.clone_key(), &tls::provider())
+                .map_err(|_| PemError::OtherKey)
         };
         let (begins_ms, ends_ms) = begins_and_ends_ms(&leaf)?;
+        let peer = federation_of(&authority)
+            .ok()
+            .and_then(|federation| peer_of(&leaf, &federation).ok());
         Ok(Certificate {
             certified: Arc::new(certified(vec![leaf.clone()])?),
             introduced: Arc::new(certified(vec![leaf.clone(), authority.clone()])?),
+            pem: pem_of(&leaf, &key, &authority, name.as_ref()),
+            keys: keys_of(&leaf),
+            is_shared: peer.is_some_and(|peer| is_shared(&peer)),
             begins_ms,
             ends_ms,
             leaf,
             authority,
             key,
-            pem,
+            name,
         })
     }
 
-    pub(super) fn leaf(&self) -> &CertificateDer<'static> {
+    /// Returns another certificate for its key, which `peer` uses.
+    fn with_leaf(
+        &self,
+        leaf: CertificateDer<'static>,
+        authority: CertificateDer<'static>,
+        peer: &Peer,
+    ) -> Result<Certificate, IdentityError> {
+        let is_named = self.is_shared && !is_shared(peer);
+        let name = is_named.then(|| self_signed(&self.key, &format!("{WORKER_NAME}{}", peer.name)));
+        Certificate::new(leaf, self.key.clone_key(), authority, name.transpose()?)
+            .map_err(IdentityError::Unusable)
+    }
+
+    pub(crate) fn leaf(&self) -> &CertificateDer<'static> {
         &self.leaf
     }
 
     pub(crate) fn key(&self) -> &PrivateKeyDer<'static> {
         &self.key
-    }
-
-    fn is_due(&self, trusted: &TrustedKeys) -> bool {
-        let rest = self.ends_ms.saturating_sub(self.begins_ms) / 3;
-        wall_ms() > self.ends_ms.saturating_sub(rest) || self.authority != trusted.authority()
     }
 }
 
@@ -340,11 +362,6 @@ impl fmt::Debug for Credentials {
             .finish_non_exhaustive()
     }
 }
-
-/// Processes to remember that pass on requests.
-const PARENTS_MAX: usize = 16;
-/// The time after which a failed renewal is tried again.
-const RETRY_MS: u64 = 60_000;
 
 /// A fault in a text of keys and certificates.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -425,11 +442,12 @@ pub(super) fn spki_of(certificate: &CertificateDer<'_>) -> Result<Vec<u8>, Ident
     Ok(certificate.public_key().raw.to_vec())
 }
 
-/// Writes a certificate, its key and its authority's certificate.
-pub(super) fn pem_of(
+/// Writes a certificate, its key, its authority's certificate, and the name of a worker that shares them.
+fn pem_of(
     leaf: &CertificateDer<'_>,
     key: &PrivateKeyDer<'_>,
     authority: &CertificateDer<'_>,
+    name: Option<&CertificateDer<'_>>,
 ) -> String {
     let lines = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
     let part = |label: &str, bytes: &[u8]| pem::encode_config(&pem::Pem::new(label, bytes), lines);
@@ -437,6 +455,7 @@ pub(super) fn pem_of(
         part("CERTIFICATE", leaf),
         part("PRIVATE KEY", key.secret_der()),
         part("CERTIFICATE", authority),
+        name.map_or_else(String::new, |name| part("CERTIFICATE", name)),
     ]
     .concat()
 }

@@ -29,6 +29,8 @@ pub struct Token {
     authority: [u8; AUTHORITY_BYTES],
     /// Addresses of processes that pass on requests for certificates.
     pub addresses: Vec<String>,
+    /// The number of the first of these that are replicas of the catalog.
+    pub replicas: usize,
 }
 
 impl std::fmt::Debug for Token {
@@ -70,7 +72,10 @@ impl std::fmt::Display for Token {
             &self.authority,
         ]
         .concat();
-        bytes.extend(self.addresses.join(",").as_bytes());
+        // The first address is repeated behind the replicas. Earlier releases only ask there twice.
+        let (replicas, others) = self.addresses.split_at(self.replicas);
+        let addresses = [replicas, &replicas[..self.replicas.min(1)], others].concat();
+        bytes.extend(addresses.join(",").as_bytes());
         let check = blake3::hash(&bytes);
         bytes.extend(&check.as_bytes()[..CHECK_BYTES]);
         let text = data_encoding::BASE32_NOPAD.encode(&bytes).to_lowercase();
@@ -103,16 +108,42 @@ impl FromStr for Token {
         let (federation, rest) = rest.split_first_chunk().ok_or(InvalidToken::Damaged)?;
         let (authority, rest) = rest.split_first_chunk().ok_or(InvalidToken::Damaged)?;
         let addresses = std::str::from_utf8(rest).map_err(|_| InvalidToken::Damaged)?;
+        let mut addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
+        let replicas = (1..addresses.len()).find(|at| addresses[*at] == addresses[0]);
+        replicas.map(|at| addresses.remove(at));
         Ok(Token {
+            replicas: replicas.unwrap_or(0),
             secret: *secret,
             federation: u64::from_be_bytes(*federation),
             authority: *authority,
-            addresses: addresses.split(',').map(str::to_owned).collect(),
+            addresses,
         })
     }
 }
 
 impl Token {
+    /// Returns a new token that vouches for a text instead of an authority.
+    pub(super) fn for_text(federation: &str, text: &str) -> Result<Token, IdentityError> {
+        let mut secret = [0; SECRET_BYTES];
+        key_files::random(&mut secret)?;
+        let mut authority = [0; AUTHORITY_BYTES];
+        authority.copy_from_slice(&blake3::hash(text.as_bytes()).as_bytes()[..AUTHORITY_BYTES]);
+        let federation =
+            u64::from_str_radix(federation, 16).map_err(|_| IdentityError::OtherAuthority)?;
+        Ok(Token {
+            secret,
+            federation,
+            authority,
+            addresses: Vec::new(),
+            replicas: 0,
+        })
+    }
+
+    /// Whether it was made for this text.
+    pub(crate) fn is_for_text(&self, text: &str) -> bool {
+        blake3::hash(text.as_bytes()).as_bytes()[..AUTHORITY_BYTES] == self.authority
+    }
+
     /// The federation's name.
     pub(crate) fn federation(&self) -> String {
         format!("{:016x}", self.federation)
@@ -171,7 +202,8 @@ struct InvitationFile {
 }
 
 impl Authority {
-    /// Makes an invitation that can be used `uses` times.
+    /// Makes an invitation that can be used `uses` times. The other host asks at the `replicas` of the
+    /// catalog and at the `others`.
     ///
     /// # Errors
     /// A name is not valid; the disk.
@@ -179,7 +211,8 @@ impl Authority {
         &self,
         invitation: &Invitation,
         uses: u32,
-        addresses: Vec<String>,
+        replicas: &[String],
+        others: &[String],
     ) -> Result<Token, IdentityError> {
         let names = [Some(&invitation.site), invitation.name.as_ref()];
         if let Some(name) = names.into_iter().flatten().find(|name| !is_name(name)) {
@@ -205,7 +238,13 @@ impl Authority {
         let key = key_digest(&self.certificate).ok_or(IdentityError::NoRandom)?;
         let mut authority = [0; AUTHORITY_BYTES];
         authority.copy_from_slice(&key.0[..AUTHORITY_BYTES]);
+        let mut addresses: Vec<String> = Vec::new();
+        for address in replicas.iter().chain(others) {
+            addresses.extend((!addresses.contains(address)).then(|| address.clone()));
+        }
+        self.remember_addresses(&addresses)?;
         Ok(Token {
+            replicas: addresses.iter().filter(|it| replicas.contains(it)).count(),
             secret,
             federation: u64::from_str_radix(&self.federation, 16).unwrap_or(0),
             authority,
@@ -213,12 +252,33 @@ impl Authority {
         })
     }
 
+    /// Returns the addresses of its latest tokens, the newest first.
+    pub fn invited_addresses(&self) -> Vec<String> {
+        let text = self
+            .dir()
+            .and_then(|dir| key_files::read(&dir.join(ADDRESSES_FILE)));
+        let text = text.ok().flatten().unwrap_or_default();
+        text.lines().map(str::to_owned).collect()
+    }
+
+    fn remember_addresses(&self, addresses: &[String]) -> Result<(), IdentityError> {
+        let earlier = self.invited_addresses();
+        let all = addresses
+            .iter()
+            .chain(earlier.iter().filter(|it| !addresses.contains(it)));
+        let text: String = all
+            .take(ADDRESSES_KEPT_MAX)
+            .map(|it| format!("{it}\n"))
+            .collect();
+        key_files::write_atomically(&self.dir()?.join(ADDRESSES_FILE), &text, WriteMode::Replace)
+    }
+
     /// Uses an invitation up for the key of an applicant. The same applicant may ask again if the reply was lost.
     pub(super) fn redeem(
         &self,
         invited: &CertificateDer<'_>,
         applicant: &Digest,
-        is_wanted: impl Fn(Role) -> bool,
+        check: impl Fn(&Invitation) -> Result<Option<CertificateRefusal>, IdentityError>,
     ) -> Result<Result<Invitation, CertificateRefusal>, IdentityError> {
         let dir = self.invitations_dir()?;
         let Some(id) = key_digest(invited) else {
@@ -235,11 +295,8 @@ impl Authority {
             if invitation.expires_ms < wall_ms() {
                 return Ok(Err(CertificateRefusal::ExpiredInvitation));
             }
-            if !is_wanted(invitation.role) {
-                return Ok(Err(CertificateRefusal::NotAllowed {
-                    holder: format!("an invitation for role {}", invitation.role),
-                    wanted: "another role".to_owned(),
-                }));
+            if let Some(refusal) = check(&invitation)? {
+                return Ok(Err(refusal));
             }
             match fs::rename(&path, &used) {
                 Ok(()) => return Ok(Ok(invitation)),
@@ -249,6 +306,26 @@ impl Authority {
             }
         }
         Ok(Err(CertificateRefusal::UnknownInvitation))
+    }
+
+    /// Voids the tokens by which a key has joined, since its holder may have kept them.
+    pub(super) fn close_invitations_of(&self, key: &Digest) -> Result<(), IdentityError> {
+        let (dir, suffix) = (self.invitations_dir()?, format!(".for-{key}"));
+        let name = |path: &Path| {
+            path.file_name()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .into_owned()
+        };
+        let ids = Vec::from_iter(
+            files(&dir).filter_map(|it| name(&it).strip_suffix(&suffix).map(str::to_owned)),
+        );
+        for path in
+            files(&dir).filter(|it| !is_used(it) && ids.iter().any(|id| name(it).starts_with(id)))
+        {
+            fs::remove_file(&path).map_err(|source| IdentityError::Disk { path, source })?;
+        }
+        Ok(())
     }
 
     /// The invitations that can still be used, and how often.
@@ -319,6 +396,8 @@ fn remove_expired(dir: &Path) {
     }
 }
 
+const ADDRESSES_FILE: &str = "invited-addresses";
+const ADDRESSES_KEPT_MAX: usize = 16;
 /// The time that an expired invitation is remembered: a month.
 const KEPT_MS: u64 = 30 * 86_400_000;
 
@@ -330,6 +409,7 @@ mod tests {
     fn a_token_is_read_as_it_was_sent_and_a_changed_one_is_refused() {
         let token = Token {
             secret: [7; 16],
+            replicas: 1,
             federation: 0x0123_4567_89ab_cdef,
             authority: [9; 16],
             addresses: vec![

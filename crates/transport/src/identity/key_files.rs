@@ -72,6 +72,20 @@ pub(super) fn write_atomically(
         .map_err(disk(dir))
 }
 
+/// Waits until no other process changes the members or the list of the authority in `dir`. The lock
+/// ends with the file. A file system without locks gives no such guarantee.
+pub(super) fn lock(dir: &Path) -> Result<File, IdentityError> {
+    let path = dir.join("lock");
+    let file = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(&path)
+        .map_err(disk(&path))?;
+    rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive).ok();
+    Ok(file)
+}
+
 /// Fills `bytes` from the system's random number generator.
 pub(super) fn random(bytes: &mut [u8]) -> Result<(), IdentityError> {
     rustls::crypto::ring::default_provider()
@@ -121,5 +135,5 @@ fn disk(path: &Path) -> impl FnOnce(io::Error) -> IdentityError {
     }
 }
 
-/// A key and two certificates take about 2 KiB.
-const FILE_BYTES_MAX: u64 = 64 << 10;
+/// The longest list of revoked keys, in hexadecimal.
+const FILE_BYTES_MAX: u64 = 4 << 20;

@@ -1,5 +1,6 @@
 //! Reads a peer's identity from its certificate.
 
+use muster_proto::certificates::SHARED_WORKER;
 use muster_proto::peer::is_name;
 use muster_proto::{Digest, Peer, Role};
 use rustls::pki_types::CertificateDer;
@@ -7,6 +8,9 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// The URI in a certificate that a process has signed itself to ask for another.
 pub(super) const APPLICANT: &str = "muster-applicant:";
+
+/// Precedes the name in the URI of a certificate by which a worker with a shared key states its name.
+pub(super) const WORKER_NAME: &str = "muster-worker:";
 
 /// The reason why a certificate does not identify a peer. The certificate's own text is never repeated, because it may be made to
 /// mislead.
@@ -49,6 +53,31 @@ pub fn peer_of(
     federation: &str,
 ) -> Result<Peer, CertificateError> {
     parse_uri(&uri_of(certificate)?, federation)
+}
+
+/// Returns the peer that has shown `leaf` and then `others`. A worker with the shared certificate of
+/// its site states its name in the last of them.
+pub(crate) fn peer_of_chain(
+    leaf: &CertificateDer<'_>,
+    others: &[CertificateDer<'_>],
+    federation: &str,
+) -> Result<Peer, CertificateError> {
+    let mut peer = peer_of(leaf, federation)?;
+    let uri = others
+        .last()
+        .filter(|_| is_shared(&peer))
+        .and_then(|last| uri_of(last).ok());
+    if let Some(name) = uri.as_ref().and_then(|uri| uri.strip_prefix(WORKER_NAME)) {
+        peer.name = is_name(name)
+            .then(|| name.to_owned())
+            .ok_or(CertificateError::BadName)?;
+    }
+    Ok(peer)
+}
+
+/// Whether this is the peer in the certificate that the workers of a site share.
+pub(crate) fn is_shared(peer: &Peer) -> bool {
+    peer.role == Role::Worker && peer.name == SHARED_WORKER
 }
 
 /// Whether a process has signed this certificate itself to ask for another. It identifies no peer.

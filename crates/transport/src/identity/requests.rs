@@ -12,11 +12,11 @@ use muster_proto::{Digest, Peer, Role};
 use rcgen::{KeyPair, SubjectPublicKeyInfo};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::credentials::{Certificate, begins_and_ends_ms, pem_of, spki_of};
+use super::credentials::{Certificate, begins_and_ends_ms, spki_of};
 use super::invitations::key_digest;
 use super::signatures::{Purpose, is_signed, sign};
 use super::{
-    Authority, CLOCK_SLACK, Credentials, IdentityError, PemError, Token, TrustedKeys,
+    Authority, CLOCK_SLACK, Credentials, IdentityError, Invitation, PemError, Token, TrustedKeys,
     applicant_certificate, keys_of, peer_of,
 };
 use crate::clock::wall_ms;
@@ -60,12 +60,7 @@ impl Applicant {
     /// Credentials to connect with. They are good for a request only.
     pub(crate) fn credentials(&self) -> Result<Credentials, IdentityError> {
         let own = self.certificate.clone();
-        let certificate = Certificate::new(
-            own.clone(),
-            self.key.clone_key(),
-            own.clone(),
-            String::new(),
-        );
+        let certificate = Certificate::new(own.clone(), self.key.clone_key(), own.clone(), None);
         // The certificate identifies no peer, so nobody looks at this one.
         let peer = Peer {
             role: Role::User,
@@ -130,14 +125,12 @@ impl Applicant {
         trusted: Arc<TrustedKeys>,
     ) -> Result<Credentials, IdentityError> {
         let leaf = CertificateDer::from(leaf);
-        if !trusted.known().has_issued(&leaf, wall_ms()) {
-            return Err(IdentityError::OtherAuthority);
-        }
+        let authority = trusted
+            .issuer_of(&leaf)
+            .ok_or(IdentityError::OtherAuthority)?;
         let peer = peer_of(&leaf, &self.federation)
             .map_err(|error| IdentityError::Unusable(PemError::Peer(error)))?;
-        let authority = trusted.authority();
-        let pem = pem_of(&leaf, &self.key, &authority);
-        let certificate = Certificate::new(leaf, self.key, authority, pem);
+        let certificate = Certificate::new(leaf, self.key, authority, None);
         let certificate = certificate.map_err(IdentityError::Unusable)?;
         Ok(Credentials::new(
             peer,
@@ -188,13 +181,42 @@ pub(crate) fn answer(dir: &Path, request: &CertificateRequest) -> CertificateRep
     }
 }
 
-/// Gives a worker of this site a certificate of the reserve, with its key: the authority is not reached. `shown` is the certificate that
-/// the peer has shown, so that nobody else reads the key.
-pub(crate) fn answer_from_reserve(
+/// Returns the peer and the keys of a certificate that may ask for others.
+pub(crate) fn check_signer(
+    trusted: &TrustedKeys,
+    federation: &str,
+    signer: &CertificateDer<'_>,
+) -> Result<(Peer, Vec<Digest>), CertificateRefusal> {
+    let (_, ends_ms) = begins_and_ends_ms(signer).map_err(|_| CertificateRefusal::Malformed)?;
+    let holder =
+        member_of(trusted, federation, signer).ok_or(CertificateRefusal::OtherFederation)?;
+    let keys = keys_of(signer);
+    match trusted.revocation(&keys) {
+        Some(reason) => Err(CertificateRefusal::Revoked(reason)),
+        None if ends_ms + RENEWABLE_MS < wall_ms() => Err(CertificateRefusal::Expired),
+        None => Ok((holder, keys)),
+    }
+}
+
+/// Returns the peer of a certificate that a trusted authority has issued at any time.
+pub(crate) fn member_of(
+    trusted: &TrustedKeys,
+    federation: &str,
+    certificate: &CertificateDer<'_>,
+) -> Option<Peer> {
+    trusted
+        .issuer_of(certificate)
+        .and_then(|_| peer_of(certificate, federation).ok())
+}
+
+/// Returns the shared credentials of this site's workers, with their key, if the request is one for
+/// such a worker. `shown` is the certificate that the peer has shown, so that nobody else reads the key.
+pub(crate) fn shared_for(
     own: &Credentials,
     request: &CertificateRequest,
     shown: &CertificateDer<'_>,
 ) -> Option<CertificateReply> {
+    let shared = own.shared()?;
     let signer = CertificateDer::from(request.signer.clone());
     let is_ours = is_signed(
         &signer,
@@ -203,27 +225,13 @@ pub(crate) fn answer_from_reserve(
         &request.signature,
     );
     let wanted = WantedCertificate::decode(&request.wanted).filter(|_| is_ours)?;
-    let (_, ends_ms) = begins_and_ends_ms(&signer).ok()?;
-    let now = wall_ms();
-    let at_ms = now.min(ends_ms.saturating_sub(1_000));
-    let trusted = own.trusted();
-    let is_valid = ends_ms + RENEWABLE_MS > now && trusted.known().has_issued(&signer, at_ms);
-    let holder = peer_of(&signer, own.federation())
-        .ok()
-        .filter(|_| is_valid)?;
-    let site = &own.peer().site;
+    let (holder, keys) = check_signer(own.trusted(), own.federation(), &signer).ok()?;
+    let site = &shared.peer().site;
     let is_of_site = holder.site == *site && matches!(holder.role, Role::Foreman | Role::Worker);
     let is_worker = wanted.role == Some(Role::Worker) && wanted.site.as_ref() == Some(site);
-    let is_revoked = trusted.revocation(&keys_of(&signer)).is_some();
-    if !is_of_site || !is_worker || is_revoked || wanted.applicant != shown.to_vec() {
-        return None;
-    }
-    let reserved = own.take_reserve()?;
-    tracing::info!(who = %reserved.peer(), "gave a certificate of the reserve, as the authority is not reached");
-    Some(CertificateReply::Reserve(
-        reserved.to_pem(),
-        trusted.signed(),
-    ))
+    let is_allowed = is_worker && (is_of_site || keys.last() == shared.keys().last());
+    (is_allowed && wanted.applicant == shown.to_vec())
+        .then(|| CertificateReply::Reserve(shared.to_pem(), own.trusted().signed()))
 }
 
 type Answer = Result<(CertificateDer<'static>, Trust), CertificateRefusal>;
@@ -258,9 +266,13 @@ impl Authority {
         if let Some(reason) = self.trusted().revocation(&[digest]) {
             return Ok(Err(CertificateRefusal::Revoked(reason)));
         }
-        let certified = match super::is_applicant(&signer) {
-            true => self.check_invited(&signer, &digest, &wanted)?,
-            false => self.check_member(&signer, &digest, &wanted),
+        // One request may arrive by several ways, and two people may choose one name.
+        let is_invited = super::is_applicant(&signer);
+        let _lock = is_invited.then(|| self.begin_change()).transpose()?;
+        let certified = if is_invited {
+            self.check_invited(&signer, &digest, &wanted)?
+        } else {
+            self.check_member(&self.current_certificate(signer)?, &digest, &wanted)
         };
         let certified = match certified {
             Ok(certified) => certified,
@@ -271,7 +283,7 @@ impl Authority {
         if certified.is_member {
             self.remember(&leaf)?;
         }
-        tracing::info!(who = %certified.who, key = ?digest, "issued a certificate");
+        tracing::debug!(who = %certified.who, key = ?digest, "issued a certificate");
         Ok(Ok((leaf, self.trust()?)))
     }
 
@@ -281,12 +293,28 @@ impl Authority {
         applicant: &Digest,
         wanted: &WantedCertificate,
     ) -> Result<Result<Certified, CertificateRefusal>, IdentityError> {
-        let allowed = |role: Role| wanted.role.is_none_or(|wanted| wanted == role);
-        let invitation = match self.redeem(signer, applicant, allowed)? {
+        let check = |invitation: &Invitation| {
+            if wanted.role.is_some_and(|wanted| wanted != invitation.role) {
+                return Ok(Some(CertificateRefusal::NotAllowed {
+                    holder: format!("an invitation for role {}", invitation.role),
+                    wanted: "another role".to_owned(),
+                }));
+            }
+            let is_taken = invitation.name.is_none()
+                && self.is_name_taken(invitation.role, &wanted.name, applicant)?;
+            Ok(is_taken.then(|| CertificateRefusal::name_taken(&wanted.name)))
+        };
+        let invitation = match self.redeem(signer, applicant, check)? {
             Ok(invitation) => invitation,
             Err(refusal) => return Ok(Err(refusal)),
         };
-        let name = invitation.name.unwrap_or_else(|| wanted.name.clone());
+        // A repeated request cannot choose another name.
+        let known = self.member(applicant)?.map(|member| member.peer.name);
+        let name = invitation
+            .name
+            .or(known)
+            .unwrap_or_else(|| wanted.name.clone());
+        tracing::info!(name, role = %invitation.role, site = invitation.site, "an invitation was used");
         Ok(Ok(Certified {
             who: Peer {
                 role: invitation.role,
@@ -299,27 +327,25 @@ impl Authority {
         }))
     }
 
+    /// Renews the certificate of a host for which one of its processes asks. That process has stayed
+    /// in the federation, however old the host's certificate is.
+    fn check_host(&self, key: &Digest) -> Result<Certified, CertificateRefusal> {
+        let member = self.member(key).map_err(|_| CertificateRefusal::Failed)?;
+        Ok(Certified {
+            who: member.ok_or(CertificateRefusal::Expired)?.peer,
+            holder: None,
+            life_ms: CERTIFICATE_LIFE_MS,
+            is_member: true,
+        })
+    }
+
     fn check_member(
         &self,
         signer: &CertificateDer<'_>,
         applicant: &Digest,
         wanted: &WantedCertificate,
     ) -> Result<Certified, CertificateRefusal> {
-        let now = wall_ms();
-        let (_, ends_ms) = begins_and_ends_ms(signer).map_err(|_| CertificateRefusal::Malformed)?;
-        if ends_ms + RENEWABLE_MS < now {
-            return Err(CertificateRefusal::Expired);
-        }
-        let at_ms = now.min(ends_ms.saturating_sub(1_000));
-        if !self.trusted().known().has_issued(signer, at_ms) {
-            return Err(CertificateRefusal::OtherFederation);
-        }
-        let keys = keys_of(signer);
-        if let Some(reason) = self.trusted().revocation(&keys) {
-            return Err(CertificateRefusal::Revoked(reason));
-        }
-        let holder =
-            peer_of(signer, self.federation()).map_err(|_| CertificateRefusal::OtherFederation)?;
+        let (holder, keys) = check_signer(self.trusted(), self.federation(), signer)?;
         let who = Peer {
             role: wanted.role.unwrap_or(holder.role),
             site: wanted.site.clone().unwrap_or_else(|| holder.site.clone()),
@@ -330,9 +356,10 @@ impl Authority {
         let life_ms = match (is_renewal, derived_by) {
             (true, Some(_)) if holder == who && holder.role == Role::Worker => Some(WORKER_LIFE_MS),
             (true, _) => (holder == who).then_some(CERTIFICATE_LIFE_MS),
-            // Only hosts and people ask for others, and with a certificate that is valid.
-            (false, None) if at_ms == now => life_of_derived(&holder, &who),
-            (false, _) => None,
+            // Only hosts and people ask for others. They could renew an expired certificate first.
+            (false, None) => life_of_derived(&holder, &who),
+            (false, Some(host)) if host == *applicant => return self.check_host(applicant),
+            (false, Some(_)) => None,
         };
         let Some(life_ms) = life_ms else {
             return Err(CertificateRefusal::NotAllowed {

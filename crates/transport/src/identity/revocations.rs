@@ -3,85 +3,27 @@
 use std::collections::BTreeSet;
 use std::fs;
 
+use muster_proto::Digest;
 use muster_proto::certificates::{
     REASON_BYTES_MAX, REVOCATIONS_MAX, RevokedKey, Successor, Trust, TrustList,
 };
-use muster_proto::{Digest, Peer};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 
 use super::credentials::begins_and_ends_ms;
-use super::invitations::key_digest;
 use super::key_files::{self, WriteMode};
 use super::signatures::{Purpose, sign};
 use super::trusted_keys::TrustedKeys;
 use super::{
-    Authority, CERTIFICATE_FILE, CLOCK_SLACK, IdentityError, KEY_FILE, peer_of, trusted_keys,
+    Authority, CERTIFICATE_FILE, CLOCK_SLACK, IdentityError, KEY_FILE, Member, trusted_keys,
 };
 use crate::clock::wall_ms;
 
-/// A host or person that has joined by an invitation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// Who it is.
-    pub peer: Peer,
-    /// The digest of its key.
-    pub key: Digest,
-    /// When its certificate expires, in milliseconds since 1970.
-    pub expires_ms: u64,
-    /// Whether an authority has issued it that has been replaced since.
-    pub is_of_earlier: bool,
-    /// The reason why its key is revoked, if it is.
-    pub revoked: Option<String>,
-}
-
 impl Authority {
-    /// Remembers a certificate that was issued to a host or person.
-    pub(super) fn remember(&self, leaf: &CertificateDer<'_>) -> Result<(), IdentityError> {
-        let dir = self.dir()?.join("members");
-        key_files::private_dir(&dir)?;
-        let Some(key) = key_digest(leaf) else {
-            return Ok(());
-        };
-        let text = pem::encode(&pem::Pem::new("CERTIFICATE", leaf.to_vec()));
-        key_files::write_atomically(&dir.join(format!("{key}.pem")), &text, WriteMode::Replace)
-    }
-
-    /// The hosts and people that have joined by invitations, by their names.
-    ///
-    /// # Errors
-    /// The disk.
-    pub fn members(&self) -> Result<Vec<Member>, IdentityError> {
-        let dir = self.dir()?.join("members");
-        let mut members = Vec::new();
-        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let Some(text) = key_files::read(&entry.path())? else {
-                continue;
-            };
-            let leaf = CertificateDer::from_pem_slice(text.as_bytes());
-            let member = leaf.ok().and_then(|leaf| self.member_of(&leaf));
-            members.extend(member);
-        }
-        members.sort_by(|a, b| (&a.peer, a.key).cmp(&(&b.peer, b.key)));
-        Ok(members)
-    }
-
-    fn member_of(&self, leaf: &CertificateDer<'_>) -> Option<Member> {
-        let key = key_digest(leaf)?;
-        Some(Member {
-            peer: peer_of(leaf, &self.federation).ok()?,
-            key,
-            expires_ms: begins_and_ends_ms(leaf).ok()?.1,
-            is_of_earlier: !self.has_issued(leaf),
-            revoked: self.trusted.revocation(&[key]),
-        })
-    }
-
     /// Revokes keys of members. Peers that hear of it end their links and refuse new ones.
     ///
     /// # Errors
     /// There are too many revocations; the disk.
     pub fn revoke(&self, members: &[Member], reason: &str) -> Result<Trust, IdentityError> {
+        let _lock = self.begin_change()?;
         let mut list = self.trusted.list();
         let known: BTreeSet<Digest> = list.revoked.iter().map(|revoked| revoked.key).collect();
         let new = members.iter().filter(|member| !known.contains(&member.key));
@@ -102,6 +44,9 @@ impl Authority {
             );
             return Err(IdentityError::NothingToRevoke(text));
         }
+        for member in members {
+            self.close_invitations_of(&member.key)?;
+        }
         self.publish(list, self.successors())
     }
 
@@ -111,6 +56,7 @@ impl Authority {
     /// # Errors
     /// The system provides no random numbers; the disk.
     pub fn rotate(&self) -> Result<Trust, IdentityError> {
+        let _lock = self.begin_change()?;
         let dir = self.dir()?;
         let federation = u64::from_str_radix(&self.federation, 16).unwrap_or(0);
         let text = Authority::generate_for(federation)?;
@@ -155,6 +101,7 @@ impl Authority {
     /// # Errors
     /// The disk.
     pub fn finish_rotation(&self) -> Result<Trust, IdentityError> {
+        let _lock = self.begin_change()?;
         let mut list = self.trusted.list();
         list.authorities.truncate(1);
         // Keys that were revoked before have certificates of the old authority only.
@@ -163,6 +110,17 @@ impl Authority {
         let made_ms = begins_ms + CLOCK_SLACK.as_millis() as u64;
         list.revoked.retain(|revoked| revoked.revoked_ms >= made_ms);
         self.publish(list, self.successors())
+    }
+
+    /// Locks the directory, and reads what other processes have changed.
+    pub(super) fn begin_change(&self) -> Result<fs::File, IdentityError> {
+        let lock = key_files::lock(self.dir()?)?;
+        self.trusted.reread();
+        if self.trusted.authority() == self.certificate {
+            Ok(lock)
+        } else {
+            Err(IdentityError::Outdated)
+        }
     }
 
     /// Whether an earlier authority is still trusted.
@@ -206,14 +164,7 @@ impl Authority {
         trusted.learn(&trust);
         Ok(trust)
     }
-
-    /// Whether this authority has issued a certificate, and not an earlier one.
-    fn has_issued(&self, leaf: &CertificateDer<'_>) -> bool {
-        let only = TrustedKeys::of(self.certificate.clone());
-        let at_ms = begins_and_ends_ms(leaf).map_or(0, |(_, ends_ms)| ends_ms - 1_000);
-        only.is_ok_and(|only| only.known().has_issued(leaf, at_ms))
-    }
 }
 
 /// The key of the next authority, until it replaces the old one.
-const NEXT_KEY_FILE: &str = "authority.next";
+pub(super) const NEXT_KEY_FILE: &str = "authority.next";

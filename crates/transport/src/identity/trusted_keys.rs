@@ -16,14 +16,14 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use tokio::sync::watch;
 
-use super::credentials::federation_of;
+use super::credentials::{begins_and_ends_ms, federation_of};
 use super::key_files::{self, WriteMode};
 use super::signatures::{Purpose, is_signed};
 use super::{IdentityError, PemError, SERVER_NAME};
 use crate::endpoint::tls;
 
 /// The file with the newest list.
-const FILE: &str = "trust";
+pub(super) const FILE: &str = "trust";
 
 /// The authorities and revoked keys that a process knows.
 pub struct TrustedKeys {
@@ -95,6 +95,27 @@ impl TrustedKeys {
         self.known().authorities[0].clone()
     }
 
+    /// Whether this authority is trusted.
+    pub(crate) fn has_authority(&self, authority: &CertificateDer<'_>) -> bool {
+        self.known()
+            .authorities
+            .iter()
+            .any(|known| known == authority)
+    }
+
+    /// Returns the trusted authority that has issued a certificate, whatever its dates are.
+    pub(crate) fn issuer_of(&self, leaf: &CertificateDer<'_>) -> Option<CertificateDer<'static>> {
+        let (_, ends_ms) = begins_and_ends_ms(leaf).ok()?;
+        let (known, at_ms) = (self.known(), ends_ms.saturating_sub(1_000));
+        let has_issued = |authority: &&CertificateDer<'static>| match known.authorities.len() {
+            1 => known.has_issued(leaf, at_ms),
+            _ => {
+                Known::new(vec![(*authority).clone()]).is_ok_and(|one| one.has_issued(leaf, at_ms))
+            }
+        };
+        known.authorities.iter().find(has_issued).cloned()
+    }
+
     /// The reason why one of these keys is trusted no longer, if one is.
     pub fn revocation(&self, keys: &[Digest]) -> Option<String> {
         let known = self.known();
@@ -114,9 +135,9 @@ impl TrustedKeys {
         }
         *known = Arc::new(newer);
         drop(known);
-        tracing::info!(number, "took over a newer list of trusted and revoked keys");
+        tracing::debug!(number, "took over a newer list of trusted and revoked keys");
         for dir in &*self.dirs.lock().unwrap_or_else(PoisonError::into_inner) {
-            if let Err(error) = save(dir, signed) {
+            if let Err(error) = save_if_newer(dir, signed) {
                 tracing::warn!(%error, "cannot keep the list of revoked keys: after a restart, it must be learnt again");
             }
         }
@@ -141,6 +162,8 @@ impl TrustedKeys {
         };
         if is_new {
             self.reread();
+            // The directory may be a backup, or that of a host whose daemon has learnt more.
+            self.signed().map(|signed| save_if_newer(dir, &signed));
         }
     }
 
@@ -159,12 +182,26 @@ impl TrustedKeys {
 
 /// Reads the list in a directory.
 pub(super) fn load(dir: &Path) -> Option<Trust> {
-    let text = key_files::read(&dir.join(FILE)).ok()??;
+    parse(&key_files::read(&dir.join(FILE)).ok()??)
+}
+
+/// Parses the text of such a file.
+pub(super) fn parse(text: &str) -> Option<Trust> {
     let hex = text.trim().as_bytes();
     data_encoding::HEXLOWER
         .decode(hex)
         .ok()
         .and_then(|bytes| postcard::from_bytes(&bytes).ok())
+}
+
+/// Writes the list into a directory, unless that has it or a later one.
+fn save_if_newer(dir: &Path, signed: &Trust) -> Result<(), IdentityError> {
+    let number = |signed: &Trust| TrustList::decode(&signed.list).map(|list| list.number);
+    if load(dir).and_then(|there| number(&there)) < number(signed) {
+        save(dir, signed)
+    } else {
+        Ok(())
+    }
 }
 
 /// Writes the list into a directory.

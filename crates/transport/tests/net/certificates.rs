@@ -4,15 +4,17 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use muster_proto::certificates::CertificateRefusal;
+use muster_proto::certificates::life_cycle::Need;
+use muster_proto::certificates::{CertificateRefusal, SHARED_WORKER};
 use muster_proto::{Peer, Role};
 use muster_transport::certificates::{derive, join, renew};
 use muster_transport::clock::wall_ms;
+use muster_transport::endpoint::trust_exchange::tell;
 use muster_transport::endpoint::{
     CloseReason, DialError, LinkKind, Listener, PeerRejection, dial, listen,
 };
 use muster_transport::identity::{
-    Authority, Credentials, IdentityError, Invitation, Member, Token,
+    Authority, Credentials, IdentityError, Invitation, Member, Token, restore_backup,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -66,7 +68,7 @@ impl Home {
             name: None,
             expires_ms: wall_ms() + valid_ms,
         };
-        self.authority.invite(&invitation, 1, Vec::new()).unwrap()
+        self.authority.invite(&invitation, 1, &[], &[]).unwrap()
     }
 
     async fn join(&self, token: &Token, role: Option<Role>) -> Result<Credentials, IdentityError> {
@@ -254,7 +256,7 @@ async fn the_authority_is_replaced_while_links_go_on() {
         None,
         "the old certificate is still good"
     );
-    assert!(!foreman.is_renewal_due());
+    assert_eq!(foreman.need(), Need::Nothing);
     renew(&foreman, &[home.address()]).await.unwrap();
     let authority = open(home.dir.path());
     let of_earlier = |authority: &Authority| {
@@ -282,21 +284,152 @@ async fn the_authority_is_replaced_while_links_go_on() {
 }
 
 #[tokio::test]
-async fn a_foreman_that_is_cut_off_has_certificates_for_its_workers() {
+async fn a_member_that_has_missed_its_new_certificate_is_not_shut_out_by_the_end_of_a_rotation() {
     let home = Home::new();
     let foreman = home.foreman().await;
-    let kept = peer(Role::Worker, "nd", "kept");
-    let reserve = derive(&foreman, &kept, &[home.address()]).await.unwrap();
-    foreman.add_reserve(reserve);
+    home.authority.rotate().unwrap();
+    let copy = Credentials::from_pem(&foreman.to_pem()).unwrap();
+    renew(&copy, &[home.address()]).await.unwrap();
+    let authority = open(home.dir.path());
+    assert!(!authority.members().unwrap()[0].is_of_earlier);
+    authority.finish_rotation().unwrap();
+
+    let worker = derive(&foreman, &peer(Role::Worker, "nd", "w"), &[home.address()]).await;
+    assert_eq!(worker.unwrap().need(), Need::Nothing);
+    assert_eq!(foreman.need(), Need::Replacement);
+    renew(&foreman, &[home.address()]).await.unwrap();
+    assert_eq!(foreman.need(), Need::Nothing);
+}
+
+#[tokio::test]
+async fn a_foreman_that_is_cut_off_has_credentials_for_any_number_of_its_workers() {
+    let mut home = Home::new();
+    let foreman = home.foreman().await;
+    let shared = peer(Role::Worker, "nd", SHARED_WORKER);
+    foreman.set_shared(Some(
+        derive(&foreman, &shared, &[home.address()]).await.unwrap(),
+    ));
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
     let address = [listener.local_address()];
-    let as_observer = derive(&foreman, &peer(Role::Observer, "nd", "o"), &address).await;
-    assert_eq!(refused(as_observer), CertificateRefusal::NoAuthority);
-    let wanted = peer(Role::Worker, "nd", "w1");
-    let worker = derive(&foreman, &wanted, &address).await.unwrap();
-    assert_eq!(worker.peer(), &kept);
+
+    for wanted in [
+        peer(Role::Observer, "nd", "o"),
+        peer(Role::Worker, "other", "w"),
+    ] {
+        let refusal = refused(derive(&foreman, &wanted, &address).await);
+        assert_eq!(refusal, CertificateRefusal::NoAuthority, "{wanted}");
+    }
+    let mut workers = Vec::new();
+    for number in 0..20 {
+        let wanted = peer(Role::Worker, "nd", &format!("w{number}"));
+        let worker = derive(&foreman, &wanted, &address).await.unwrap();
+        let _link = dial(home.address(), &worker, LinkKind::Control, &[Role::Master])
+            .await
+            .unwrap();
+        assert_eq!(home.master.accept().await.unwrap().peer(), &wanted);
+        workers.push(worker);
+    }
+
+    home.authority
+        .revoke(&home.authority.members().unwrap(), "campus left")
+        .unwrap();
+    let why = home
+        .refusal(&workers[0])
+        .await
+        .expect("it is revoked with its campus");
+    assert!(why.contains("campus left"), "{why}");
+}
+
+#[tokio::test]
+async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitation() {
+    let home = Home::new();
+    let address = [home.address()];
+    let token = home.invite(Role::Submitter, "people", 60_000);
+    join(&token, &address, (None, "alex")).await.unwrap();
+
+    let token = home.invite(Role::Submitter, "people", 60_000);
+    for name in ["alex", "ALEX", "owner"] {
+        assert!(
+            refused(join(&token, &address, (None, name)).await).is_name_taken(),
+            "{name}"
+        );
+    }
+    let joined = join(&token, &address, (None, "alex-2")).await.unwrap();
+    assert_eq!(joined.peer().name, "alex-2");
+
+    let named = Invitation {
+        role: Role::Submitter,
+        site: "people".to_owned(),
+        name: Some("alex".to_owned()),
+        expires_ms: wall_ms() + 60_000,
+    };
+    let token = home.authority.invite(&named, 1, &[], &[]).unwrap();
     assert_eq!(
-        refused(derive(&foreman, &wanted, &address).await),
-        CertificateRefusal::NoAuthority
+        join(&token, &address, (None, "any"))
+            .await
+            .unwrap()
+            .peer()
+            .name,
+        "alex"
     );
+}
+
+#[tokio::test]
+async fn a_process_without_a_link_is_told_of_a_rotation_by_its_federation_only() {
+    let home = Home::new();
+    let foreman = home.foreman().await;
+    let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
+    let user = peer(Role::User, "home", "u");
+    let other = Home::new();
+    other.authority.rotate().unwrap();
+
+    tell(
+        &open(other.dir.path()).issue(&user).unwrap(),
+        listener.local_address(),
+    )
+    .await;
+    assert_eq!(foreman.need(), Need::Nothing);
+
+    home.authority.rotate().unwrap();
+    let told = tell(
+        &open(home.dir.path()).issue(&user).unwrap(),
+        listener.local_address(),
+    )
+    .await;
+    assert_eq!(told.map(|(peer, _)| peer).as_ref(), Some(foreman.peer()));
+    assert_eq!(foreman.need(), Need::UrgentRenewal);
+}
+
+#[tokio::test]
+async fn a_backup_has_the_key_the_members_and_the_revocations() {
+    let home = Home::new();
+    let revoked = home.foreman().await;
+    home.authority
+        .revoke(&home.authority.members().unwrap(), "lost")
+        .unwrap();
+    let member = home.foreman().await;
+    let file = home.dir.path().join("backup");
+    home.authority.write_backup(&file).unwrap();
+    let text = std::fs::read_to_string(&file).unwrap();
+    let restore = |text: &str, dir: &Path| {
+        restore_backup::<IdentityError>(text, &dir.join("keys"), || panic!("it has no other keys"))
+    };
+
+    let dir = TempDir::new().unwrap();
+    assert!(restore(&text[..text.len() / 2], dir.path()).is_err());
+    assert!(restore(&text.replacen("MI", "MJ", 1), dir.path()).is_err());
+    let summary = restore(&text, dir.path()).unwrap();
+
+    assert_eq!((summary.members, summary.revocations), (2, 1));
+    let credentials = open(dir.path())
+        .issue(&peer(Role::Master, "home", "m"))
+        .unwrap();
+    let master = listen(LOOPBACK, &credentials, &ROLES).unwrap();
+    renew(&member, &[master.local_address()]).await.unwrap();
+    assert!(renew(&revoked, &[master.local_address()]).await.is_err());
+    home.authority.rotate().unwrap();
+    assert!(matches!(
+        restore(&text, home.dir.path()),
+        Err(IdentityError::Outdated)
+    ));
 }

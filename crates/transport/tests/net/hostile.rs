@@ -77,7 +77,7 @@ fn bad_signatures(world: &World, alien: &World) -> Vec<Case> {
             "an alien authority of our name",
             Some(impostor(world)),
             refused(51),
-            "BadSignature",
+            "another federation",
         ),
         Case::new(
             "an expired leaf",

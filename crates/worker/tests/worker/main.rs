@@ -6,6 +6,7 @@
 )]
 
 mod attempts;
+mod checkpoints;
 mod harness;
 mod live_output;
 mod parent;

@@ -35,6 +35,14 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
             shapes: vec![(shape, 1)],
             processor_level: 0,
             capabilities: muster_proto::Capabilities::ALL,
+            featured: vec![muster_proto::features::FeaturedWorker {
+                features: ["matlab".to_owned()].into(),
+                shape,
+                counted: muster_proto::counted::Counted::NONE
+            }],
+            sites: Vec::new(),
+            counted: Vec::new(),
+            protection: Vec::new(),
         })
     );
     assert!(
@@ -179,6 +187,10 @@ fn only_the_parent_can_assign_and_cancel() {
             shapes: Vec::new(),
             processor_level: 0,
             capabilities: muster_proto::Capabilities::ALL,
+            featured: Vec::new(),
+            counted: Vec::new(),
+            sites: Vec::new(),
+            protection: Vec::new(),
         },
     );
     assert_eq!(harness.closed.last(), Some(&(link, CloseCode::Protocol)));

@@ -1,5 +1,7 @@
 //! Which rule makes which file, and which rules need it.
 
+use std::collections::BTreeSet;
+
 use super::{Makeflow, SyntaxError};
 
 /// The rules of a workflow by their files.
@@ -7,6 +9,8 @@ use super::{Makeflow, SyntaxError};
 pub struct Graph {
     /// The rule that makes each file.
     makers: Vec<Option<u32>>,
+    /// Files that a rule reads in its own output directory. No rule makes them.
+    sources: BTreeSet<u32>,
     /// The rules that need a file which each rule makes.
     pub followers: Vec<Vec<u32>>,
     /// The rules that make the files which each rule needs.
@@ -57,7 +61,16 @@ impl Graph {
             followers: vec![Vec::new(); makeflow.rules.len()],
             needed: vec![Vec::new(); makeflow.rules.len()],
             makers,
+            sources: BTreeSet::new(),
         };
+        for (number, rule) in (0..).zip(&makeflow.rules) {
+            for input in &rule.inputs {
+                let is_named = graph.makers[input.file as usize].is_some();
+                if !is_named && graph.maker_of(makeflow, input.file) == Some(number) {
+                    graph.sources.insert(input.file);
+                }
+            }
+        }
         for (number, rule) in (0..).zip(&makeflow.rules) {
             let makers = rule.inputs.iter();
             let makers = makers.filter_map(|input| graph.maker_of(makeflow, input.file));
@@ -83,6 +96,9 @@ impl Graph {
     pub fn maker_of(&self, makeflow: &Makeflow, file: u32) -> Option<u32> {
         if let Some(maker) = self.makers[file as usize] {
             return Some(maker);
+        }
+        if self.sources.contains(&file) {
+            return None;
         }
         let mut name = makeflow.files.name(file);
         while let Some((above, _)) = name.rsplit_once('/') {

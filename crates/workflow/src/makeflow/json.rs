@@ -38,15 +38,20 @@ pub fn from_json(value: &Value) -> Result<Makeflow, InvalidWorkflow> {
         "default_category",
         "options",
     ];
-    let workflow = object("the workflow", value, &known)?;
     let mut makeflow = Makeflow::default();
+    let workflow = object("the workflow", value, &known, &mut makeflow)?;
     let common = environment("environment", workflow.get("environment"))?;
     let mut categories = BTreeMap::new();
     if let Some(all) = workflow.get("categories") {
         let all = all.as_object();
         for (name, value) in all.ok_or_else(|| invalid("categories", "must be an object"))? {
             let place = format!("categories.{name}");
-            let category = object(&place, value, &["environment", "resources", "allocation"])?;
+            let category = object(
+                &place,
+                value,
+                &["environment", "resources", "allocation"],
+                &mut makeflow,
+            )?;
             let own = environment(&place, category.get("environment"))?;
             let resources = resources(&place, category.get("resources"))?;
             makeflow.categories.insert(name.as_str().into(), resources);
@@ -107,7 +112,7 @@ fn rule(
         "allocation",
         "environment",
     ];
-    let fields = object(place, value, &known)?;
+    let fields = object(place, value, &known, makeflow)?;
     let text = |name: &str| match fields.get(name) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text.clone())),
@@ -122,7 +127,11 @@ fn rule(
         },
         _ => return Err(invalid(place, "a rule has either a command or a workflow")),
     };
-    let category: Arc<str> = text("category")?.map_or_else(|| Arc::clone(usual), Into::into);
+    let category = text("category")
+        .inspect_err(|_| makeflow.warn("a category that is no text has no effect".to_owned()));
+    let category: Arc<str> = category
+        .unwrap_or_default()
+        .map_or_else(|| Arc::clone(usual), Into::into);
     let inputs = files(&format!("{place}.inputs"), fields.get("inputs"), makeflow)?;
     let outputs = files(&format!("{place}.outputs"), fields.get("outputs"), makeflow)?;
     let resources = resources(place, fields.get("resources"))?;
@@ -143,16 +152,17 @@ fn object<'a>(
     place: &str,
     value: &'a Value,
     known: &[&str],
+    makeflow: &mut Makeflow,
 ) -> Result<&'a Map<String, Value>, InvalidWorkflow> {
     let fields = value.as_object();
     let fields = fields.ok_or_else(|| invalid(place, "must be an object in braces"))?;
-    match fields.keys().find(|name| !known.contains(&name.as_str())) {
-        Some(name) => {
-            let message = format!("there is no key {name:?}: {}", known.join(", "));
-            Err(invalid(place, message))
-        }
-        None => Ok(fields),
+    for name in fields.keys().filter(|name| !known.contains(&name.as_str())) {
+        makeflow.warn(format!(
+            "the key {name:?} has no effect; there are {}",
+            known.join(", ")
+        ));
     }
+    Ok(fields)
 }
 
 fn files(
@@ -219,8 +229,11 @@ fn resources(place: &str, value: Option<&Value>) -> Result<RuleResources, Invali
             let known = "cores, memory, disk, gpus, wall-time, mpi-processes";
             invalid(&place, format!("there is no resource {name:?}: {known}"))
         })?;
-        let number = value.as_u64();
-        let message = || invalid(&place, format!("{name} must be a whole number"));
+        let number = value
+            .as_f64()
+            .filter(|number| *number >= 0.0)
+            .map(|number| number.ceil() as u64);
+        let message = || invalid(&place, format!("{name} must be a number"));
         *resource = Some(number.ok_or_else(message)?);
     }
     Ok(resources)

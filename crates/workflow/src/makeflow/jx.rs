@@ -2,6 +2,7 @@
 //!
 //! [`evaluate`] returns plain JSON. A workflow's own `define` has variables for all that follows.
 
+mod decimals;
 mod estimate;
 mod functions;
 mod operators;
@@ -16,6 +17,7 @@ use serde_json::Value as Json;
 use super::SyntaxError;
 use super::limits::{JX_BYTES, JX_DEPTH, JX_ITEMS, JX_RECURSION, JX_STEPS, Limit};
 
+pub use decimals::Decimals;
 use parse::{Expression, Item, Operation, parse};
 use value::{SLOT_BYTES, Value};
 
@@ -45,6 +47,7 @@ pub fn evaluate(
     text: &str,
     given: &Variables,
     external: &dyn External,
+    decimals: Decimals,
 ) -> Result<Json, SyntaxError> {
     let variables = given
         .iter()
@@ -53,6 +56,7 @@ pub fn evaluate(
         text,
         at: 0,
         external,
+        decimals,
         variables: variables.collect(),
         fetch_depth: 0,
         usage: Usage::default(),
@@ -67,6 +71,7 @@ struct Evaluator<'a> {
     /// The place of the last variable, operator or loop, at which an exceeded limit is reported.
     at: usize,
     external: &'a dyn External,
+    decimals: Decimals,
     variables: BTreeMap<Rc<str>, Value>,
     /// The number of files that are fetching this one.
     fetch_depth: u32,
@@ -174,7 +179,10 @@ impl Evaluator<'_> {
             }
             let right = self.value(right)?;
             self.usage.count_copy(left.bytes().min(right.bytes()));
-            left = self.count_result(*at, operators::binary(operator, &left, &right))?;
+            left = self.count_result(
+                *at,
+                operators::binary(operator, &left, &right, self.decimals),
+            )?;
             self.keep_only(before, &left)?;
         }
         Ok(left)
@@ -187,12 +195,15 @@ impl Evaluator<'_> {
             let name = if let Value::String(name) = name {
                 name
             } else {
-                let text = value::text_of(&name).map_err(|message| self.error(self.at, message))?;
+                let text = value::text_of(&name, self.decimals)
+                    .map_err(|message| self.error(self.at, message))?;
                 self.usage.count_copy(name.bytes());
                 self.usage.held_bytes += text.len() as u64;
                 text.into()
             };
-            object.insert(name, self.value(value)?);
+            // Of fields with one name the first counts, as in the original.
+            let value = self.value(value)?;
+            object.entry(name).or_insert(value);
         }
         self.count_result(self.at, Ok(Value::object(object)))
     }

@@ -129,7 +129,12 @@ fn a_variable_may_be_built_by_many_assignments() {
 
 /// Evaluates a text that is also the contents of every file.
 fn evaluate(text: &str) -> Result<Value, SyntaxError> {
-    jx::evaluate(text, &Variables::new(), &SameText(text))
+    jx::evaluate(
+        text,
+        &Variables::new(),
+        &SameText(text),
+        jx::Decimals::default(),
+    )
 }
 
 struct SameText<'a>(&'a str);

@@ -4,13 +4,23 @@
 //! <µs since 1970> <rule> <state> <job> <waiting> <running> <complete> <failed> <aborted> <all>
 //! ```
 //!
-//! Other lines begin with `#`. `# DONE <rule> <fingerprint>` says what the rule was when it succeeded, so that a workflow which was edited
-//! since goes on as well. `# TASK <fingerprint> <task> <incarnation> <key>` says which task a rule is at a running master. The key
-//! is a digest of all that the task was made from. `# FORGET TASKS` voids the `# TASK` lines before it.
-//! `# SOURCES <fingerprint> <exact> <coarse> <µs since 1970>` follows `# DONE`: see [`SourceStamp`].
+//! Other lines begin with `#`, and the original passes over those that it does not know. Numbers in
+//! them are hexadecimal, except times, rules and tasks. A `name` is a [`name_hash`].
+//!
+//! | line | meaning |
+//! |---|---|
+//! | `# MUSTER <decimals>` | a run begins; what the original has logged before is taken over or void |
+//! | `# BEGIN <name>...` | a rule begins to make these outputs; earlier successes with them, and of their readers, are void |
+//! | `# OWN <name> <levels> only\|except <name>...` | what the rule of an output has made; see [`Owned`] |
+//! | `# DONE <rule> <fingerprint>` | what the rule was when it succeeded |
+//! | `# STAMP <fingerprint> <inputs> <coarse> <outputs> <coarse> <directories> <coarse> <time>` | follows `# DONE`; see [`Stamp`] |
+//! | `# TASK <fingerprint> <task> <incarnation> <key>` | which task a rule is at a running master; the key is a digest of all that the task was made from |
+//! | `# FORGET TASKS` | voids the `# TASK` lines before it |
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::directories::plain_name;
+use super::jx::Decimals;
 use super::{Makeflow, Rule};
 
 /// A state of a rule.
@@ -28,15 +38,17 @@ pub enum RuleState {
     Aborted = 4,
 }
 
-/// What a log says.
+/// What a log says. Files are known by their [`name_hash`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Logged {
-    /// The fingerprints of rules that have succeeded, and when.
-    pub done: BTreeMap<u64, u64>,
-    /// What those rules have read, by fingerprint. Earlier releases did not log it.
-    pub sources: BTreeMap<u64, SourceStamp>,
-    /// The numbers of rules that have succeeded, and when. Logs of the original have no fingerprints.
-    pub complete: BTreeMap<u32, u64>,
+    /// The last success of each rule, by its fingerprint.
+    pub done: BTreeMap<u64, Success>,
+    /// The last line at which a rule has begun to make each file.
+    pub begun: BTreeMap<u64, u64>,
+    /// What rules have made, by their outputs.
+    pub owned: BTreeMap<u64, Owned>,
+    /// What the original or an earlier release has logged since this one last ran.
+    pub inherited: Inherited,
     /// Jobs that ran when the log ended, by their rules.
     pub running: BTreeMap<u32, u64>,
     /// Tasks at the master of a project, by the fingerprints of their rules. They may go on without the command.
@@ -44,40 +56,148 @@ pub struct Logged {
     /// The fingerprints of rules that have succeeded after their last `# TASK` line.
     pub finished: BTreeSet<u64>,
     /// Files that were removed because no rule needed them any more.
-    pub removed: BTreeSet<String>,
+    pub removed: BTreeSet<u64>,
 }
 
-/// The state of what a rule has read, except the files of other rules.
+/// The parts of a log that lack what this release writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Inherited {
+    /// The time of the first start, in microseconds since 1970.
+    pub since_us: Option<u64>,
+    /// The time of the last change of a rule.
+    pub until_us: u64,
+    /// Whether this release has run. Its own lines then say which rules have begun.
+    pub is_of_this_release: bool,
+    /// The numbers of rules that have run.
+    pub rules: BTreeSet<u32>,
+    /// The numbers of rules that the original has completed.
+    pub complete: BTreeMap<u32, Success>,
+    /// The outputs that the original has named, each with its success if that is the last news of it.
+    pub files: BTreeMap<u64, Option<Success>>,
+}
+
+/// The end of a rule that has succeeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SourceStamp {
-    /// A hash of its variables, and of the sizes and times of its files.
-    pub exact: u64,
-    /// The same with times in whole seconds, which is all that `tar` and `scp -p` keep.
-    pub coarse: u64,
+pub struct Success {
+    /// Microseconds since 1970.
+    pub at_us: u64,
+    /// The number of its line. Clocks may jump, so lines give the order.
+    pub line: u64,
+    /// The state of its files. The original and earlier releases did not log it.
+    pub stamp: Option<Stamp>,
+}
+
+/// The state of what a rule has read and made. Each pair has a hash with exact times, and one with
+/// whole seconds, which is all that `tar` and `scp -p` keep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Stamp {
+    /// Its variables and arguments, and the sizes and times of the files that no rule makes.
+    pub inputs: [u64; 2],
+    /// The sizes and times of its outputs.
+    pub outputs: [u64; 2],
+    /// The names, sizes and times of the files in its source directories.
+    pub directories: [u64; 2],
     /// The rule has not seen later changes in its directories.
     pub read_us: u64,
 }
 
-impl SourceStamp {
-    fn parse([fingerprint, exact, coarse, read_us]: [&str; 4]) -> Option<(u64, SourceStamp)> {
-        let hex = |text| u64::from_str_radix(text, 16).ok();
-        let stamp = SourceStamp {
-            exact: hex(exact)?,
-            coarse: hex(coarse)?,
+/// What a rule has made at the place of an output. Only that is removed before it runs again.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Owned {
+    /// The rule has made the directory so many levels above the output, too.
+    pub levels: usize,
+    /// Whether it has made just `names`, or everything there except them.
+    pub is_listed: bool,
+    /// Paths, as the workflow would write them. A file that was there before the rule is listed by the
+    /// hash of its state, so that it becomes the rule's when it changes.
+    pub names: BTreeSet<u64>,
+}
+
+impl Stamp {
+    fn parse(hashes: &[&str], read_us: &str) -> Option<Stamp> {
+        let hashes: [u64; 6] = from_hex(hashes)?.try_into().ok()?;
+        Some(Stamp {
+            inputs: [hashes[0], hashes[1]],
+            outputs: [hashes[2], hashes[3]],
+            directories: [hashes[4], hashes[5]],
             read_us: read_us.parse().ok()?,
-        };
-        Some((hex(fingerprint)?, stamp))
+        })
     }
 
-    /// Returns its line, for the rule with this fingerprint.
-    pub fn line(&self, fingerprint: u64) -> String {
-        let SourceStamp {
-            exact,
-            coarse,
-            read_us,
-        } = self;
-        format!("# SOURCES {fingerprint:x} {exact:x} {coarse:x} {read_us}\n")
+    /// Returns the lines that follow the success of a rule.
+    pub fn lines(&self, rule: u32, fingerprint: u64) -> String {
+        let hashes = in_hex(
+            [self.inputs, self.outputs, self.directories]
+                .into_iter()
+                .flatten(),
+        );
+        format!(
+            "# DONE {rule} {fingerprint:x}\n# STAMP {fingerprint:x}{hashes} {}\n",
+            self.read_us
+        )
     }
+}
+
+impl Owned {
+    /// Whether the rule has made this path.
+    pub fn has(&self, path: &str) -> bool {
+        self.names.contains(&name_hash(path)) == self.is_listed
+    }
+
+    /// Returns its line, for this output.
+    pub fn line(&self, output: &str) -> String {
+        let kind = if self.is_listed { "only" } else { "except" };
+        format!(
+            "# OWN {:x} {:x} {kind}{}\n",
+            name_hash(output),
+            self.levels,
+            in_hex(self.names.iter().copied())
+        )
+    }
+}
+
+/// Returns the line that says that a rule begins to make its outputs.
+pub fn begin_line(makeflow: &Makeflow, rule: &Rule) -> String {
+    let names = rule
+        .outputs
+        .iter()
+        .map(|output| name_hash(makeflow.name(output)));
+    format!("# BEGIN{}\n", in_hex(names))
+}
+
+/// Returns the line with which a run of this release begins.
+pub fn release_line(decimals: Decimals) -> &'static str {
+    match decimals {
+        Decimals::AsMakeflow => "# MUSTER makeflow\n",
+        Decimals::AsJson => "# MUSTER json\n",
+    }
+}
+
+/// Returns how the workflow of a log spells decimals: as JSON if a release of wire version 8 began it.
+pub fn decimals(text: &str) -> Decimals {
+    let is_earlier = |line: &str| {
+        // The original counts microseconds, and begins with another line.
+        let has_whole_milliseconds =
+            text.starts_with(line) && line.starts_with("# STARTED ") && line.ends_with("000");
+        has_whole_milliseconds || line.starts_with("# DONE ") || line.starts_with("# TASK ")
+    };
+    let stated = text.lines().find_map(|line| line.strip_prefix("# MUSTER "));
+    if stated.map_or_else(|| text.lines().any(is_earlier), |word| word == "json") {
+        Decimals::AsJson
+    } else {
+        Decimals::AsMakeflow
+    }
+}
+
+fn in_hex(numbers: impl Iterator<Item = u64>) -> String {
+    Vec::from_iter(numbers.map(|number| format!(" {number:x}"))).concat()
+}
+
+fn from_hex(words: &[&str]) -> Option<Vec<u64>> {
+    words
+        .iter()
+        .map(|word| u64::from_str_radix(word, 16).ok())
+        .collect()
 }
 
 /// The task of a rule at a running master.
@@ -107,71 +227,148 @@ impl LoggedTask {
 /// The line that voids the tasks before it.
 pub const FORGET_TASKS: &str = "# FORGET TASKS\n";
 
+/// What ends a line that was cut, so that it stays void.
+pub const CUT: &str = " (this line was cut)\n";
+
 /// Reads a log. A line that is cut or unknown is passed over.
 pub fn read(text: &str) -> Logged {
-    let (mut logged, mut at_us) = (Logged::default(), 0);
-    for line in text.lines() {
-        let words: Vec<&str> = line.split_ascii_whitespace().collect();
+    let mut reader = Reader::default();
+    for line in text
+        .split_inclusive('\n')
+        .filter(|line| line.ends_with('\n') && !line.ends_with(CUT))
+    {
+        reader.line += 1;
+        // A line that cannot be parsed says nothing.
+        let _parsed = reader.read_line(line.trim_end_matches(['\r', '\n']));
+    }
+    reader.logged
+}
+
+#[derive(Default)]
+struct Reader {
+    logged: Logged,
+    line: u64,
+    /// The time of the last change of a rule.
+    at_us: u64,
+}
+
+impl Reader {
+    fn read_line(&mut self, line: &str) -> Option<()> {
+        let (words, logged) = (
+            Vec::from_iter(line.split_ascii_whitespace()),
+            &mut self.logged,
+        );
         match words[..] {
-            ["#", "DONE", rule, fingerprint] => {
-                let rule: Option<u32> = rule.parse().ok();
-                let at = rule.and_then(|rule| logged.complete.get(&rule));
-                if let (Some(at), Ok(done)) = (at, u64::from_str_radix(fingerprint, 16)) {
-                    logged.done.insert(done, *at);
-                    logged.sources.remove(&done);
-                    logged.finished.insert(done);
+            ["#", "MUSTER", _] => {
+                logged.inherited = Inherited {
+                    is_of_this_release: true,
+                    ..Inherited::default()
                 }
             }
-            ["#", "SOURCES", fingerprint, exact, coarse, read_us] => {
+            ["#", "STARTED", at] => drop(logged.inherited.since_us.get_or_insert(at.parse().ok()?)),
+            ["#", "BEGIN", ref names @ ..] => {
+                for name in from_hex(names)? {
+                    logged.begun.insert(name, self.line);
+                    logged.owned.insert(name, Owned::default());
+                    logged.removed.remove(&name);
+                }
+            }
+            ["#", "OWN", name, levels, kind, ref names @ ..] => {
+                let (head, names) = (
+                    from_hex(&[name, levels])?,
+                    from_hex(names)?.into_iter().collect(),
+                );
+                let owned = Owned {
+                    levels: head[1].try_into().ok()?,
+                    is_listed: kind != "except",
+                    names,
+                };
+                logged.owned.insert(head[0], owned);
+            }
+            ["#", "DONE", rule, fingerprint] => {
+                let (rule, fingerprint) = (rule.parse().ok()?, from_hex(&[fingerprint])?[0]);
                 logged
-                    .sources
-                    .extend(SourceStamp::parse([fingerprint, exact, coarse, read_us]));
+                    .done
+                    .insert(fingerprint, logged.inherited.complete.remove(&rule)?);
+                logged.finished.insert(fingerprint);
+            }
+            ["#", "STAMP", fingerprint, ref hashes @ .., read_us] => {
+                let stamp = Stamp::parse(hashes, read_us)?;
+                logged.done.get_mut(&from_hex(&[fingerprint])?[0])?.stamp = Some(stamp);
             }
             ["#", "FORGET", "TASKS"] => logged.tasks.clear(),
             ["#", "TASK", fingerprint, task, incarnation, ref key @ ..] => {
-                if let (Ok(rule), Ok(task)) = (u64::from_str_radix(fingerprint, 16), task.parse()) {
-                    let (incarnation, key) =
-                        (incarnation.to_owned(), key.first().map(ToString::to_string));
-                    logged.finished.remove(&rule);
-                    logged.tasks.insert(
-                        rule,
-                        LoggedTask {
-                            task,
-                            incarnation,
-                            key,
-                            at_us,
-                        },
-                    );
-                }
+                let (rule, task) = (from_hex(&[fingerprint])?[0], task.parse().ok()?);
+                let (incarnation, key) =
+                    (incarnation.to_owned(), key.first().map(ToString::to_string));
+                logged.finished.remove(&rule);
+                logged.tasks.insert(
+                    rule,
+                    LoggedTask {
+                        task,
+                        incarnation,
+                        key,
+                        at_us: self.at_us,
+                    },
+                );
             }
-            ["#", "FILE", _, .., state, _] => {
-                let name = line.splitn(4, ' ').nth(3);
-                let name = name.and_then(|rest| rest.rsplitn(3, ' ').nth(2));
-                let name = name.unwrap_or_default().to_owned();
-                match state {
-                    "4" => drop(logged.removed.insert(name)),
-                    _ => drop(logged.removed.remove(&name)),
-                }
+            ["#", "FILE", at, .., state, _] => {
+                let name = line.splitn(4, ' ').nth(3)?.rsplitn(3, ' ').nth(2)?;
+                self.read_file_state(name_hash(name), at.parse().ok()?, state);
             }
             [at, rule, state, job, _, _, _, _, _, _] => {
-                let (Ok(at), Ok(rule)) = (at.parse(), rule.parse()) else {
-                    continue;
-                };
-                at_us = at;
-                logged.running.remove(&rule);
-                logged.complete.remove(&rule);
-                match state {
-                    "1" => logged
-                        .running
-                        .extend(job.parse().ok().map(|job| (rule, job))),
-                    "2" => drop(logged.complete.insert(rule, at)),
-                    _ => {}
-                }
+                self.read_rule_state(at.parse().ok()?, rule.parse().ok()?, state, job)?;
             }
             _ => {}
         }
+        Some(())
     }
-    logged
+
+    fn read_rule_state(&mut self, at_us: u64, rule: u32, state: &str, job: &str) -> Option<()> {
+        let logged = &mut self.logged;
+        (self.at_us, logged.inherited.until_us) = (at_us, at_us);
+        logged.running.remove(&rule);
+        logged.inherited.complete.remove(&rule);
+        if state == "1" {
+            logged.running.insert(rule, job.parse().ok()?);
+        } else if state == "2" {
+            logged.inherited.complete.insert(
+                rule,
+                Success {
+                    at_us,
+                    line: self.line,
+                    stamp: None,
+                },
+            );
+        }
+        logged.inherited.rules.insert(rule);
+        Some(())
+    }
+
+    /// The states are those of the original: 1 expected, 2 there, 3 no longer needed, 4 removed.
+    fn read_file_state(&mut self, name: u64, at_us: u64, state: &str) {
+        let (logged, success) = (
+            &mut self.logged,
+            Success {
+                at_us,
+                line: self.line,
+                stamp: None,
+            },
+        );
+        match state {
+            "1" => {
+                logged.begun.insert(name, self.line);
+                logged.inherited.files.insert(name, None);
+            }
+            "2" => drop(logged.inherited.files.insert(name, Some(success))),
+            _ => {}
+        }
+        if state == "4" {
+            logged.removed.insert(name);
+        } else {
+            logged.removed.remove(&name);
+        }
+    }
 }
 
 /// Returns how long each rule ran that has succeeded, in microseconds.
@@ -208,20 +405,39 @@ pub fn line(now_us: u64, rule: u32, state: RuleState, job: u64, counts: [usize; 
 
 /// Returns a number that another command, other inputs or other outputs change.
 pub fn fingerprint(makeflow: &Makeflow, rule: &Rule) -> u64 {
-    // FNV-1a: it has the same value in every release.
-    let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-    let mut add = |text: &str| {
-        for byte in text.bytes().chain([0]) {
-            hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        }
-    };
-    add(&rule.command());
+    let mut hash = TextHash::default();
+    hash.add(&rule.command());
     for (kind, files) in [("inputs", &rule.inputs), ("outputs", &rule.outputs)] {
-        add(kind);
+        hash.add(kind);
         for file in files {
-            add(makeflow.name(file));
-            add(file.name_there.as_deref().unwrap_or_default());
+            hash.add(makeflow.name(file));
+            hash.add(file.name_there.as_deref().unwrap_or_default());
         }
     }
-    hash
+    hash.0
+}
+
+/// Returns the number by which the log knows a file.
+pub fn name_hash(name: &str) -> u64 {
+    let mut hash = TextHash::default();
+    hash.add(plain_name(name));
+    hash.0
+}
+
+/// FNV-1a of texts. It has the same value in every release.
+#[derive(Clone, Copy)]
+pub(super) struct TextHash(pub u64);
+
+impl Default for TextHash {
+    fn default() -> TextHash {
+        TextHash(0xcbf2_9ce4_8422_2325)
+    }
+}
+
+impl TextHash {
+    pub fn add(&mut self, text: &str) {
+        for byte in text.bytes().chain([0]) {
+            self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+        }
+    }
 }

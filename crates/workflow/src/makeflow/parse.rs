@@ -6,7 +6,9 @@ use std::sync::Arc;
 use super::error::floor_boundary;
 use super::expand::{ExpansionBudget, Part, Scope, Word};
 use super::limits::TEXT_BYTES;
-use super::{Action, DEFAULT_CATEGORY, Makeflow, Rule, RuleFile, RuleResources, SyntaxError};
+use super::{
+    Action, BATCH_OPTIONS, DEFAULT_CATEGORY, Makeflow, Rule, RuleFile, RuleResources, SyntaxError,
+};
 
 /// Reads a workflow. `process` returns variables of the process, which count if the workflow has none of that name.
 ///
@@ -189,21 +191,48 @@ impl<'a> Parser<'a> {
         if name == "CATEGORY" {
             self.category = unquoted(&value).into();
         }
-        self.set_resource(name, unquoted(&value))
-            .map_err(|message| self.error(assignment.value.start, message))?;
+        self.set_resource(name, unquoted(&value));
         self.variables.insert(name.to_owned(), value);
         Ok(())
     }
 
     /// Sets what the rules of the category need, if `name` is a resource. Returns whether it is.
-    fn set_resource(&mut self, name: &str, value: &str) -> Result<bool, &'static str> {
+    fn set_resource(&mut self, name: &str, value: &str) -> bool {
+        let amount = self.amount(name, value);
         let category = Arc::clone(&self.category);
         let resources = self.makeflow.categories.entry(category).or_default();
         let Some(resource) = resources.get_mut(name) else {
-            return Ok(false);
+            return false;
         };
-        *resource = Some(value.parse().map_err(|_| NO_NUMBER)?);
-        Ok(true)
+        *resource = amount;
+        true
+    }
+
+    /// Reads the amount of a resource, if `name` is one. The original takes any text.
+    fn amount(&mut self, name: &str, value: &str) -> Option<u64> {
+        if !RuleResources::NAMES.contains(&name) {
+            return None;
+        }
+        let number = value.trim_end_matches(char::is_alphabetic);
+        let factor = match (name, value[number.len()..].to_uppercase().as_str()) {
+            (_, "") | ("MEMORY" | "DISK", "M" | "MB") => Some(1.0),
+            ("MEMORY" | "DISK", "G" | "GB") => Some(1_024.0),
+            _ => None,
+        };
+        let number = number
+            .trim()
+            .parse::<f64>()
+            .ok()
+            .filter(|number| *number >= 0.0);
+        let amount = number
+            .zip(factor)
+            .map(|(number, factor)| (number * factor).ceil() as u64);
+        if amount.is_none() {
+            let shown: String = value.chars().take(40).collect();
+            self.makeflow
+                .warn(format!("{name}={shown} is no amount, and has no effect"));
+        }
+        amount
     }
 
     /// Returns the value of a rule's own variable.
@@ -265,8 +294,11 @@ impl<'a> Parser<'a> {
                 return self.set_size(part, &file, words.next().unwrap_or_default());
             }
             name => {
-                let is_resource = self.set_resource(name, value);
-                if !is_resource.map_err(|message| self.error(part.start, message))? {
+                // Unlike a variable, a directive with another value is refused by the original too.
+                if RuleResources::NAMES.contains(&name) && self.amount(name, value).is_none() {
+                    return Err(self.error(part.start, NO_NUMBER));
+                }
+                if !self.set_resource(name, value) {
                     let known = RuleResources::NAMES.join(", ");
                     let message =
                         format!("{name} is no directive: there are CATEGORY, MODE, SIZE, {known}");
@@ -337,8 +369,7 @@ impl<'a> Parser<'a> {
         let mut resources = RuleResources::default();
         for (name, value) in &own {
             if let Some(resource) = resources.get_mut(name) {
-                let value = unquoted(value).parse();
-                *resource = Some(value.map_err(|_| self.error(line.start, NO_NUMBER))?);
+                *resource = self.amount(name, unquoted(value));
             }
         }
         let category = own.get("CATEGORY").map(|name| unquoted(name).into());
@@ -400,7 +431,13 @@ impl<'a> Parser<'a> {
             environment.extend(value.map(|value| (name.to_owned(), value.to_string())));
         }
         let mut bytes = 0;
-        for name in &self.exported {
+        let options = BATCH_OPTIONS.to_owned();
+        let is_set = own.contains_key(&options) || self.variables.contains_key(&options);
+        for name in self
+            .exported
+            .iter()
+            .chain(Some(&options).filter(|it| is_set && !self.exported.contains(*it)))
+        {
             let value = own.get(name).or_else(|| self.variables.get(name));
             let value = value.map(|value| unquoted(value).to_owned());
             let value = value.or_else(|| (self.process)(name));

@@ -51,12 +51,13 @@ fn an_error_has_its_line_column_and_text() {
 #[test]
 fn jx_makes_a_rule_for_each_value() {
     let text = r#"{"define": {"n": 3}, "rules": [{"command": format("touch %d", i), "outputs": [format("%d", i)]} for i in range(n)]}"#;
-    let value = jx::evaluate(text, &Variables::new(), &NoFiles).expect("a value");
+    let value =
+        jx::evaluate(text, &Variables::new(), &NoFiles, jx::Decimals::default()).expect("a value");
     let makeflow = from_json(&value).expect("a workflow");
     let commands: Vec<String> = makeflow.rules.iter().map(Rule::command).collect();
     assert_eq!(commands, ["touch 0", "touch 1", "touch 2"]);
     let given = Variables::from([("n".to_owned(), json!(1))]);
-    let value = jx::evaluate(text, &given, &NoFiles).expect("a value");
+    let value = jx::evaluate(text, &given, &NoFiles, jx::Decimals::default()).expect("a value");
     assert_eq!(value["rules"].as_array().map(Vec::len), Some(1));
 }
 
@@ -138,7 +139,7 @@ proptest! {
         if let Err(error) = read(&text) {
             prop_assert!(error.line <= text.lines().count() + 1 && !error.to_string().is_empty());
         }
-        if let Ok(value) = jx::evaluate(&text, &Variables::new(), &NoFiles) {
+        if let Ok(value) = jx::evaluate(&text, &Variables::new(), &NoFiles, jx::Decimals::default()) {
             from_json(&value).ok();
         }
     }

@@ -65,10 +65,10 @@ fn a_master_that_came_back_counts_anew_and_the_record_goes_on() {
     let mut record = Record::new(&ensemble::exchange(1), 4);
     let counted = |epoch, attempts, evicted| StatusReply {
         epoch,
-        tasks: TaskCounts {
+        tasks: Box::new(TaskCounts {
             attempts,
             ..TaskCounts::default()
-        },
+        }),
         losses: vec![("evicted".to_owned(), evicted)],
         ..StatusReply::default()
     };

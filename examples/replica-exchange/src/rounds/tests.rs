@@ -66,6 +66,8 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
         stdout: stream(stdout),
         stderr: stream(stderr),
         outputs: vec![state],
+        interruption: None,
+        site: None,
     };
     Outcome {
         task: TaskId(1),
@@ -79,5 +81,6 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
         attempts: 1,
         site: "site-a".into(),
         output_dir: None,
+        mixed_input: None,
     }
 }

@@ -106,11 +106,11 @@ fn result(rung: usize) -> RunResult {
 
 fn status(attempts: u64, losses: &[(&str, u64)]) -> StatusReply {
     StatusReply {
-        tasks: TaskCounts {
+        tasks: Box::new(TaskCounts {
             submitted: 240,
             attempts,
             ..TaskCounts::default()
-        },
+        }),
         losses: losses
             .iter()
             .map(|(name, count)| ((*name).to_owned(), *count))

@@ -36,7 +36,7 @@ fn an_inaccessible_output_is_reported_as_the_fault_of_the_task() {
             "mkdir d; echo 1 > d/x; chmod 500 d",
             &["d/x"],
         )
-        .misses("d/x", Unreadable),
+        .takes("d/x", "1\n"),
         case("closed/sandbox", "echo 1 > out; chmod 0 . ", &["out"]).misses("out", Unreadable),
         case("closed/slot", "echo 1 > out; chmod 0 ..", &["out"]).takes("out", "1\n"),
         case("closed/streams", "chmod 0 ../out ../err; seq 10", &[]),

@@ -105,7 +105,7 @@ fn collect_while(
                     staged: &staged,
                     umask: Mode::empty(),
                 };
-                match collect_outputs::collect(sources, &run, &ExitReason::Exited(0)) {
+                match collect_outputs::collect(sources, &run, &ExitReason::Exited(0), None) {
                     Ok((taken, missing)) => {
                         for output in &taken {
                             assert_is_own(store, output.file.digest);

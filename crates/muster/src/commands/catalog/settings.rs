@@ -6,7 +6,7 @@ use clap::{Args, ValueEnum};
 use muster_node::catalog::{CatalogError, Client};
 use muster_node::site_rules::Weight;
 use muster_proto::catalog::{Command, CommandReply, Key, KeyKind, Precondition, Refusal, Value};
-use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
 use serde_json::{Map, Value as Json, json};
 
@@ -28,9 +28,9 @@ pub struct GetArgs {
 pub struct PutArgs {
     /// Name of the setting
     key: String,
-    /// Value: a text; for a weight a number such as 2.5; for a revocation the reason
+    /// Value: a text; for a weight a number such as 2.5
     value: String,
-    /// What to set: a setting, the weight of a project, or the revocation of an identity
+    /// What to set: a setting, or the weight of a project. For a revocation, use `muster key revoke`
     #[arg(long, value_enum, default_value_t = WritableKind::Setting)]
     kind: WritableKind,
     #[command(flatten)]
@@ -83,6 +83,23 @@ pub enum WritableKind {
     Revocation,
 }
 
+/// An item of the catalog shuts nobody out.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this would revoke nothing: only the federation's key can. On its host, run `muster key revoke NAME --reason TEXT`"
+)]
+struct NoRevocation;
+
+impl Diagnostic for NoRevocation {
+    fn code(&self) -> &'static str {
+        "MU0715"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
+
 impl WritableKind {
     fn key(self, name: &str) -> Key {
         let kind = match self {
@@ -98,7 +115,7 @@ impl WritableKind {
     fn value(self, text: &str) -> Result<Value, CommandError> {
         match self {
             WritableKind::Setting => Ok(Value::Setting(text.as_bytes().to_vec())),
-            WritableKind::Revocation => Ok(Value::Revocation(text.to_owned())),
+            WritableKind::Revocation => Err(NoRevocation.into()),
             WritableKind::Weight => {
                 let Weight(weight) = text.parse()?;
                 Ok(Value::Weight(weight))

@@ -1,10 +1,11 @@
 //! `muster catalog start`: runs a replica of the catalog.
 
-use std::env;
 use std::net::SocketAddr;
+use std::path::Path;
 
 use clap::Args;
-use muster_client::dirs;
+use muster_client::queue::catalog_addresses;
+use muster_client::{dirs, joined};
 use muster_node::daemon::{self, CatalogOptions};
 use muster_proto::diagnostic::CommandError;
 
@@ -26,7 +27,7 @@ pub struct StartArgs {
     /// Wait until muster catalog add adds this replica to a catalog
     #[arg(long, conflicts_with = "join")]
     wait: bool,
-    /// Found a new catalog even if MUSTER_CATALOG names other replicas
+    /// Found a new catalog even if MUSTER_CATALOG or this host's token names other replicas
     #[arg(long, conflicts_with_all = ["join", "wait"])]
     new: bool,
     /// Addresses by which others reach this replica [default: those of this host]
@@ -56,7 +57,7 @@ pub fn start(args: &StartArgs) -> Result<(), CommandError> {
         waits_to_be_added: args.wait,
         known: match args.new {
             true => Vec::new(),
-            false => known_replicas(),
+            false => known_replicas(&args.daemon.keys_dir()?),
         },
         advertise: args.advertise.clone(),
         http: args.http,
@@ -65,9 +66,9 @@ pub fn start(args: &StartArgs) -> Result<(), CommandError> {
 }
 
 /// Returns the replicas that clients on this host know.
-fn known_replicas() -> Vec<String> {
-    let known = env::var("MUSTER_CATALOG").unwrap_or_default();
-    let known = known.split(',').map(str::trim);
-    let known = known.filter(|address| !address.is_empty());
-    known.map(ToOwned::to_owned).collect()
+fn known_replicas(keys: &Path) -> Vec<String> {
+    let named = Some(catalog_addresses(None)).filter(|named| !named.is_empty());
+    named
+        .or_else(|| joined::catalog(Some(keys)))
+        .unwrap_or_default()
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_client::FileError;
 use muster_client::sandbox_path::local_path;
-use muster_engine::makeflow::read_workflow;
+use muster_engine::makeflow::{default_log, read_workflow};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_workflow::makeflow::view::Shape;
 
@@ -43,7 +43,11 @@ pub struct AnalyzeArgs {
 
 /// Analyses a workflow.
 pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
-    let (makeflow, graph) = read_workflow(&args.file, &args.language.language())?;
+    let (makeflow, graph) = read_workflow(
+        &args.file,
+        &args.language.language(),
+        &default_log(&args.file),
+    )?;
     if args.syntax_check {
         return print(&format!("{}: the syntax is right\n", args.file.display()));
     }

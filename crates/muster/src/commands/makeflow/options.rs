@@ -1,12 +1,14 @@
 //! The options of `muster makeflow`, which are those of the original.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use muster_engine::Unsupported;
 use muster_engine::makeflow::{CleanWhat, Language, MakeflowOptions, default_log};
+use muster_node::host;
 use muster_workflow::makeflow::Collection;
 
+use super::other_options::OtherOptions;
 use crate::args::{DebugArgs, PlaceArgs};
 
 /// Run a workflow of Makeflow, here or at workers; the same command goes on after an interruption
@@ -55,6 +57,42 @@ pub struct MakeflowArgs {
     /// Run each rule in a directory of its own with its files
     #[arg(long)]
     pub sandbox: bool,
+    /// Run rules at workers in this directory, as batch jobs do [default under the name makeflow, for slurm, sge and pbs]
+    #[arg(long, conflicts_with = "sandbox")]
+    in_place: bool,
+    /// Let a rule fail that leaves an output empty
+    #[arg(short = 'z', long)]
+    zero_length_error: bool,
+    /// Megabytes of this host that rules may use together [default: all]
+    #[arg(long, value_name = "MB")]
+    local_memory: Option<u64>,
+    /// The same as --project-name
+    #[arg(short = 'M', long, hide = true, value_parser = crate::args::values::parse_name)]
+    manager_name: Option<String>,
+    /// File that the wrappers need
+    #[arg(long, value_name = "FILE")]
+    wrapper_input: Vec<String>,
+    /// File that the wrappers make; %% is the rule's number
+    #[arg(long, value_name = "FILE")]
+    wrapper_output: Vec<String>,
+    /// Options for docker run
+    #[arg(
+        long,
+        value_name = "OPTIONS",
+        allow_hyphen_values = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    docker_opt: String,
+    /// Options for apptainer exec
+    #[arg(
+        long,
+        value_name = "OPTIONS",
+        allow_hyphen_values = true,
+        default_value = "",
+        hide_default_value = true
+    )]
+    singularity_opt: String,
     /// Put this before each command; {} or [] in it stands for the command, %% for the rule's number
     #[arg(long, value_name = "COMMAND")]
     pub wrapper: Vec<String>,
@@ -69,46 +107,8 @@ pub struct MakeflowArgs {
     /// Print the version
     #[arg(short = 'v', long, action = clap::ArgAction::Version)]
     version: Option<bool>,
-    /// Options without a meaning here.
-    #[arg(
-        short = 'L',
-        long = "batch-log",
-        short_aliases = ['E', 'S', 't', 'u'],
-        aliases = [
-            "submission-timeout", "shared-fs", "wq-keepalive-timeout", "wq-keepalive-interval", "debug-rotate-max", "local-memory",
-            "local-disk", "gc-size", "work-queue-preferred-connection", "batch-mem-type", "file-status-interval",
-            "wait-for-files-upto",
-        ],
-        hide = true
-    )]
-    _ignored: Vec<String>,
-    /// Options without a meaning here that take no value.
-    #[arg(
-        short = 'A',
-        long = "disable-afs-check",
-        short_alias = 'a',
-        aliases = [
-            "advertise", "log-verbose", "skip-file-check", "do-not-save-failed-output", "disable-cache", "disable-heartbeat",
-            "safe-submit-mode", "verbose-jobnames", "ignore-memory-spec", "send-environment",
-        ],
-        action = clap::ArgAction::Count,
-        hide = true
-    )]
-    _ignored_flags: u8,
-    /// Options that are refused.
-    #[arg(
-        long = "monitor",
-        short = 'm',
-        short_alias = 'f',
-        aliases = [
-            "email", "summary-log", "file-status", "mounts", "cache", "archive-dir", "archive-s3", "storage-print", "umbrella-spec",
-            "umbrella-binary", "amazon-config", "lambda-config", "k8s-image", "working-dir", "docker-tar", "docker-opt",
-            "singularity-opt", "wrapper-input", "wrapper-output", "monitor-interval", "allocation", "tlq", "mpi-cores", "mpi-memory",
-        ],
-        value_name = "VALUE",
-        hide = true
-    )]
-    refused: Vec<String>,
+    #[command(flatten)]
+    pub other: OtherOptions,
 }
 
 /// The language of a workflow.
@@ -120,9 +120,9 @@ pub struct LanguageArgs {
     /// The workflow is JX: JSON with variables, loops and functions
     #[arg(long)]
     pub jx: bool,
-    /// File with variables for JX
-    #[arg(long, value_name = "FILE")]
-    pub jx_args: Option<PathBuf>,
+    /// File with variables for JX; may be repeated
+    #[arg(long, alias = "jx-context", value_name = "FILE")]
+    pub jx_args: Vec<PathBuf>,
     /// Variable for JX
     #[arg(long, value_name = "NAME=VALUE")]
     pub jx_define: Vec<String>,
@@ -166,18 +166,34 @@ impl LanguageArgs {
 impl MakeflowArgs {
     /// Returns the options of the engine.
     pub fn options(&self) -> Result<MakeflowOptions, Unsupported> {
-        self.check_supported()?;
+        self.other.check()?;
         let file = self.file.clone().unwrap_or_else(|| "Makeflow".into());
+        let mut place = self.place.place()?;
+        place.listen.name = place.listen.name.or_else(|| self.manager_name.clone());
         Ok(MakeflowOptions {
             log: self.log.clone().unwrap_or_else(|| default_log(&file)),
             file,
             language: self.language.language(),
-            place: self.place.place()?,
+            place,
             retries: self.retries(),
             collection: self.collection(),
             storage_limit: self.storage_limit.filter(|_| self.storage_type < 3),
             sandbox: self.sandbox,
             wrappers: self.wrappers(),
+            wrapper_inputs: self.wrapper_input.clone(),
+            wrapper_outputs: self.wrapper_output.clone(),
+            in_place: self.in_place,
+            has_original_name: std::env::args_os()
+                .next()
+                .is_some_and(|path| Path::new(&path).ends_with("makeflow")),
+            refuses_empty_outputs: self.zero_length_error,
+            local_cores: self
+                .place
+                .local_cores
+                .map_or(host::cores().into(), |cores| cores as u64),
+            local_memory: self
+                .local_memory
+                .unwrap_or_else(|| host::memory_bytes() >> 20),
         })
     }
 
@@ -186,19 +202,6 @@ impl MakeflowArgs {
             None | Some("none") => Collection::None,
             Some(_) => Collection::AtCount(self.gc_count.unwrap_or(1).max(1)),
         }
-    }
-
-    /// Refuses options that are known and have no function here.
-    fn check_supported(&self) -> Result<(), Unsupported> {
-        if !self.refused.is_empty() {
-            let given = std::env::args().find(|word| {
-                let name = word.split('=').next().unwrap_or_default();
-                REFUSED.contains(&name)
-            });
-            let option = given.unwrap_or_else(|| "an option".to_owned());
-            return Err(Unsupported(option));
-        }
-        Ok(())
     }
 
     /// The number of times that a failed rule is tried again.
@@ -212,43 +215,18 @@ impl MakeflowArgs {
     /// Commands around each rule's own, the innermost first.
     fn wrappers(&self) -> Vec<String> {
         let docker = self.docker.as_ref().map(|image| {
-            format!("docker run --rm -v \"$PWD:$PWD\" -w \"$PWD\" {image} /bin/sh -c []")
+            format!(
+                "docker run --rm -v \"$PWD:$PWD\" -w \"$PWD\" {} {image} /bin/sh -c []",
+                self.docker_opt
+            )
         });
         let singularity = self.singularity.as_ref().map(|image| {
-            format!("$(command -v apptainer || echo singularity) exec {image} /bin/sh -c []")
+            format!(
+                "$(command -v apptainer || echo singularity) exec {} {image} /bin/sh -c []",
+                self.singularity_opt
+            )
         });
         let images = docker.into_iter().chain(singularity);
         self.wrapper.iter().cloned().chain(images).collect()
     }
 }
-
-/// Options of the original that have no function here and whose loss would change results.
-const REFUSED: [&str; 27] = [
-    "--monitor",
-    "-m",
-    "-f",
-    "--email",
-    "--summary-log",
-    "--file-status",
-    "--mounts",
-    "--cache",
-    "--archive-dir",
-    "--archive-s3",
-    "--storage-print",
-    "--umbrella-spec",
-    "--umbrella-binary",
-    "--amazon-config",
-    "--lambda-config",
-    "--k8s-image",
-    "--working-dir",
-    "--docker-tar",
-    "--docker-opt",
-    "--singularity-opt",
-    "--wrapper-input",
-    "--wrapper-output",
-    "--monitor-interval",
-    "--allocation",
-    "--tlq",
-    "--mpi-cores",
-    "--mpi-memory",
-];

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_engine::makeflow::read_workflow;
+use muster_engine::makeflow::{default_log, read_workflow};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_workflow::makeflow::view::{to_dot, to_json};
 
@@ -28,7 +28,11 @@ pub struct VizArgs {
 
 /// Prints a workflow.
 pub fn viz(args: &VizArgs) -> Result<ExitCode, CommandError> {
-    let (makeflow, _) = read_workflow(&args.file, &args.language.language())?;
+    let (makeflow, _) = read_workflow(
+        &args.file,
+        &args.language.language(),
+        &default_log(&args.file),
+    )?;
     match args.display.as_str() {
         "json" => print(&format!("{:#}\n", to_json(&makeflow))),
         _ => print(&to_dot(&makeflow)),

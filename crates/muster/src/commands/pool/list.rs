@@ -113,7 +113,7 @@ pub fn show(args: &ShowArgs) -> Result<ExitCode, CommandError> {
                 definition.job_name(*number),
                 job.id.clone().unwrap_or_default(),
             );
-            table.row([&name, &id, &state_of(job), &escape_control(&job.reason)]);
+            table.row([&name, &id, &state_of(job), &escape_control(note_of(job))]);
         }
         shown += &table.to_string();
     }
@@ -136,6 +136,42 @@ pub fn state_of(job: &Job) -> &'static str {
     }
 }
 
+/// Why a job has failed, or else what the batch system says about it.
+pub fn note_of(job: &Job) -> &str {
+    if job.failure.is_empty() {
+        &job.reason
+    } else {
+        &job.failure
+    }
+}
+
+/// The most important of what keeps a pool from working.
+fn pool_note(pool: &Pool) -> String {
+    let queued = pool
+        .jobs
+        .values()
+        .find(|job| job.is_queued() && !job.reason.is_empty());
+    let notes = [
+        (
+            "",
+            if pool.hold.is_on(wall_ms()) {
+                pool.hold.reason.as_str()
+            } else {
+                ""
+            },
+        ),
+        ("cannot be asked: ", &pool.list_error),
+        ("", &pool.last_failure),
+        ("", &pool.misfit),
+        ("warning: ", &pool.warning),
+        ("", queued.map_or("", |job| &job.reason)),
+    ];
+    let first = notes.into_iter().find(|(_, text)| !text.is_empty());
+    first
+        .map(|(start, text)| format!("{start}{text}"))
+        .unwrap_or_default()
+}
+
 fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
     let jobs = || pool.jobs.values();
     let is_held = pool.hold.is_on(wall_ms());
@@ -145,13 +181,6 @@ fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
         Desired::Running if pool.hold.is_final => "paused",
         Desired::Running if is_held => "waits",
         Desired::Running => "runs",
-    };
-    let stuck = jobs().find(|job| job.is_queued() && !job.reason.is_empty());
-    let note = match (is_held, pool.list_error.is_empty(), stuck) {
-        (true, _, _) => pool.hold.reason.clone(),
-        (false, false, _) => format!("cannot be asked: {}", pool.list_error),
-        (false, true, Some(job)) => job.reason.clone(),
-        (false, true, None) => String::new(),
     };
     let JobTime {
         total,
@@ -166,7 +195,9 @@ fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
             "number": job.id,
             "host": job.host,
             "state": state_of(job),
-            "reason": job.reason,
+            "reason": note_of(job),
+            "cluster": job.cluster,
+            "workers": job.connected_workers(),
         })
     };
     json!({
@@ -174,10 +205,11 @@ fn summary(site: &str, definition: &Definition, pool: &Pool) -> Value {
         "site": site,
         "system": definition.system.name(),
         "state": state,
-        "note": note.trim(),
-        "workers": jobs().filter(|job| job.connected_ms.is_some()).count(),
+        "note": pool_note(pool).trim(),
+        "workers": jobs().map(Job::connected_workers).sum::<u32>(),
         "queued": jobs().filter(|job| job.is_queued()).count(),
         "jobs": pool.jobs.iter().map(listed).collect::<Vec<_>>(),
+        "nodes": definition.nodes,
         "min_workers": definition.min_workers,
         "max_workers": definition.max_workers,
         "seconds": {

@@ -3,14 +3,14 @@
 use std::fs;
 
 use clap::Args;
-use muster_node::pools::{SCRIPT, SUBMISSION, run_command};
+use muster_node::pools::{SCRIPT, SUBMISSION, job_output};
 use muster_pool::Job;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::Left;
 use muster_report::text_table::TextTable;
 
-use super::list::state_of;
+use super::list::{note_of, state_of};
 use super::{PoolArgs, PoolError, read};
 use crate::output::print;
 
@@ -51,7 +51,7 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
                 job.id.as_deref().unwrap_or(""),
                 job.host.as_deref().unwrap_or(""),
             );
-            table.row([&name, &id, &host, &state, &escape_control(&job.reason)]);
+            table.row([&name, &id, &host, &state, &escape_control(note_of(job))]);
         }
         return print(&table.to_string());
     };
@@ -68,13 +68,7 @@ pub fn log(args: &LogArgs) -> Result<ExitCode, CommandError> {
     let name = definition.job_name(*number);
     let place = dir.job(&definition, &name);
     let part = |file: &str| fs::read_to_string(place.join(file)).unwrap_or_default();
-    let output = match definition.system.output(&name, job) {
-        Some(command) => {
-            let ran = run_command(&command, &definition.environment);
-            ran.result().map_or_else(|error| error, ToOwned::to_owned)
-        }
-        None => part("output"),
-    };
+    let output = job_output(&dir, &definition, *number, job);
     print(&format!(
         "# script\n{}\n# submission\n{}\n# output\n{output}",
         part(SCRIPT),

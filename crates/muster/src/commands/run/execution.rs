@@ -134,7 +134,7 @@ impl Execution<'_> {
                 &ensemble,
                 SubmitOptions {
                     has_digests: self.master_use == MasterUse::Shared,
-                    begins: None,
+                    ..SubmitOptions::default()
                 },
             ),
             stop.subscribe(),
@@ -272,6 +272,7 @@ impl Execution<'_> {
         let mut feeding = true;
         let mut count_slots = interval(SLOTS_INTERVAL);
         count_slots.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut pool_notes = std::pin::pin!(crate::output::print_pool_notes(self.client));
         while feeding || self.ended_count() < self.rows.submitted() {
             let needs_slots =
                 self.master_use == MasterUse::Shared && self.window.holds_back(self.tally.total);
@@ -282,6 +283,7 @@ impl Execution<'_> {
                 },
                 arrivals = self.watch.next() => self.accept(arrivals?).await?,
                 _ = tick.tick() => self.show().await,
+                never = &mut pool_notes, if self.master_use == MasterUse::Shared => match never {},
                 _ = count_slots.tick(), if needs_slots => self.update_status().await,
             }
             self.window.advance(self.ended_count());

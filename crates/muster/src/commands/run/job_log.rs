@@ -5,13 +5,15 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::env;
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read as _, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use muster_client::arguments::plain_text;
 use muster_client::ensemble::Ensemble;
 use muster_client::{FileError, dirs};
+use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::submit::SubmitKey;
 use muster_transport::clock::wall_ms;
@@ -73,7 +75,7 @@ impl JobLog {
         }
         let (mut is_torn, mut skipped_failures) = (false, 0);
         if resumed != Resumed::Nothing {
-            match File::open(&path) {
+            match make_plain(&path).and_then(|()| File::open(&path)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 opened => {
                     let log = opened.map_err(failed)?;
@@ -184,6 +186,58 @@ fn exit_of(task: &LoggedTask<'_>) -> (i32, i32) {
     }
 }
 
+/// Rewrites a log that an editor has saved with a byte order mark, in UTF-16 or with other line ends,
+/// so that lines can be added.
+fn make_plain(path: &Path) -> io::Result<()> {
+    let mut start = Vec::new();
+    File::open(path)?
+        .take(HEADER.len() as u64)
+        .read_to_end(&mut start)?;
+    if start.is_ascii() && !start.contains(&b'\r') {
+        return Ok(());
+    }
+    let text = plain_text(&fs::read(path)?) + "\n";
+    if !text.starts_with(HEADER) {
+        return Err(not_understood(1));
+    }
+    let path = fs::canonicalize(path)?;
+    let draft = path.with_extension(format!("{}.new", std::process::id()));
+    fs::write(&draft, os_text::decode(&text))?;
+    fs::rename(draft, path)
+}
+
+fn not_understood(line: usize) -> io::Error {
+    let columns = HEADER.trim_end().replace('\t', ", ");
+    io::Error::other(format!(
+        "line {line} is no line of a job log, so it is unknown which tasks are done; the columns are {columns}, with tabs between them"
+    ))
+}
+
+/// Returns the number, the success and the command of a task's line. None for the header, and for a
+/// line that a killed run has cut.
+fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, ()> {
+    let fields: Vec<&str> = line.splitn(9, '\t').map(str::trim).collect();
+    let is_cut = HEADER.starts_with(line)
+        || fields.len() < 9 && (is_last || fields[0].bytes().all(|byte| byte.is_ascii_digit()));
+    let [number, _, _, _, _, _, code, signal, command] = fields[..] else {
+        return is_cut.then_some(None).ok_or(());
+    };
+    let (Ok(number), Ok(code), Ok(signal)) =
+        (number.parse(), code.parse::<i32>(), signal.parse::<i32>())
+    else {
+        return is_cut.then_some(None).ok_or(());
+    };
+    // Spreadsheets put quotes around a field that has some.
+    let unquoted = command
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'));
+    Ok(Some((
+        number,
+        (code, signal) == (0, 0),
+        unquoted.map_or_else(|| command.to_owned(), |it| it.replace("\"\"", "\"")),
+    )))
+}
+
 /// Returns whether the run that wrote a log was killed in the middle of a line.
 fn has_torn_line(log: &File) -> io::Result<bool> {
     let mut last = *b"\n";
@@ -205,20 +259,21 @@ fn find_done(
         |at| [ensemble.given_command_of(at), ensemble.command_of(at)].map(|it| one_line(&it));
     // The logged numbers of done tasks that are elsewhere now, by command.
     let mut moved: HashMap<String, BTreeSet<u64>> = HashMap::new();
-    for line in log.split(b'\n').skip(1) {
+    let mut lines = log.split(b'\n').zip(1..).peekable();
+    while let Some((line, at)) = lines.next() {
         let line = line?;
         let line = String::from_utf8_lossy(line.strip_suffix(b"\r").unwrap_or(&line));
-        let fields: Vec<&str> = line.splitn(9, '\t').collect();
-        let [number, _, _, _, _, _, code, signal, command] = fields[..] else {
+        let parsed =
+            parse_line(&line, at > 1 && lines.peek().is_none()).map_err(|()| not_understood(at))?;
+        let Some((number, has_succeeded, command)) = parsed else {
             continue;
         };
-        let number = number.trim().parse().unwrap_or(0);
+        let command = command.as_str();
         let is_same = |at: &u64| lines_of(*at).iter().any(|line| line == command);
         let (set, member) = match ensemble.place_of(number).filter(is_same) {
             Some(at) => (&mut done, at),
             None => (moved.entry(command.to_owned()).or_default(), number),
         };
-        let has_succeeded = (code, signal) == ("0", "0");
         if has_succeeded {
             failed.remove(command);
         } else {

@@ -148,7 +148,7 @@ async fn find_unchanged(
     if !outdated.is_empty() {
         let tasks = describe_tasks(&Vec::from_iter(outdated.ranges()));
         eprintln!(
-            " {tasks} of the interrupted run: dropped, because this run has other tasks in their place"
+            " {tasks} of the interrupted run: cancelled, because this run has another command, or other files, options or variables"
         );
         client.discard(&outdated).await?;
     }

@@ -27,7 +27,7 @@ pub struct ResumeFile {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
-    /// The incarnation of the tasks in the lines below. Before the first, it is the master's id.
+    /// The incarnation of the tasks in the lines below. Earlier releases write none.
     Incarnation(Incarnation),
     /// Tasks with the numbers that they have in the ensemble.
     Submitted(Vec<(TaskId, u64)>),
@@ -132,6 +132,15 @@ impl ResumeFile {
             Err(error) if error.exit_code() != ExitCode::VersionMismatch => return Err(error),
             Ok(()) | Err(_) => {}
         }
+        // A command that writes this file gives its tasks no submit. These only have their numbers.
+        let mut from = *first;
+        while from <= *last
+            && client.keeps_submits()
+            && let Some(submit) = client.submit_in((from, *last)).await?
+        {
+            found.retain(|(task, _)| submit.runs.iter().all(|run| run.row_of(*task).is_none()));
+            from = TaskId(submit.runs.first().map_or(*last, |run| run.range().1).0 + 1);
+        }
         // A task whose result another command has taken runs again.
         let tasks = found.iter().map(|(task, _)| (*task, *task)).collect();
         if let Some(pending) = client.pending(&tasks).await? {
@@ -142,17 +151,18 @@ impl ResumeFile {
 
     /// Returns the master's tasks without a delivered outcome, and their numbers in the ensemble.
     fn read(&self, numbering: &Numbering) -> BTreeMap<TaskId, u64> {
-        let mut incarnation = numbering.master.into();
+        let mut incarnation = None;
         let file = fs::File::open(&self.path).into_iter();
         let lines = file.flat_map(|file| BufReader::new(file).lines());
         let (mut numbers, mut tasks_by_number) = (BTreeMap::new(), BTreeMap::new());
         // The last line may be cut.
         for line in lines.map_while(|line| serde_json::from_str(&line.ok()?).ok()) {
             match line {
-                Line::Incarnation(next) => incarnation = next,
+                Line::Incarnation(next) => incarnation = Some(next),
                 Line::Submitted(mut tasks) => {
-                    tasks.retain(|&(task, _)| {
-                        numbering.contains(TaskIdentity { task, incarnation })
+                    tasks.retain(|&(task, _)| match incarnation {
+                        Some(incarnation) => numbering.contains(TaskIdentity { task, incarnation }),
+                        None => numbering.is_issued(task),
                     });
                     for (task, number) in tasks {
                         // Of a row that was submitted again, the last task counts.

@@ -235,6 +235,7 @@ mod tests {
             attempts,
             site: site.into(),
             output_dir: None,
+            mixed_input: None,
         }
     }
 
@@ -255,6 +256,8 @@ mod tests {
             stdout: CapturedStream::default(),
             stderr,
             outputs: Vec::new(),
+            interruption: None,
+            site: None,
         };
         OutcomeKind::Ran {
             attempt_no,

@@ -39,12 +39,8 @@ pub fn remove(definition: &Definition) -> Result<(), CommandError> {
 
 /// The lines that start a service at boot, and again if it has ended.
 fn lines(definition: &Definition) -> String {
-    let words = [
-        definition.program().to_string_lossy().into_owned(),
-        "service".to_owned(),
-        "start".to_owned(),
-        definition.name().to_owned(),
-    ];
+    let program = definition.program().to_string_lossy().into_owned();
+    let words = Vec::from_iter([program].into_iter().chain(definition.start_words()));
     let log = [definition.log().to_string_lossy().into_owned()];
     let command = format!("{} >> {} 2>&1", shell_quote(&words), shell_quote(&log));
     // cron ends a command at a percent sign.

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use muster_client::{FileError, dirs};
 use muster_node::daemon::DaemonError;
+use muster_node::pools::service_variables;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_store::{DirLock, LockError};
+use muster_store::{DirLock, LockError, LockHolder};
 use serde::{Deserialize, Serialize};
 
 /// A service.
@@ -25,6 +26,9 @@ pub struct Definition {
     words: Vec<String>,
     directory: PathBuf,
     environment: BTreeMap<String, String>,
+    /// The host on which it was installed. Others may share the home directory.
+    #[serde(default)]
+    host: Option<String>,
     #[serde(skip)]
     place: PathBuf,
 }
@@ -32,13 +36,13 @@ pub struct Definition {
 impl Definition {
     /// A service that runs `muster` with `words` here.
     pub fn new(name: &str, words: &[String]) -> Result<Definition, CommandError> {
-        let variables = env::vars().filter(|(name, _)| name.starts_with("MUSTER_"));
         Ok(Definition {
             name: name.to_owned(),
             program: env::current_exe().map_err(DaemonError::System)?,
             words: words.to_vec(),
             directory: env::current_dir().map_err(DaemonError::System)?,
-            environment: variables.collect(),
+            environment: service_variables(),
+            host: Some(this_host()),
             place: services()?.join(name),
         })
     }
@@ -56,6 +60,13 @@ impl Definition {
     /// The arguments of the program.
     pub fn words(&self) -> &[String] {
         &self.words
+    }
+
+    /// The arguments of the program that start it. They name its directory, because cron and
+    /// systemd lack the variables that say where the state is.
+    pub fn start_words(&self) -> [String; 5] {
+        let dir = self.place.parent().unwrap_or(&self.place).to_string_lossy();
+        ["service", "start", &self.name, "--dir", &dir].map(str::to_owned)
     }
 
     /// The file for what it writes, if nothing else keeps that.
@@ -100,24 +111,60 @@ impl Definition {
     /// Waits until the service has ended, for as long as a daemon may take.
     pub fn wait_for_end(&self) -> Result<(), CommandError> {
         let mut waited = Duration::ZERO;
-        while waited < END_TIMEOUT && self.running()?.is_some() {
+        while waited < END_TIMEOUT && self.whereabouts()? != Whereabouts::Stopped {
             thread::park_timeout(LOCK_INTERVAL);
             waited += LOCK_INTERVAL;
         }
         Ok(())
     }
 
-    /// Returns the process of the service, if it runs.
-    pub fn running(&self) -> Result<Option<u32>, CommandError> {
+    /// Finds out where the service runs.
+    pub fn whereabouts(&self) -> Result<Whereabouts, CommandError> {
+        if let Some(host) = self.other_host() {
+            return Ok(Whereabouts::Elsewhere(host.to_owned()));
+        }
         match DirLock::acquire(&self.place) {
-            Ok(_) => Ok(None),
-            Err(LockError::Held { by }) => Ok(by.map(|by| by.pid)),
+            Ok(_) | Err(LockError::Held { by: None }) => Ok(Whereabouts::Stopped),
+            Err(LockError::Held {
+                by: Some(LockHolder {
+                    host: Some(host), ..
+                }),
+            }) => Ok(Whereabouts::Elsewhere(host)),
+            Err(LockError::Held {
+                by: Some(LockHolder { pid, .. }),
+            }) if self.may_be_run_by(pid) => Ok(Whereabouts::Process(pid)),
+            Err(LockError::Held { .. }) => Ok(Whereabouts::Elsewhere(
+                "another host or container of this name".to_owned(),
+            )),
             Err(source) => Err(self.locked(source)),
         }
     }
 
+    fn other_host(&self) -> Option<&str> {
+        self.host.as_deref().filter(|host| *host != this_host())
+    }
+
+    /// Whether a process of this host is the service, or is becoming it or ending. In a container,
+    /// the PID in the lock may be that of another process.
+    fn may_be_run_by(&self, pid: u32) -> bool {
+        let Ok(line) = fs::read(format!("/proc/{pid}/cmdline")) else {
+            return false;
+        };
+        let line = String::from_utf8_lossy(&line);
+        line.is_empty()
+            || line.ends_with(&format!("\0{}\0", self.words.join("\0")))
+            || line.contains("\0service\0")
+    }
+
     /// Becomes the service. If it runs already, ends this process. Returns only if that fails.
     pub fn start(&self) -> CommandError {
+        if let Some(host) = self.other_host() {
+            return OtherHost {
+                name: self.name.clone(),
+                host: host.to_owned(),
+            }
+            .into();
+        }
         let mut attempts = 0;
         let lock = loop {
             match DirLock::acquire(&self.place) {
@@ -153,16 +200,35 @@ impl Definition {
     }
 }
 
-/// Reads the definition of a service.
-pub fn open(name: &str) -> Result<Definition, CommandError> {
-    let known = all()?;
+/// Where a service runs.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Whereabouts {
+    /// It belongs to this host, and does not run.
+    Stopped,
+    /// It is this process of this host.
+    Process(u32),
+    /// It belongs to this other host.
+    Elsewhere(String),
+}
+
+/// Returns the name of this host, as systemd compares it.
+pub fn this_host() -> String {
+    rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned()
+}
+
+/// Reads the definition of a service in `dir`, or else in the state directory.
+pub fn open(name: &str, dir: Option<&Path>) -> Result<Definition, CommandError> {
+    let known = all(dir)?;
     let found = known.into_iter().find(|definition| definition.name == name);
     Ok(found.ok_or_else(|| UnknownService(name.to_owned()))?)
 }
 
 /// Reads the definitions of all services, in the order of their names.
-pub fn all() -> Result<Vec<Definition>, CommandError> {
-    let entries = fs::read_dir(services()?);
+pub fn all(dir: Option<&Path>) -> Result<Vec<Definition>, CommandError> {
+    let entries = fs::read_dir(dir.map_or_else(services, |dir| Ok(dir.to_owned()))?);
     let mut places: Vec<PathBuf> = entries
         .into_iter()
         .flatten()
@@ -185,7 +251,8 @@ pub fn all() -> Result<Vec<Definition>, CommandError> {
 }
 
 fn services() -> Result<PathBuf, dirs::NoHome> {
-    Ok(dirs::state()?.join("services"))
+    let services = dirs::state()?.join("services");
+    Ok(std::path::absolute(&services).unwrap_or(services))
 }
 
 /// There is no service of this name.
@@ -200,6 +267,24 @@ impl Diagnostic for UnknownService {
 
     fn exit_code(&self) -> ExitCode {
         ExitCode::Usage
+    }
+}
+
+/// A service belongs to another host that shares the home directory.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the service {name} belongs to {host}: give this command there; if that host is gone, use `muster service remove --force`"
+)]
+pub struct OtherHost {
+    /// The service.
+    pub name: String,
+    /// Its host.
+    pub host: String,
+}
+
+impl Diagnostic for OtherHost {
+    fn code(&self) -> &'static str {
+        "MU0204"
     }
 }
 

@@ -9,9 +9,9 @@ use muster_client::FileError;
 use muster_client::dirs::NoHome;
 use muster_proto::diagnostic::CommandError;
 
-use super::definition::Definition;
+use super::definition::{Definition, this_host};
 
-/// Whether this user has a systemd of his own here.
+/// Whether this user has a systemd here.
 pub fn is_available() -> bool {
     let mut command = systemctl(&["show-environment"]);
     command.stdout(Stdio::null()).stderr(Stdio::null());
@@ -42,26 +42,51 @@ pub fn remove(definition: &Definition) -> Result<(), CommandError> {
 
 /// Whether services go on when the user logs out. Where that cannot be found out, they may.
 pub fn outlives_logout() -> bool {
-    let mut command = Command::new("loginctl");
-    command.args(["show-user", "--property=Linger", "--value"]);
-    if let Ok(user) = env::var("USER") {
-        command.arg(user);
-    }
-    let output = command.stderr(Stdio::null()).output();
+    let output = loginctl(&["show-user", "--property=Linger", "--value"]).output();
     output.map_or(true, |output| output.stdout.trim_ascii() != b"no")
 }
 
+/// Asks the host to keep this user's services after a logout. Returns whether it does now.
+pub fn enable_linger() -> bool {
+    loginctl(&["--no-ask-password", "enable-linger"])
+        .output()
+        .is_ok()
+        && outlives_logout()
+}
+
+fn loginctl(words: &[&str]) -> Command {
+    let mut command = Command::new("loginctl");
+    command
+        .args(words)
+        .arg(rustix::process::geteuid().as_raw().to_string());
+    command.stdin(Stdio::null()).stderr(Stdio::null());
+    command
+}
+
+/// Returns the unit. Hosts that share the home directory all read it. The workers of a local pool
+/// outlive the foreman, and a task that is ended for its memory does not stop it.
 fn unit(definition: &Definition) -> String {
     // systemd replaces `%` and `$`, and reads backslashes as C does.
-    let program = definition.program().to_string_lossy();
-    let program = program
-        .replace('\\', "\\\\")
-        .replace('"', "\\\"")
-        .replace('%', "%%")
-        .replace('$', "$$");
-    let name = definition.name();
+    let quote = |word: String| {
+        format!(
+            "\"{}\"",
+            word.replace('\\', "\\\\")
+                .replace('"', "\\\"")
+                .replace('%', "%%")
+                .replace('$', "$$")
+        )
+    };
+    let words = [definition.program().to_string_lossy().into_owned()]
+        .into_iter()
+        .chain(definition.start_words());
+    let (name, host, command) = (
+        definition.name(),
+        this_host(),
+        Vec::from_iter(words.map(quote)).join(" "),
+    );
     format!(
-        "[Unit]\nDescription={name}\n\n[Service]\nExecStart=\"{program}\" service start {name}\nRestart=always\nRestartSec=5\n\n\
+        "[Unit]\nDescription={name}\nConditionHost={host}\n\n\
+         [Service]\nExecStart={command}\nRestart=always\nRestartSec=5\nKillMode=process\nOOMPolicy=continue\n\n\
          [Install]\nWantedBy=default.target\n"
     )
 }

@@ -39,7 +39,8 @@ pub struct MakeflowArgs {
 
 /// Prints the forecast.
 pub fn forecast(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
-    let (makeflow, graph) = read_workflow(&args.file, &Language::default())?;
+    let (makeflow, graph) =
+        read_workflow(&args.file, &Language::default(), &default_log(&args.file))?;
     let times = times_of(args, &makeflow)?;
     let forecast = Forecast::new(&makeflow, &graph, &times);
     let jobs = args.jobs.unwrap_or(host::cores() as usize).max(1);

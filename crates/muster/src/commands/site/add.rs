@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use clap::Args;
 use muster_client::FileError;
-use muster_client::find_master::{self, CONNECT_TIMEOUT};
+use muster_client::find_master::CONNECT_TIMEOUT;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::wall_ms;
@@ -49,12 +49,8 @@ const LINK_SECONDS: u32 = 30;
 
 /// Sets up a foreman, and waits until its master has it.
 pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
-    let mut addresses = args.addresses.clone();
-    if addresses.is_empty() {
-        addresses = args.master.catalog.replicas().unwrap_or_default();
-        addresses.extend(find_master::advertised_by_masters_here()?);
-    }
-    if addresses.is_empty() {
+    let (replicas, others) = args.master.catalog.token_addresses(&args.addresses)?;
+    if replicas.is_empty() && others.is_empty() {
         eprintln!(
             "muster: no master of yours runs on this host: start one, or give --address ADDR:PORT"
         );
@@ -70,7 +66,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
         keys: args.master.keys.clone(),
     };
     let authority = Authority::open_or_create(&keys.dir()?)?;
-    let token = authority.invite(&invitation, 1, addresses)?;
+    let token = authority.invite(&invitation, 1, &replicas, &others)?;
     if !run_there(args, &token.to_string())? {
         eprintln!("muster: the host is not set up; what was done there can be done again");
         return Ok(ExitCode::Failed);

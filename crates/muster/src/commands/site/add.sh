@@ -25,7 +25,7 @@ else
 fi
 if [ "$pool" = auto ]; then
   pool=none
-  for known in slurm:sbatch sge:qsub condor:condor_submit; do
+  for known in slurm:sbatch pbs:pbsnodes sge:qsub condor:condor_submit; do
     if command -v "${known#*:}" > /dev/null 2>&1; then pool=${known%:*}; break; fi
   done
 fi

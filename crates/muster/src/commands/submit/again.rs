@@ -2,20 +2,26 @@
 //! selects the rows that are submitted again.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::{env, io};
 
 use crate::submitted::RememberedSubmit;
+use muster_client::Client;
 use muster_client::ensemble::{Ensemble, InputFiles};
 use muster_client::sandbox_path::local_path;
+use muster_client::submit_ensemble::{
+    SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_ensemble,
+};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{TaskId, os_text};
+use tokio::sync::{mpsc, watch};
 
-use crate::args::{MasterAddressArgs, format_ranges};
-use crate::submitted::LastSubmit;
+use crate::output::print;
 use crate::submitted::RememberedSubmits;
+use crate::submitted::SubmitContext;
 use crate::submitted::TaskRows;
 use crate::task_list::{TaskFilter, is_same_command};
 
@@ -33,26 +39,79 @@ pub fn pair_with_new(again: &[TaskId], rows: &TaskRows) -> String {
         .collect()
 }
 
-/// Keeps only those rows of the ensemble that `tasks` were when they were submitted, and returns these tasks. Tasks whose
-/// arguments came from a pipe or have changed since are left out, and so are those whose inputs are gone.
-pub fn select_again(
-    ensemble: &mut Ensemble,
-    (tasks, table): (&TaskSet, Option<u64>),
-    (master, name): (&MasterAddressArgs, &str),
-) -> Result<Vec<TaskId>, CommandError> {
-    let mut records = BTreeMap::new();
-    let ranges = Vec::from_iter(tasks.ranges());
-    let listed = TaskFilter::of(ranges);
-    let submits = master.with_client(async |client| {
+/// What is recorded of tasks that run again.
+pub struct EarlierTasks {
+    records: BTreeMap<TaskId, TaskRecord>,
+    submits: Vec<RememberedSubmit>,
+}
+
+impl EarlierTasks {
+    /// Reads the records of tasks, and the submits that this computer has made of them.
+    pub async fn read(
+        client: &Client,
+        name: &str,
+        tasks: &TaskSet,
+    ) -> Result<EarlierTasks, CommandError> {
+        let mut records = BTreeMap::new();
         let add = |record: &TaskRecord| {
             records.insert(record.task, record.clone());
             Ok(())
         };
-        listed.for_each(client, add).await?;
+        TaskFilter::of(tasks.ranges().collect())
+            .for_each(client, add)
+            .await?;
         let (mut submits, _) = RememberedSubmits::of_master(name).read(&client.numbering().await?);
+        submits.retain(|submit| records.keys().any(|task| submit.row(*task).is_some()));
         submits.extend(RememberedSubmit::at_master(client, tasks).await?);
-        Ok(submits)
-    })?;
+        Ok(EarlierTasks { records, submits })
+    }
+
+    /// Returns what the arguments of their submit meant then.
+    pub fn context(&self) -> Option<SubmitContext> {
+        self.submits.last()?.context.clone()
+    }
+}
+
+/// Sends the master the files of the selected rows, for the retry of `tasks`. Prints those tasks
+/// whose files could be read, each paired with itself.
+pub async fn amend(
+    client: &Client,
+    ensemble: Ensemble,
+    tasks: Vec<TaskId>,
+) -> Result<(), CommandError> {
+    let mut read: BTreeMap<u64, TaskId> = (0..).zip(tasks.iter().copied()).collect();
+    if ensemble.in_place().is_none() {
+        let (sender, mut parts) = mpsc::channel::<SubmittedPart>(SUBMITTED_PARTS_MAX);
+        let (stop, ensemble) = (watch::Sender::new(false), Arc::new(ensemble));
+        let options = SubmitOptions {
+            amends: tasks,
+            ..SubmitOptions::default()
+        };
+        let drop_unreadable = async {
+            while let Some(part) = parts.recv().await {
+                for (row, _) in part.unreadable {
+                    read.remove(&row);
+                }
+            }
+        };
+        let sent = submit_ensemble(client, (&ensemble, options), stop.subscribe(), sender);
+        tokio::join!(sent, drop_unreadable).0?;
+    }
+    let lines: Vec<String> = read
+        .values()
+        .map(|task| format!("{0} {0}\n", task.0))
+        .collect();
+    print(&lines.concat()).map(drop)
+}
+
+/// Keeps only those rows of the ensemble that the tasks were when they were submitted, and returns these tasks. Tasks whose
+/// arguments came from a pipe or have changed since are left out, and so are those whose inputs are gone.
+pub fn select_again(
+    ensemble: &mut Ensemble,
+    earlier: EarlierTasks,
+    table: Option<u64>,
+) -> Vec<TaskId> {
+    let EarlierTasks { records, submits } = earlier;
     // The new tasks join their submit, and share its limits.
     if let Some(key) = submits.last().and_then(|submit| submit.key) {
         ensemble.join_submit(key);
@@ -84,7 +143,7 @@ pub fn select_again(
         }
     }
     ensemble.select(rows);
-    Ok(left)
+    left
 }
 
 /// Returns a digest of the values of all rows.
@@ -100,20 +159,18 @@ pub fn table_digest(ensemble: &Ensemble) -> u64 {
     u64::from_le_bytes(digest)
 }
 
-/// Returns the arguments of this command as `muster retry` repeats them. Call it before its tasks
-/// become the last submit.
-pub fn own_arguments(name: &str, is_again: bool) -> Vec<String> {
+/// Returns the arguments of this command as `muster retry` repeats them.
+pub fn own_arguments(is_again: bool) -> Vec<String> {
     // `--again` and its value come first.
     let arguments = env::args_os().skip(if is_again { 4 } else { 2 });
-    let arguments = arguments.map(|word| os_text::encode(word.as_encoded_bytes()).into_owned());
-    let mut arguments: Vec<String> = arguments.collect();
-    resolve_last(name, &mut arguments);
     arguments
+        .map(|word| os_text::encode(word.as_encoded_bytes()).into_owned())
+        .collect()
 }
 
 /// Remembers in a file how the tasks `rows` were submitted, and which tasks they run again.
 pub fn remember_arguments(
-    (name, arguments): (&str, Vec<String>),
+    (name, arguments): (&str, (Vec<String>, SubmitContext)),
     (ensemble, rows): (&Ensemble, &TaskRows),
     last: Option<TaskIdentity>,
     again: &[TaskId],
@@ -124,23 +181,6 @@ pub fn remember_arguments(
         submits.add_retried(again.iter().copied())?;
     }
     Ok(())
-}
-
-/// Replaces `last` in the options `--after...` by the tasks that it means before this submit.
-fn resolve_last(name: &str, arguments: &mut [String]) {
-    let Ok(last) = LastSubmit::read(name) else {
-        return;
-    };
-    let tasks = format_ranges(&last.ranges);
-    let mut follows_option = false;
-    for word in arguments.iter_mut().take_while(|word| *word != "--") {
-        let is_option = |text: &str| AFTER_OPTIONS.contains(&text);
-        if std::mem::replace(&mut follows_option, is_option(word)) && word == "last" {
-            word.clone_from(&tasks);
-        } else if let Some(option) = word.strip_suffix("=last").filter(|text| is_option(text)) {
-            *word = format!("{option}={tasks}");
-        }
-    }
 }
 
 /// Whether the task of `row` would lack an input that its command names: a word whose file is gone
@@ -170,5 +210,3 @@ fn lacks_input(ensemble: &Ensemble, row: u64, record: &TaskRecord, files: &mut I
         .iter()
         .all(|name| inputs.clone().any(|input| input.name.to_string() == **name))
 }
-
-const AFTER_OPTIONS: [&str; 4] = ["--after", "--after-each", "--after-end", "--after-failure"];

@@ -6,19 +6,21 @@ use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
 use muster_client::FileError;
+use muster_client::arguments::plain_text;
 use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_client::scratch::{Cleanup, Scratch};
+use muster_client::task_options::values::parse_resource;
 use muster_node::daemon::DaemonError;
 use muster_pool::BatchSystem;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::StatusReply;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 use serde_json::Value;
 use tokio::io::AsyncReadExt as _;
 use tokio::net::unix::pipe::Receiver;
@@ -29,12 +31,12 @@ use super::{ManagerArgs, exit_with_usage};
 use crate::runtime::{Interrupt, runtime};
 
 /// Keep workers running with the options of `work_queue_factory`
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 #[command(version, disable_version_flag = true)]
 pub struct WorkQueueFactoryArgs {
     #[command(flatten)]
     pub(super) manager: ManagerArgs,
-    /// Where workers run: local, slurm, sge or condor
+    /// Where workers run: local, slurm, sge, pbs or condor
     #[arg(short = 'T', long, value_name = "TYPE", default_value = "local")]
     batch_type: String,
     /// Options for the command that submits a job
@@ -54,9 +56,38 @@ pub struct WorkQueueFactoryArgs {
     /// End with standard input.
     #[arg(long, hide = true)]
     pub(super) end_with_input: bool,
-    /// Options without a meaning here.
-    #[arg(short = 'd', long = "debug", aliases = ["catalog", "timeout"], short_alias = 't', hide = true)]
+    /// Let each batch job ask for what its task needs.
+    #[arg(long, hide = true)]
+    pub(super) fit_tasks: bool,
+    /// Counted resource of each worker in a batch job.
+    #[arg(long, hide = true, value_parser = parse_resource)]
+    pub(super) resource: Vec<(String, u32)>,
+    /// Variable of each worker; may be repeated
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_variable)]
+    pub(super) env: Vec<(String, String)>,
+    /// Feature of each worker; may be repeated
+    #[arg(long, value_name = "NAME")]
+    pub(super) feature: Vec<String>,
+    /// Put this before the command of each worker
+    #[arg(long, value_name = "COMMAND")]
+    pub(super) wrapper: Option<String>,
+    /// Requirements of the jobs of HTCondor
+    #[arg(long, value_name = "EXPRESSION")]
+    pub(super) condor_requirements: Vec<String>,
+    /// End when the process that has started this one ends
+    #[arg(long)]
+    parent_death: bool,
+    /// Options for debugging, and for the original's catalog.
+    #[arg(short = 'd', long = "debug", aliases = ["catalog", "debug-file-size"], short_alias = 'O', hide = true)]
     _ignored: Vec<String>,
+    /// Options without a meaning here.
+    #[arg(short = 'E', long = "extra-options", short_alias = 'F', allow_hyphen_values = true, hide = true,
+        aliases = ["foremen-name", "worker-binary", "wrapper-input", "amazon-config", "k8s-image", "k8s-worker-image"])]
+    without_effect: Vec<String>,
+    /// Options without a meaning here that take no value. Workers follow the tasks, and links are encrypted.
+    #[arg(short = 'c', long = "capacity", action = clap::ArgAction::Count, hide = true,
+        aliases = ["autosize", "ssl", "disable-afs-check", "run-factory-as-manager", "run-factory-as-master"])]
+    _ignored_flags: u8,
 }
 
 /// The options that may change while it runs: the number and the size of the workers, and its end.
@@ -79,18 +110,32 @@ pub(super) struct FactorySizes {
     pub(super) memory: Option<u64>,
     /// Disk of each worker
     #[arg(long, value_name = "MB")]
-    disk: Option<u64>,
+    pub(super) disk: Option<u64>,
     /// GPUs of each worker
     #[arg(long, value_name = "N")]
     pub(super) gpus: Option<u64>,
+    /// Tasks for which one worker on this host is started [default: 1]
+    #[arg(long, value_name = "N")]
+    tasks_per_worker: Option<u64>,
+    /// Seconds without a task after which a worker in a batch job leaves [default: 900]
+    #[arg(short = 't', long, value_name = "SECONDS")]
+    pub(super) timeout: Option<u64>,
     /// End after so many seconds without tasks
     #[arg(long, value_name = "SECONDS")]
     pub(super) factory_timeout: Option<f64>,
 }
 
 impl FactorySizes {
+    /// Takes the options that the file has now. One that is just being written is read the next time.
+    pub(super) fn follow(&mut self, config_file: Option<&Path>) {
+        let text = config_file.and_then(|path| fs::read(path).ok());
+        if let Some(Ok(config)) = text.map(|text| serde_json::from_str(&plain_text(&text))) {
+            self.apply(&config);
+        }
+    }
+
     /// Takes the options of a JSON file.
-    pub(super) fn apply(&mut self, config: &Value) {
+    fn apply(&mut self, config: &Value) {
         let number = |name: &str| config.get(name).and_then(Value::as_u64);
         for (name, size) in [
             ("min-workers", &mut self.min_workers),
@@ -103,6 +148,8 @@ impl FactorySizes {
         self.memory = number("memory").or(self.memory);
         self.disk = number("disk").or(self.disk);
         self.gpus = number("gpus").or(self.gpus);
+        self.tasks_per_worker = number("tasks-per-worker").or(self.tasks_per_worker);
+        self.timeout = number("timeout").or(self.timeout);
         let timeout = config.get("factory-timeout").and_then(Value::as_f64);
         self.factory_timeout = timeout.or(self.factory_timeout);
     }
@@ -113,22 +160,21 @@ pub fn factory(args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
     let system = match args.batch_type.as_str() {
         "local" => None,
         "slurm" => Some(BatchSystem::Slurm),
+        "pbs" => Some(BatchSystem::Pbs),
         "sge" | "uge" | "gridengine" => Some(BatchSystem::GridEngine),
         "condor" | "htcondor" => Some(BatchSystem::HtCondor),
         _ => exit_with_usage(
-            "-T is local, slurm, sge or condor; `muster pool add command` covers other systems",
+            "-T is local, slurm, sge, pbs or condor; `muster pool add command` covers other systems",
         ),
     };
-    if args.manager.address().is_none() && args.manager.name.is_none() {
-        exit_with_usage("give HOST PORT, or the manager's name by -M");
+    let (args, sizes) = &with_config(args)?;
+    let sizes = sizes.clone();
+    if let Some(value) = args.without_effect.first() {
+        eprintln!("muster: warning: the option with the value {value:?} has no effect");
     }
-    let mut sizes = args.sizes.clone();
-    if let Some(path) = &args.config_file {
-        let text = fs::read(path).map_err(|source| FileError::new(path, source))?;
-        match serde_json::from_slice(&text) {
-            Ok(config) => sizes.apply(&config),
-            Err(error) => exit_with_usage(&format!("{} is no JSON: {error}", path.display())),
-        }
+    if args.parent_death {
+        set_parent_process_death_signal(Some(Signal::TERM))
+            .map_err(|error| DaemonError::System(error.into()))?;
     }
     if let Some(system) = system {
         return keep_pool(args, &sizes, system);
@@ -147,9 +193,8 @@ pub fn factory(args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
         location: args.manager.location(None)?,
         keys: args.manager.keys()?,
         sizes,
-        config_file: args.config_file.clone(),
         problem: String::new(),
-        log: args.debug_file.clone(),
+        args: args.clone(),
         scratch,
         workers: BTreeMap::new(),
         started: 0,
@@ -163,6 +208,39 @@ pub fn factory(args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
     factory.stop();
     result?;
     Ok(ExitCode::Success)
+}
+
+/// Returns the options with those of the configuration file.
+fn with_config(
+    args: &WorkQueueFactoryArgs,
+) -> Result<(WorkQueueFactoryArgs, FactorySizes), FileError> {
+    let (mut args, mut sizes) = (args.clone(), args.sizes.clone());
+    if let Some(path) = &args.config_file {
+        let text = fs::read(path).map_err(|source| FileError::new(path, source))?;
+        let config: Value = serde_json::from_str(&plain_text(&text)).unwrap_or_else(|error| {
+            exit_with_usage(&format!("{} is no JSON: {error}", path.display()))
+        });
+        sizes.apply(&config);
+        let text = |name: &str| config[name].as_str().map(str::to_owned);
+        args.manager.name = text("manager-name")
+            .or_else(|| text("master-name"))
+            .or(args.manager.name);
+        args.condor_requirements.extend(text("condor-requirements"));
+    }
+    if args.manager.address().is_none() && args.manager.name.is_none() {
+        exit_with_usage("give HOST PORT, or the manager's name by -M");
+    }
+    Ok((args, sizes))
+}
+
+fn parse_variable(text: &str) -> Result<(String, String), &'static str> {
+    let is_name = |name: &str| {
+        !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+    };
+    let variable = text.split_once('=').filter(|(name, _)| is_name(name));
+    variable
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .ok_or("it is NAME=VALUE")
 }
 
 /// Waits until standard input, a pipe, is closed by the program that has started this one.
@@ -180,10 +258,9 @@ struct Factory {
     /// The directory of the manager's keys, if they are not the user's.
     keys: Option<String>,
     sizes: FactorySizes,
-    config_file: Option<PathBuf>,
     /// The reason why the manager could not be asked, if that was so.
     problem: String,
-    log: Option<PathBuf>,
+    args: WorkQueueFactoryArgs,
     scratch: Scratch,
     /// Running workers by name.
     workers: BTreeMap<String, Child>,
@@ -201,14 +278,7 @@ impl Factory {
             let status = self.status().await;
             self.report_problem(status.as_ref().err());
             let status = status.ok();
-            let config = self
-                .config_file
-                .as_ref()
-                .and_then(|path| fs::read(path).ok());
-            // A file that is just being written is read the next time.
-            if let Some(Ok(config)) = config.map(|text| serde_json::from_slice(&text)) {
-                self.sizes.apply(&config);
-            }
+            self.sizes.follow(self.args.config_file.as_deref());
             let tasks = status
                 .as_ref()
                 .map_or(0, |status| status.tasks.waiting + status.tasks.leased);
@@ -221,6 +291,7 @@ impl Factory {
                 _ => Duration::ZERO,
             };
             let wanted = tasks
+                .div_ceil(self.sizes.tasks_per_worker.unwrap_or(1).max(1))
                 .min(self.sizes.max_workers)
                 .max(self.sizes.min_workers);
             self.adjust(wanted, status.as_ref()).await?;
@@ -278,13 +349,27 @@ impl Factory {
     fn start_worker(&mut self, address: &str) -> Result<(), CommandError> {
         self.started += 1;
         let name = format!("factory-{}", self.started);
-        let mut command = Command::new(env::current_exe().map_err(DaemonError::System)?);
+        let program = env::current_exe().map_err(DaemonError::System)?;
+        let mut command = Command::new(&program);
         command.arg0("muster");
+        if let Some(wrapper) = &self.args.wrapper {
+            command = Command::new("/bin/sh");
+            command
+                .args(["-c", &format!("exec {wrapper} \"$@\""), "sh"])
+                .arg(program);
+        }
+        command.envs(self.args.env.iter().cloned());
         command.args(["worker", address, "--with-parent", "--name", &name]);
         command
             .arg("--state-dir")
             .arg(self.scratch.path().join(&name));
         command.arg(format!("--cores={}", self.sizes.cores));
+        command.args(
+            self.args
+                .feature
+                .iter()
+                .map(|name| format!("--feature={name}")),
+        );
         command.args(self.keys.iter().map(|keys| format!("--keys={keys}")));
         command.args(
             self.sizes
@@ -294,7 +379,7 @@ impl Factory {
         command.args(self.sizes.disk.map(|disk| format!("--disk={disk}MB")));
         command.args(self.sizes.gpus.map(|gpus| format!("--gpus={gpus}")));
         command.stdin(Stdio::null()).stdout(Stdio::null());
-        command.stderr(match &self.log {
+        command.stderr(match &self.args.debug_file {
             Some(path) => {
                 let file = File::options().create(true).append(true).open(path);
                 Stdio::from(file.map_err(|source| FileError::new(path, source))?)

@@ -1,8 +1,6 @@
 //! `work_queue_factory` with a batch system: a pool that lives as long as the command.
 
-use std::collections::BTreeMap;
-use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,11 +9,15 @@ use std::time::Duration;
 
 use muster_client::scratch::{Cleanup, Scratch};
 use muster_client::{FileError, dirs};
-use muster_node::catalog::addresses::advertised_addresses;
+use muster_engine::OPTIONS_RESOURCE;
+use muster_node::catalog::addresses::{advertised_addresses, any_address};
 use muster_node::pools::{PoolDir, PoolParent, keep_pools};
+use muster_node::runtime::SystemError;
 use muster_pool::{BatchSystem, Definition, Desired};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::escape::escape_control;
+use muster_proto::shell::quote;
 
 use muster_transport::clock::wall_ms;
 
@@ -54,8 +56,17 @@ pub fn keep_pool(
     let mut definition = definition(
         args,
         sizes,
-        (system, &format!("{:06x}", wall_ms() & 0xff_ffff)),
+        (
+            system,
+            &format!(
+                "{:06x}",
+                (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff
+            ),
+        ),
     );
+    if let Err(refusal) = definition.check_options() {
+        return Err(SystemError(std::io::Error::other(refusal)).into());
+    }
     let dir = PoolDir::new(&parent.pools, &definition.name);
     dir.define(&definition)?;
     let is_over = Arc::new(AtomicBool::new(false));
@@ -93,37 +104,53 @@ fn definition(
 ) -> Definition {
     let count = |workers: u64| u32::try_from(workers).unwrap_or(u32::MAX);
     let options = args.batch_options.as_deref().unwrap_or_default();
+    let mut options = shlex::split(options)
+        .unwrap_or_else(|| options.split_whitespace().map(str::to_owned).collect());
+    if system == BatchSystem::HtCondor && !args.condor_requirements.is_empty() {
+        options.extend([
+            "-append".to_owned(),
+            format!(
+                "requirements = ({})",
+                args.condor_requirements.join(") && (")
+            ),
+        ]);
+    }
+    let exports = Vec::from_iter(
+        args.env
+            .iter()
+            .map(|(name, value)| format!("export {name}={}", quote(value))),
+    );
+    let usual_idle_s = if args.fit_tasks {
+        FITTED_IDLE_S
+    } else {
+        IDLE_S
+    };
     Definition {
-        name: "factory".to_owned(),
-        id: id.to_owned(),
-        system,
         min_workers: count(sizes.min_workers.min(sizes.max_workers)),
         max_workers: count(sizes.max_workers),
         backlog: count(sizes.workers_per_cycle),
-        queue_time_ms: DAY_MS,
-        time_limit_ms: None,
-        idle_ms: IDLE_MS,
-        cores_milli: Some(count(sizes.cores.max(1)).saturating_mul(1_000)),
+        idle_ms: sizes
+            .timeout
+            .unwrap_or(usual_idle_s)
+            .max(1)
+            .saturating_mul(1_000),
+        asks_for_time: args.fit_tasks,
+        cores_milli: (!args.fit_tasks).then(|| count(sizes.cores.max(1)).saturating_mul(1_000)),
         memory_bytes: sizes.memory.map(|memory| memory << 20),
+        disk_bytes: sizes.disk.map(|disk| disk << 20),
         gpus: sizes.gpus.map(count),
-        no_memory: false,
-        prolog: None,
-        features: Vec::new(),
-        epilog: None,
-        wrap: None,
-        options: options.split_whitespace().map(str::to_owned).collect(),
-        environment: BTreeMap::new(),
-        job_dir: None,
-        parent: None,
-        desired: Desired::Running,
-        resumed: 0,
-        person: None,
+        features: args.feature.clone(),
+        counted: args.resource.iter().cloned().collect(),
+        prolog: (!exports.is_empty()).then(|| exports.join("\n")),
+        wrap: args.wrapper.clone(),
+        options,
+        ..Definition::new("factory", id, system)
     }
 }
 
 /// Returns the address at which a manager on this host is reached from others, if it listens there.
 async fn address_for_nodes(address: SocketAddr, keys: &Path) -> SocketAddr {
-    let everywhere = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port());
+    let everywhere = any_address(address.port());
     let known = advertised_addresses(everywhere, &[]).into_iter().next();
     let Some(outside) = known.and_then(|known| known.parse().ok()) else {
         return address;
@@ -143,26 +170,33 @@ async fn follow(
 ) -> Result<(), CommandError> {
     let mut sizes = sizes.clone();
     let mut known = definition.clone();
-    let mut idle = Duration::ZERO;
+    let (mut idle, mut misfit) = (Duration::ZERO, String::new());
     while sizes
         .factory_timeout
         .is_none_or(|timeout| idle.as_secs_f64() < timeout)
     {
         tokio::time::sleep(INTERVAL).await;
-        let config = args
-            .config_file
-            .as_ref()
-            .and_then(|path| fs::read(path).ok());
-        // A file that is just being written is read the next time.
-        if let Some(Ok(config)) = config.map(|text| serde_json::from_slice(&text)) {
-            sizes.apply(&config);
-        }
+        sizes.follow(args.config_file.as_deref());
         let wanted = self::definition(args, &sizes, (known.system.clone(), &known.id));
         if wanted != known {
             dir.define(&wanted)?;
             known = wanted;
         }
-        let has_jobs = dir.state().is_ok_and(|pool| !pool.jobs.is_empty());
+        let pool = dir.state().unwrap_or_default();
+        let has_jobs = !pool.jobs.is_empty();
+        if args.end_with_input && pool.hold.is_final && !has_jobs {
+            // No user can resume this pool, and its workflow would wait for ever.
+            return Err(SystemError(std::io::Error::other(pool.hold.reason)).into());
+        }
+        // The tasks of a workflow's other factories need what only those have.
+        let is_for_other = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);
+        if pool.misfit != misfit && !pool.misfit.is_empty() && !is_for_other {
+            eprintln!(
+                "muster: no job is submitted for some tasks: {}",
+                escape_control(&pool.misfit)
+            );
+        }
+        misfit = pool.misfit;
         idle = if has_jobs {
             Duration::ZERO
         } else {
@@ -173,6 +207,7 @@ async fn follow(
 }
 
 const INTERVAL: Duration = Duration::from_millis(500);
-const DAY_MS: u64 = 86_400_000;
 /// As Work Queue's workers.
-const IDLE_MS: u64 = 900_000;
+const IDLE_S: u64 = 900;
+/// A worker that was sized for one task must not keep the next kind from its job for long.
+const FITTED_IDLE_S: u64 = 20;

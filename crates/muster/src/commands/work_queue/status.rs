@@ -83,7 +83,10 @@ pub fn status(args: &WorkQueueStatusArgs) -> Result<ExitCode, CommandError> {
 }
 
 fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandError> {
-    let catalog = args.catalog.clone().map(|address| vec![address]);
+    let catalog = args
+        .catalog
+        .clone()
+        .map(|list| muster_client::queue::catalog_addresses(Some(list)));
     let location = args.manager.location(catalog)?;
     if location.address.is_some() || location.project.is_some() {
         return Ok(vec![location]);
@@ -92,7 +95,11 @@ fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandE
         project: Some(project),
         ..location.clone()
     };
-    Ok(projects_here()?.into_iter().map(of_project).collect())
+    let mut projects = projects_here()?;
+    projects.extend(muster_client::joined::projects(location.keys.as_deref()));
+    projects.sort();
+    projects.dedup();
+    Ok(projects.into_iter().map(of_project).collect())
 }
 
 fn ask(location: &MasterLocation, timeout: Duration) -> Result<StatusReply, CommandError> {

@@ -1,22 +1,23 @@
-//! Ends a worker that has had no task for some time, or whose own time is over.
+//! Ends a worker that has had no task or no parent for some time, or whose own time is over.
 
 use std::fs;
 use std::thread;
 use std::time::Duration;
 
-use muster_proto::Time;
+use muster_proto::{Span, Time};
 use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, getpid, kill_process};
 
-/// Sends SIGTERM to this process when it has run no task for `timeout`.
-pub fn exit_when_idle(timeout: Duration) {
+/// Sends SIGTERM to this process when `is_needed` has been false for `timeout`.
+pub fn exit_after(timeout: Span, is_needed: impl Fn() -> bool + Send + 'static) {
     thread::spawn(move || {
         let mut idle = Duration::ZERO;
-        while idle < timeout {
+        while idle < Duration::from_micros(timeout.0) {
             thread::park_timeout(INTERVAL);
-            idle = match has_task() {
-                true => Duration::ZERO,
-                false => idle + INTERVAL,
+            idle = if is_needed() {
+                Duration::ZERO
+            } else {
+                idle + INTERVAL
             };
         }
         exit();
@@ -39,7 +40,7 @@ fn exit() {
 }
 
 /// Returns whether a slot runs anything. Its supervisor is a child of the fork server, which is a child of this process.
-fn has_task() -> bool {
+pub fn has_task() -> bool {
     let fork_servers = children_of(getpid());
     let supervisors = fork_servers.into_iter().flat_map(children_of);
     supervisors

@@ -1,6 +1,6 @@
 //! A topology of several masters that share one foreman, each with more work than its share.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};
@@ -27,7 +27,9 @@ impl TopologyBuilder {
         };
         self.masters(rng, &one_more);
         let part = RoleConfig::Foreman {
-            weights: BTreeMap::new(),
+            site: None,
+            rules: muster_foreman::SiteRules::default(),
+            site_grace: muster_sched::SiteGrace::default(),
             name: "foreman".to_owned(),
             seed: rng.next(),
             cache_bytes_max: 1 << 30,
@@ -44,7 +46,7 @@ impl TopologyBuilder {
         };
         let workers = rng.between(1, profile.workers_max);
         for _ in 0..workers {
-            self.add_worker(rng, foreman, shape);
+            self.add_worker(rng, foreman, shape, BTreeSet::new());
         }
         let slots = workers * u64::from(shape.cores_milli / 1_000);
         for (n, master) in self.masters.clone().into_iter().enumerate() {
@@ -75,13 +77,7 @@ impl TopologyBuilder {
         };
         let tasks = (0..(slots * CONTENTION_TIME.0 / run_time_us).max(1)).map(|_| {
             self.tasks_made += 1;
-            let play = ChaosTask {
-                task_uid: self.tasks_made,
-                run_time_us,
-                failure_permille: 0,
-                outputs: 0,
-                memory_bytes: 1 << 20,
-            };
+            let play = ChaosTask::plain(self.tasks_made, run_time_us);
             self.total_work += Span(2 * run_time_us);
             TaskBody {
                 argv: play.to_argv().unwrap_or_default(),
@@ -99,6 +95,7 @@ impl TopologyBuilder {
             session: rng.next(),
             actions: submits.map(|tasks| (begins, submit(tasks))).collect(),
             status_interval: Span::secs(30),
+            fetches_site_outputs: false,
         };
         let latency_us = rng.between(500, 50_000);
         self.add_actor(

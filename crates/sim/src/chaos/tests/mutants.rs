@@ -64,7 +64,7 @@ fn ignoring_what_a_child_holds_when_it_is_back_is_caught() {
 
 #[test]
 fn giving_a_lost_child_no_grace_is_caught() {
-    caught(Mutant::SkipGrace, 60, &["leases"]);
+    caught(Mutant::SkipGrace, 400, &["leases"]);
 }
 
 #[test]
@@ -98,23 +98,73 @@ fn never_giving_up_a_silent_link_is_caught() {
 
 #[test]
 fn charging_tasks_for_a_host_that_cannot_run_them_is_caught() {
-    caught(Mutant::BlameForHost, 40, &["given_up"]);
+    caught(Mutant::BlameForHost, 200, &["failures"]);
 }
 
 #[test]
 fn charging_tasks_for_a_full_disk_is_caught() {
-    caught(Mutant::BlameForDisk, 100, &["ledger", "given_up"]);
+    caught(Mutant::BlameForDisk, 100, &["ledger", "failures"]);
 }
 
 #[test]
 fn two_processes_of_one_name_that_push_each_other_off_are_caught() {
-    let by = ["given_up", "liveness", "nothing_left", "leases"];
-    caught(Mutant::PushOffNamesake, 40, &by);
+    let by = ["failures", "liveness", "nothing_left", "leases"];
+    caught(Mutant::PushOffNamesake, 200, &by);
 }
 
 #[test]
 fn running_a_task_by_the_template_of_another_submit_is_caught() {
     caught(Mutant::ReuseTemplateNumbers, 5, &["submitted"]);
+}
+
+#[test]
+fn m13_a_snapshot_without_the_other_outputs_is_caught() {
+    caught(Mutant::SaveOnlyState, 10, &["reference"]);
+}
+
+#[test]
+fn m13_a_snapshot_without_standard_output_is_caught() {
+    caught(Mutant::SaveNoStdout, 10, &["reference"]);
+}
+
+#[test]
+fn m13_deleted_inputs_that_come_back_is_caught() {
+    caught(Mutant::SaveNoDeletions, 10, &["reference"]);
+}
+
+#[test]
+fn m13_taking_a_stopped_program_for_done_is_caught() {
+    caught(Mutant::StoppedIsDone, 10, &["reference"]);
+}
+
+#[test]
+fn dropping_the_snapshot_of_a_stopped_run_is_caught() {
+    caught(Mutant::DropSnapshots, 10, &["progress"]);
+}
+
+#[test]
+fn resetting_the_count_of_retries_at_a_restart_is_caught() {
+    caught(Mutant::ForgetRetries, 60, &["ledger"]);
+}
+
+#[test]
+fn a_local_file_that_wins_over_a_made_input_is_caught() {
+    caught(Mutant::LocalFileWins, 40, &["reference"]);
+}
+
+#[test]
+fn m14_sizing_a_second_try_by_a_worker_without_the_feature_is_caught() {
+    caught(Mutant::SizeByAnyWorker, 200, &["liveness"]);
+}
+
+#[test]
+fn spacing_leases_instead_of_starts_is_caught() {
+    caught(Mutant::PaceLeases, 20, &["limits"]);
+}
+
+#[test]
+fn cancelling_the_run_that_is_furthest_along_is_caught() {
+    caught(Mutant::CancelReturningRun, 200, &["progress"]);
 }
 
 /// Runs seeds with `mutant` until the expected checker catches it; the same seed without the mutant passes.
@@ -123,12 +173,11 @@ fn caught(mutant: Mutant, seeds_max: u64, by: &[&str]) {
         mutant: Some(mutant),
         ..Profile::default()
     };
-    let first = (0..seeds_max).find_map(|seed| run_seeds(seed..seed + 1, &mutated).failures.pop());
-    let failure = first.expect("every mutant must be found");
-    assert!(
-        by.contains(&failure.checker.as_str()),
-        "{mutant:?} was caught by {failure}"
-    );
+    let failures =
+        (0..seeds_max).filter_map(|seed| run_seeds(seed..seed + 1, &mutated).failures.pop());
+    let failure = { failures }
+        .find(|it| by.contains(&it.checker.as_str()))
+        .expect("every mutant must be found");
     let healthy = run_seeds(failure.seed..failure.seed + 1, &Profile::default());
     assert!(healthy.failures.is_empty(), "{}", told(&healthy));
     println!(

@@ -2,8 +2,9 @@
 
 use std::rc::Rc;
 
+use super::decimals::{general, with_exponent};
 use super::value::{Value, append_text, kind_of, text_of};
-use super::{Evaluator, Expression, Usage};
+use super::{Decimals, Evaluator, Expression, Usage};
 use crate::makeflow::SyntaxError;
 use crate::makeflow::limits::{self, JX_FETCH_DEPTH, JX_ITEMS};
 
@@ -40,8 +41,8 @@ impl Evaluator<'_> {
                     .map_err(|error| format!("{directory}: {error}"))
             }
             ("fetch", [Value::String(file)]) => return self.fetch(at, file),
-            _ => of_texts(name, &values)
-                .or_else(|| of_lists(name, &values))
+            _ => of_texts(name, &values, self.decimals)
+                .or_else(|| of_lists(name, &values, self.decimals))
                 .unwrap_or_else(|| Err(mismatch(name, &values))),
         };
         let result = self.count_result(at, result)?;
@@ -98,6 +99,7 @@ impl Evaluator<'_> {
             text: &text,
             at: 0,
             external: self.external,
+            decimals: self.decimals,
             variables: self.variables.clone(),
             fetch_depth,
             usage: Usage {
@@ -139,10 +141,11 @@ impl Evaluator<'_> {
             let Some((name, after)) = after.split_once('}').filter(|_| brace == "{") else {
                 return Err("a brace has no other one".to_owned());
             };
+            let name = name.trim();
             let own = more.and_then(|more| more.as_object()?.field(name));
             let value = own.or_else(|| self.variables.get(name));
             let value = value.ok_or_else(|| format!("there is no variable {name}"))?;
-            append_text(&mut text, &text_of(value)?)?;
+            append_text(&mut text, &text_of(value, self.decimals)?)?;
             rest = after;
         }
         Ok((text + rest).into())
@@ -159,18 +162,29 @@ fn mismatch(name: &str, values: &[Value]) -> String {
 }
 
 /// The functions of texts and numbers. None if it is none, or has other arguments.
-fn of_texts(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
+fn of_texts(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<Value, String>> {
     Some(match (name, values) {
-        ("format", [Value::String(pattern), rest @ ..]) => format(pattern, rest),
+        ("format", [Value::String(pattern), rest @ ..]) => format(pattern, rest, decimals),
         ("basename", [Value::String(path), suffix @ ..]) => {
             let last = path.trim_end_matches('/').rsplit('/').next();
-            let last = last.unwrap_or_default();
+            let last = last
+                .filter(|last| !last.is_empty())
+                .unwrap_or(path.get(..1).unwrap_or("."));
             let suffix = suffix.first().and_then(Value::as_str).unwrap_or_default();
             Ok(last.strip_suffix(suffix).unwrap_or(last).into())
         }
         ("dirname", [Value::String(path)]) => {
             let above = path.trim_end_matches('/').rsplit_once('/');
-            Ok(above.map_or(".", |(above, _)| above).into())
+            let above = above
+                .map(|(above, _)| above.trim_end_matches('/'))
+                .filter(|above| !above.is_empty());
+            Ok(above
+                .unwrap_or(if path.starts_with('/') { "/" } else { "." })
+                .into())
+        }
+        ("like", [Value::String(text), Value::String(pattern)]) => {
+            let pattern = regex_lite::Regex::new(pattern).map_err(|error| error.to_string());
+            pattern.map(|pattern| pattern.is_match(text).into())
         }
         ("escape", [Value::String(text)]) => {
             let bytes = text.len() + 3 * text.matches('\'').count();
@@ -185,16 +199,18 @@ fn of_texts(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
         ("floor", [Value::Number(number)]) => {
             Ok((number.as_f64().unwrap_or_default().floor() as i64).into())
         }
-        ("error", [message, ..]) => text_of(message).and_then(|text| Err(text.into_owned())),
+        ("error", [message, ..]) => {
+            text_of(message, decimals).and_then(|text| Err(text.into_owned()))
+        }
         _ => return None,
     })
 }
 
 /// The functions of lists and objects. None if it is none, or has other arguments.
-fn of_lists(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
+fn of_lists(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<Value, String>> {
     Some(match (name, values) {
         ("range", _) => range(values),
-        ("join", [Value::Array(list), separator @ ..]) => join(list, separator.first()),
+        ("join", [Value::Array(list), separator @ ..]) => join(list, separator.first(), decimals),
         ("len", [Value::Array(list)]) => Ok(list.len().into()),
         ("len", [Value::Object(fields)]) => Ok(fields.len().into()),
         ("keys", [Value::Object(fields)]) => {
@@ -212,6 +228,7 @@ fn of_lists(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
             };
             Ok(fields.iter().map(pair).collect())
         }
+        ("schema", [Value::Array(list)]) => Ok(schema(list)),
         ("schema", [Value::Object(fields)]) => {
             let kinds = fields.iter();
             let kinds = kinds.map(|(name, value)| (name.clone(), kind_of(value).into()));
@@ -221,19 +238,43 @@ fn of_lists(name: &str, values: &[Value]) -> Option<Result<Value, String>> {
     })
 }
 
-const FUNCTIONS: [&str; 20] = [
+const FUNCTIONS: [&str; 21] = [
     "range", "format", "template", "join", "len", "basename", "dirname", "escape", "ceil", "floor",
     "keys", "values", "items", "schema", "listdir", "fetch", "select", "where", "project", "error",
+    "like",
 ];
 
-fn join(list: &[Value], separator: Option<&Value>) -> Result<Value, String> {
-    let separator = separator.map_or(Ok(" ".into()), text_of)?;
+/// Returns the type of each field that the objects of a list have, by its first value.
+fn schema(list: &[Value]) -> Value {
+    let fields = list
+        .iter()
+        .rev()
+        .filter_map(Value::as_object)
+        .flat_map(|fields| fields.iter());
+    let type_of = |value: &Value| match value {
+        Value::Null => "null",
+        Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_f64() => "float",
+        Value::Number(_) => "integer",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
+    };
+    Value::object(
+        fields
+            .map(|(name, value)| (Rc::clone(name), type_of(value).into()))
+            .collect(),
+    )
+}
+
+fn join(list: &[Value], separator: Option<&Value>, decimals: Decimals) -> Result<Value, String> {
+    let separator = separator.map_or(Ok(" ".into()), |it| text_of(it, decimals))?;
     let mut text = String::new();
     for (at, item) in list.iter().enumerate() {
         if at > 0 {
             append_text(&mut text, &separator)?;
         }
-        append_text(&mut text, &text_of(item)?)?;
+        append_text(&mut text, &text_of(item, decimals)?)?;
     }
     Ok(text.into())
 }
@@ -261,7 +302,7 @@ pub(super) fn range_numbers(
 }
 
 /// Formats values as C's `printf` does.
-fn format(pattern: &str, values: &[Value]) -> Result<Value, String> {
+fn format(pattern: &str, values: &[Value], decimals: Decimals) -> Result<Value, String> {
     let mut values = values.iter();
     let mut text = String::new();
     let mut rest = pattern;
@@ -278,7 +319,7 @@ fn format(pattern: &str, values: &[Value]) -> Result<Value, String> {
         let value = values
             .next()
             .ok_or_else(|| "a value is missing".to_owned())?;
-        append_text(&mut text, &one(options, letter, value)?)?;
+        append_text(&mut text, &one(options, letter, value, decimals)?)?;
         rest = &after[length + 1..];
     }
     match values.next() {
@@ -287,7 +328,7 @@ fn format(pattern: &str, values: &[Value]) -> Result<Value, String> {
     }
 }
 
-fn one(options: &str, letter: &str, value: &Value) -> Result<String, String> {
+fn one(options: &str, letter: &str, value: &Value, decimals: Decimals) -> Result<String, String> {
     let (width, precision) = options.split_once('.').unwrap_or((options, ""));
     let number = |text: &str| match text {
         "" => Ok(0),
@@ -314,14 +355,16 @@ fn one(options: &str, letter: &str, value: &Value) -> Result<String, String> {
             .ok_or_else(|| format!("%{letter} takes a number, not {}", kind_of(value)))
     };
     let text = match letter {
-        "s" => text_of(value)?.into_owned(),
+        "s" => text_of(value, decimals)?.into_owned(),
         "d" | "i" => match value.as_i64() {
             Some(number) => number.to_string(),
             None => format!("{:.0}", float()?.trunc()),
         },
         "f" | "F" => format!("{:.*}", precision.unwrap_or(6), float()?),
-        "e" | "E" => exponent(float()?, precision.unwrap_or(6), letter),
-        "g" | "G" => float()?.to_string(),
+        "e" | "E" => with_exponent(float()?, precision.unwrap_or(6)).replace('e', letter),
+        "g" | "G" if decimals == Decimals::AsJson => float()?.to_string(),
+        "g" => general(float()?, precision.unwrap_or(6)),
+        "G" => general(float()?, precision.unwrap_or(6)).to_uppercase(),
         _ => return Err(format!("%{letter} is unknown")),
     };
     let missing = width.saturating_sub(text.chars().count());
@@ -333,19 +376,6 @@ fn one(options: &str, letter: &str, value: &Value) -> Result<String, String> {
         },
         (false, false) => " ".repeat(missing) + &text,
     })
-}
-
-/// Writes at least two digits of the exponent, as C does.
-fn exponent(number: f64, precision: usize, letter: &str) -> String {
-    let text = format!("{number:.precision$e}");
-    let Some((digits, exponent)) = text.split_once('e') else {
-        return text;
-    };
-    let (sign, exponent) = match exponent.strip_prefix('-') {
-        Some(exponent) => ('-', exponent),
-        None => ('+', exponent),
-    };
-    format!("{digits}{letter}{sign}{exponent:0>2}")
 }
 
 /// The places of a formatted value.

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 
 use serde_json::Number;
 
+use super::Decimals;
 use super::value::{Value, append_text, kind_of, text_of};
 use crate::makeflow::limits::JX_ITEMS;
 
@@ -29,7 +30,12 @@ pub(super) fn unary(operator: &str, operand: &Value) -> Result<Value, String> {
     }
 }
 
-pub(super) fn binary(operator: &str, left: &Value, right: &Value) -> Result<Value, String> {
+pub(super) fn binary(
+    operator: &str,
+    left: &Value,
+    right: &Value,
+    decimals: Decimals,
+) -> Result<Value, String> {
     let mismatch = || {
         let (left, right) = (kind_of(left), kind_of(right));
         Err(format!("{operator} cannot take {left} and {right}"))
@@ -58,8 +64,8 @@ pub(super) fn binary(operator: &str, left: &Value, right: &Value) -> Result<Valu
         }
         // A text takes up anything that stands beside it.
         ("+", Value::String(_), _) | ("+", _, Value::String(_)) => {
-            let mut text = text_of(left)?.into_owned();
-            append_text(&mut text, &text_of(right)?)?;
+            let mut text = text_of(left, decimals)?.into_owned();
+            append_text(&mut text, &text_of(right, decimals)?)?;
             Ok(text.into())
         }
         (_, Value::Number(left), Value::Number(right)) => arithmetic(operator, left, right),

@@ -134,6 +134,16 @@ impl Parser<'_> {
         is_next
     }
 
+    /// Reads an operator if it is next, as a word or as in C.
+    fn take_operator(&mut self, operator: &str) -> bool {
+        self.take(operator)
+            || match operator {
+                "or" => self.take("||"),
+                "and" => self.take("&&"),
+                _ => false,
+            }
+    }
+
     fn expect(&mut self, token: &str) -> Result<(), SyntaxError> {
         match self.take(token) {
             true => Ok(()),
@@ -175,7 +185,10 @@ impl Parser<'_> {
         loop {
             self.skip();
             let at = self.at;
-            let Some(operator) = operators.iter().find(|operator| self.take(operator)) else {
+            let Some(operator) = operators
+                .iter()
+                .find(|operator| self.take_operator(operator))
+            else {
                 break;
             };
             let right = self.binary(level + 1)?;
@@ -194,8 +207,8 @@ impl Parser<'_> {
     fn unary(&mut self) -> Result<Expression, SyntaxError> {
         self.skip();
         let at = self.at;
-        for sign in ["-", "+"] {
-            if self.take(sign) {
+        for (token, sign) in [("-", "-"), ("+", "+"), ("!", "not")] {
+            if self.take(token) {
                 self.depth += 1;
                 self.reach(self.depth)?;
                 let operand = self.unary()?;
@@ -286,7 +299,7 @@ impl Parser<'_> {
                 self.object()
             }
             Some('"') => self.text_value(),
-            Some(c) if c.is_ascii_digit() => self.number(),
+            Some(c) if c.is_ascii_digit() || c == '.' => self.number(),
             Some(c) if c.is_ascii_alphabetic() || c == '_' => {
                 let name = self.name()?;
                 match name.as_str() {
@@ -367,10 +380,7 @@ impl Parser<'_> {
             return Err(self.error("this text is not closed"));
         }
         let quoted = &self.rest()[..=end];
-        // Lines and tabs may stand as they are.
-        let escaped = quoted.replace('\n', "\\n").replace('\t', "\\t");
-        let escaped = escaped.replace("\\'", "'");
-        let value = serde_json::from_str::<String>(&escaped);
+        let value = serde_json::from_str::<String>(&as_json(quoted));
         let value =
             value.map_err(|_| self.error("this text has an unknown escape or character"))?;
         self.at += end + 1;
@@ -396,4 +406,22 @@ impl Parser<'_> {
         self.at += length;
         Ok(Expression::Value(Value::Number(number)))
     }
+}
+
+/// Rewrites a quoted text for JSON. Lines and tabs may stand as they are, and a backslash before a
+/// character without an escape is dropped.
+fn as_json(quoted: &str) -> String {
+    let (mut json, mut is_escaped) = (String::with_capacity(quoted.len()), false);
+    for c in quoted.chars() {
+        if is_escaped && !"\"\\/bfnrtu".contains(c) {
+            json.pop();
+        }
+        is_escaped = c == '\\' && !is_escaped;
+        match c {
+            '\n' => json += "\\n",
+            '\t' => json += "\\t",
+            c => json.push(c),
+        }
+    }
+    json
 }

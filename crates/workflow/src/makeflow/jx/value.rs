@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use serde_json::{Number, Value as Json};
 
+use super::decimals::{Decimals, general};
 use crate::makeflow::limits::TEXT_BYTES;
 
 /// An immutable JSON value.
@@ -221,7 +222,12 @@ impl From<String> for Value {
 }
 
 /// Returns a value as a part of a text.
-pub(super) fn text_of(value: &Value) -> Result<Cow<'_, str>, String> {
+pub(super) fn text_of(value: &Value, decimals: Decimals) -> Result<Cow<'_, str>, String> {
+    if let (Value::Number(number), Decimals::AsMakeflow) = (value, decimals)
+        && let Some(number) = number.as_f64().filter(|_| number.is_f64())
+    {
+        return Ok(general(number, 16).into());
+    }
     if let Value::String(text) = value {
         return Ok(Cow::Borrowed(text));
     }

@@ -156,6 +156,7 @@ fn events() -> Vec<MasterEvent> {
         attempts,
         site: "campus".into(),
         output_dir: None,
+        mixed_input: None,
     };
     vec![
         MasterEvent::Opened(Opened {

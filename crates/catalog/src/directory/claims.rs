@@ -1,0 +1,72 @@
+//! Binds the name of a project to its state. All masters of one name have the same certificate name,
+//! so the owner of an item does not tell projects apart.
+
+use muster_proto::catalog::{Key, KeyKind, ProjectClaim, Refusal, Value};
+use muster_proto::{MasterId, Peer, Role, Span};
+
+use super::{CommandResult, Directory, require_allowed};
+
+impl Directory {
+    pub(super) fn claim(
+        &mut self,
+        by: &Peer,
+        (key, value, lease): (&Key, &Value, Span),
+        claim: &ProjectClaim,
+        replaces: bool,
+    ) -> CommandResult {
+        require_allowed(by.role == Role::Master)?;
+        let is_replaced = match self.claim_of(key) {
+            Some(held) if held.master == claim.master => false,
+            Some(held) if replaces && held.owner == claim.owner => true,
+            Some(_) => return Err(Refusal::OwnedByOther),
+            None => replaces && self.items.get(key).is_some_and(|item| item.owner == *by),
+        };
+        if is_replaced {
+            self.remove_item(key);
+        }
+        let version = self.register(by, key, value, lease)?;
+        let item = self.new_item(by, Value::Claim(claim.clone()), None);
+        if self.claim_of(key).is_none() && self.check_room(&claim_key(key), &item).is_ok() {
+            self.insert_item(claim_key(key), item);
+        }
+        Ok(version)
+    }
+
+    pub(super) fn release(&mut self, by: &Peer, key: &Key, master: MasterId) -> CommandResult {
+        if self.claim_of(key).is_some_and(|held| held.master != master) {
+            return Err(Refusal::OwnedByOther);
+        }
+        self.remove(by, key)
+    }
+
+    /// Refuses a master that changes a claimed name without saying which project it has.
+    pub(super) fn check_unclaimed(&self, by: &Peer, key: &Key) -> Result<(), Refusal> {
+        if by.role == Role::Master && self.claim_of(key).is_some() {
+            Err(Refusal::OwnedByOther)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Removes the claim of a name that is removed.
+    pub(super) fn remove_claim(&mut self, key: &Key) {
+        if self.claim_of(key).is_some() {
+            self.remove_item(&claim_key(key));
+        }
+    }
+
+    fn claim_of(&self, key: &Key) -> Option<&ProjectClaim> {
+        let item = (key.kind == KeyKind::Project).then(|| self.items.get(&claim_key(key)))??;
+        let Value::Claim(claim) = &item.value else {
+            return None;
+        };
+        Some(claim)
+    }
+}
+
+fn claim_key(project: &Key) -> Key {
+    Key {
+        kind: KeyKind::Claim,
+        name: project.name.clone(),
+    }
+}

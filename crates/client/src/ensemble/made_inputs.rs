@@ -1,0 +1,145 @@
+//! The tasks that an ensemble waits for, and the inputs that these make for it.
+
+use std::collections::BTreeMap;
+
+use muster_proto::task::{Dependency, DependencyKind, InputFile};
+use muster_proto::{RelPath, TaskId};
+use serde::{Deserialize, Serialize};
+
+use super::sandbox_files::SandboxFiles;
+use super::{Ensemble, EnsembleError, InputFiles};
+use crate::TaskRange;
+
+/// What the tasks of an ensemble wait for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskDependency {
+    /// All of them wait for these tasks.
+    Common(Dependency),
+    /// Each waits for the task with the same place in these ranges.
+    Each(Vec<TaskRange>),
+}
+
+impl Ensemble {
+    /// Makes the tasks wait for others.
+    ///
+    /// # Errors
+    /// A task would have no predecessor of its own, or could not get an output.
+    pub fn wait_for(&mut self, dependencies: Vec<TaskDependency>) -> Result<(), EnsembleError> {
+        for dependency in &dependencies {
+            match dependency {
+                TaskDependency::Each(ranges) => {
+                    let predecessors = ranges
+                        .iter()
+                        .map(|(first, last)| last.0 - first.0 + 1)
+                        .sum();
+                    let tasks = self.task_count();
+                    if predecessors < tasks {
+                        return Err(EnsembleError::FewPredecessors {
+                            tasks,
+                            predecessors,
+                        });
+                    }
+                }
+                TaskDependency::Common(it)
+                    if it.output().is_some() && self.in_place().is_some() =>
+                {
+                    return Err(EnsembleError::MadeInPlace);
+                }
+                TaskDependency::Common(_) => {}
+            }
+        }
+        self.dependencies = dependencies;
+        Ok(())
+    }
+
+    /// What a task waits for.
+    pub(super) fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
+        let dependency = move |dependency: &TaskDependency| match dependency {
+            TaskDependency::Common(dependency) => Some(dependency.clone()),
+            TaskDependency::Each(ranges) => {
+                let mut all = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
+                let task = TaskId(all.nth(usize::try_from(number.checked_sub(1)?).ok()?)?);
+                Some(Dependency {
+                    first: task,
+                    last: task,
+                    kind: DependencyKind::Succeeded,
+                })
+            }
+        };
+        self.dependencies.iter().filter_map(dependency)
+    }
+
+    /// Reads the files of a sandbox, without those in whose place another task makes one.
+    pub(super) fn local_inputs(
+        &self,
+        mut sandbox_files: SandboxFiles,
+        input_files: &mut InputFiles,
+    ) -> Result<Vec<InputFile>, EnsembleError> {
+        let made: Vec<Dependency> = self
+            .dependencies_of(0)
+            .filter(|it| it.output().is_some())
+            .collect();
+        if let Some(name) = find_rival(&made, sandbox_files.explicit_names()) {
+            return Err(EnsembleError::MadeTwice(name.clone()));
+        }
+        for name in made.iter().filter_map(Dependency::input_name) {
+            sandbox_files.remove(name);
+        }
+        sandbox_files.into_inputs(input_files)
+    }
+}
+
+/// Returns the name of an input that another task makes, and that a different input has too: one of
+/// `given` or of a third task. A made file may lie in a given directory, and wins there.
+pub(crate) fn find_rival<'a>(
+    dependencies: &'a [Dependency],
+    given: &[RelPath],
+) -> Option<&'a RelPath> {
+    let mut made: BTreeMap<&str, (&RelPath, &Dependency)> = BTreeMap::new();
+    for (name, dependency) in dependencies
+        .iter()
+        .filter_map(|it| Some((it.input_name()?, it)))
+    {
+        if made
+            .insert(name.as_str(), (name, dependency))
+            .is_some_and(|(_, other)| other != dependency)
+        {
+            return Some(name);
+        }
+    }
+    let above = |name: &RelPath| {
+        let name = name.as_str();
+        name.match_indices('/')
+            .find_map(|(at, _)| made.get(&name[..at]))
+    };
+    let of_given = given
+        .iter()
+        .find_map(|name| made.get(name.as_str()).or_else(|| above(name)));
+    let rival = of_given.or_else(|| made.values().find_map(|(name, _)| above(name)));
+    rival.map(|(name, _)| *name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_inputs_of_one_name_are_rivals_and_a_file_in_a_given_directory_is_none() {
+        let rival = |made: &[(u64, &str)], given: &[&str]| {
+            let path = |text: &str| RelPath::new(text).unwrap();
+            let made = made.iter().map(|(task, name)| Dependency {
+                first: TaskId(*task),
+                last: TaskId(*task),
+                kind: DependencyKind::Output(path(name)),
+            });
+            let given: Vec<RelPath> = given.iter().map(|name| path(name)).collect();
+            find_rival(&Vec::from_iter(made), &given).map(ToString::to_string)
+        };
+        assert_eq!(rival(&[(1, "r"), (2, "r")], &[]).as_deref(), Some("r"));
+        assert_eq!(rival(&[(1, "r")], &["r"]).as_deref(), Some("r"));
+        assert_eq!(rival(&[(1, "d")], &["d/x"]).as_deref(), Some("d"));
+        assert_eq!(rival(&[(1, "d"), (2, "d/x")], &[]).as_deref(), Some("d"));
+        assert_eq!(rival(&[(1, "r"), (1, "r"), (2, "r2")], &["r3"]), None);
+        assert_eq!(rival(&[(1, "d/x")], &["d"]), None);
+    }
+}

@@ -1,0 +1,59 @@
+//! Notices inputs that a program was still writing when it submitted their task. The original reads
+//! inputs during `wait`, and Muster at `submit`.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+
+use super::{FileSpec, TaskSpec};
+
+/// The inputs that were open for writing since the last wait, with their sizes and times then.
+#[derive(Debug, Default)]
+pub(super) struct OpenInputs(BTreeMap<PathBuf, (u64, i64, i64)>);
+
+impl OpenInputs {
+    /// Notes those inputs of a task that this process has open for writing.
+    pub fn add(&mut self, spec: &TaskSpec) {
+        let mut open = None;
+        for file in &spec.files {
+            if let FileSpec::Input(path) | FileSpec::Piece(path, ..) = &file.spec
+                && let Ok(found) = fs::metadata(path)
+                && found.is_file()
+                && open
+                    .get_or_insert_with(written_files)
+                    .contains(&(found.dev(), found.ino()))
+            {
+                self.0
+                    .entry(path.clone())
+                    .or_insert_with(|| state_of(&found));
+            }
+        }
+    }
+
+    /// Returns those that have changed since, and forgets all.
+    pub fn take_changed(&mut self) -> impl Iterator<Item = PathBuf> + use<> {
+        let all = std::mem::take(&mut self.0).into_iter();
+        all.filter(|(path, before)| fs::metadata(path).is_ok_and(|now| state_of(&now) != *before))
+            .map(|(path, _)| path)
+    }
+}
+
+fn state_of(found: &Metadata) -> (u64, i64, i64) {
+    (found.len(), found.mtime(), found.mtime_nsec())
+}
+
+/// Returns the device and inode of each file that this process has open for writing.
+fn written_files() -> Vec<(u64, u64)> {
+    let descriptors = fs::read_dir("/proc/self/fd")
+        .into_iter()
+        .flatten()
+        .flatten();
+    // The mode of the link says how the file was opened.
+    let written =
+        descriptors.filter(|link| link.metadata().is_ok_and(|link| link.mode() & 0o200 != 0));
+    written
+        .filter_map(|link| fs::metadata(link.path()).ok())
+        .map(|file| (file.dev(), file.ino()))
+        .collect()
+}

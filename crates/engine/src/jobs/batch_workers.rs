@@ -1,0 +1,171 @@
+//! Keeps workers in jobs of a batch system, by a factory for each set of options.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use muster_proto::counted::Counted;
+use muster_proto::shell::quote;
+
+/// Begins the names of the counted resources that tie jobs to their factories.
+pub const OPTIONS_RESOURCE: &str = "options-";
+
+/// The factories of a workflow. Dropped, it waits until they have cancelled their jobs.
+#[derive(Debug)]
+pub struct BatchWorkers {
+    system: String,
+    workers_max: usize,
+    common_options: Option<String>,
+    /// The port and the keys of the master.
+    master: (u16, PathBuf),
+    /// By the options that their jobs have beside the common ones.
+    factories: BTreeMap<Option<String>, Factory>,
+    leaving: Vec<Child>,
+    started: u64,
+}
+
+#[derive(Debug)]
+struct Factory {
+    process: Child,
+    /// What its workers have once, so that each runs one of its jobs at a time and no others.
+    counted: Counted,
+    open_jobs: usize,
+}
+
+impl BatchWorkers {
+    pub fn new(
+        system: &str,
+        workers_max: usize,
+        options: Option<&str>,
+        master: (u16, PathBuf),
+    ) -> BatchWorkers {
+        BatchWorkers {
+            system: system.to_owned(),
+            workers_max,
+            common_options: options.map(str::to_owned),
+            master,
+            factories: BTreeMap::new(),
+            leaving: Vec::new(),
+            started: 0,
+        }
+    }
+
+    /// Whether a job with these options can have a factory now.
+    pub fn has_room_for(&self, options: Option<&str>) -> bool {
+        let others = self
+            .factories
+            .iter()
+            .filter(|(known, it)| it.open_jobs > 0 && known.as_deref() != options);
+        others.count() < FACTORIES_MAX
+    }
+
+    /// Notes a job, and starts its factory if there is none. Returns what the job needs of its worker.
+    pub fn add_job(&mut self, options: Option<&str>) -> io::Result<Counted> {
+        let key = options.map(str::to_owned);
+        let mut factory = self
+            .factories
+            .remove(&key)
+            .map_or_else(|| self.start_factory(options), Ok)?;
+        factory.open_jobs += 1;
+        let counted = factory.counted.clone();
+        self.factories.insert(key, factory);
+        Ok(counted)
+    }
+
+    /// Notes that a job has ended.
+    pub fn remove_job(&mut self, options: Option<&str>) {
+        if let Some(factory) = self.factories.get_mut(&options.map(str::to_owned)) {
+            factory.open_jobs = factory.open_jobs.saturating_sub(1);
+        }
+    }
+
+    /// Fails if a factory has ended by itself. It has printed the reason.
+    pub fn check(&mut self) -> io::Result<()> {
+        self.leaving
+            .retain_mut(|process| matches!(process.try_wait(), Ok(None)));
+        for factory in self.factories.values_mut() {
+            if factory.process.try_wait()?.is_some() {
+                return Err(io::Error::other(format!(
+                    "no jobs can be submitted to {}",
+                    self.system
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn start_factory(&mut self, options: Option<&str>) -> io::Result<Factory> {
+        let idle = self
+            .factories
+            .iter()
+            .find(|(_, it)| it.open_jobs == 0 && self.factories.len() >= FACTORIES_MAX);
+        if let Some(mut idle) = idle
+            .map(|(key, _)| key.clone())
+            .and_then(|key| self.factories.remove(&key))
+        {
+            drop(idle.process.stdin.take());
+            self.leaving.push(idle.process);
+        }
+        self.started += 1;
+        let counted =
+            Counted::from_iter(options.map(|_| (format!("{OPTIONS_RESOURCE}{}", self.started), 1)));
+        let own = options.map(|options| {
+            // Those of HTCondor are lines of a submit file.
+            if self.system == "condor" && !options.starts_with('-') {
+                Vec::from_iter(
+                    options
+                        .lines()
+                        .map(|line| format!("-append {}", quote(line))),
+                )
+                .join(" ")
+            } else {
+                options.to_owned()
+            }
+        });
+        let all = Vec::from_iter(self.common_options.iter().cloned().chain(own)).join(" ");
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args([
+            "work_queue_factory",
+            "--end-with-input",
+            "--fit-tasks",
+            "--min-workers=0",
+            "-T",
+            &self.system,
+        ]);
+        command.args([
+            format!("--max-workers={}", self.workers_max),
+            format!("--batch-options={all}"),
+        ]);
+        command.args((!counted.is_empty()).then(|| format!("--resource={counted}")));
+        command.arg("localhost").arg(self.master.0.to_string());
+        let process = command
+            .env("MUSTER_KEYS", &self.master.1)
+            .stdin(Stdio::piped())
+            .spawn()?;
+        Ok(Factory {
+            process,
+            counted,
+            open_jobs: 0,
+        })
+    }
+}
+
+impl Drop for BatchWorkers {
+    fn drop(&mut self) {
+        self.leaving.extend(
+            std::mem::take(&mut self.factories)
+                .into_values()
+                .map(|it| it.process),
+        );
+        self.leaving
+            .iter_mut()
+            .for_each(|process| drop(process.stdin.take()));
+        for process in &mut self.leaving {
+            process.wait().ok();
+        }
+    }
+}
+
+/// Sets of options for which jobs are submitted at a time.
+const FACTORIES_MAX: usize = 10;

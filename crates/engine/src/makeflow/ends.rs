@@ -1,0 +1,162 @@
+//! Handles the ends of rules.
+
+use std::fs;
+
+use muster_client::FileError;
+use muster_client::sandbox_path::local_path;
+use muster_proto::diagnostic::CommandError;
+use muster_workflow::makeflow::log::{RuleState, Stamp, fingerprint};
+use muster_workflow::makeflow::up_to_date::stamp_of_outputs;
+
+use super::clean::{failed_directory, remove};
+use super::engine::Engine;
+use super::file_log::{FileLog, now_us};
+use super::starts::RunningRule;
+use crate::jobs::{JobEnd, Skipped, move_path};
+
+impl Engine<'_> {
+    pub fn ended(&mut self, end: JobEnd) -> Result<(), CommandError> {
+        let number = u32::try_from(end.number).unwrap_or(u32::MAX);
+        let running = self.running.remove(&number).unwrap_or_default();
+        self.free(number);
+        let is_taken_back = end.is_cancelled && running.is_in_place && !self.has_project();
+        if let Some(skipped) = end.skipped.or(is_taken_back.then_some(Skipped::Delivered)) {
+            self.skip(number, skipped);
+            return self.log_change(number, RuleState::Waiting);
+        }
+        self.reporter.clear_progress();
+        if end.failure.is_some() && self.has_misjudged_directories(number, &running, &end) {
+            self.other_way.insert(number);
+            self.schedule.retry(number);
+            return self.log_change(number, RuleState::Waiting);
+        }
+        self.reporter.job_output(&end.stdout, &end.stderr);
+        let Some(failure) = &end.failure else {
+            return self.succeeded(number, &running);
+        };
+        let tries = &mut self.tries[number as usize];
+        if *tries < self.options.retries && self.options.place.project().is_none() {
+            *tries += 1;
+            self.reporter.message(&format!(
+                "{} {failure}; it is tried again",
+                self.describe(number)
+            ));
+            self.schedule.retry(number);
+            return self.log_change(number, RuleState::Waiting);
+        }
+        let kept = self.keep_failed(number, &end)?;
+        self.reporter
+            .message(&format!("{} {failure}; see {kept}", self.describe(number)));
+        self.failures.push((number, kept));
+        self.schedule.fail(number);
+        self.log_change(number, RuleState::Failed)
+    }
+
+    /// Notes what a rule has put into directories, and moves back what was set aside for it.
+    pub fn close_outputs(&mut self, number: u32) -> Result<(), FileError> {
+        self.log.write(&self.outputs.end(number))?;
+        self.outputs.restore(number);
+        Ok(())
+    }
+
+    fn free(&mut self, number: u32) {
+        let rule = &self.makeflow.rules[number as usize];
+        let options = self.batch_options(rule);
+        if let Some(manager) = self.manager.as_mut().filter(|_| !rule.is_local) {
+            self.at_workers -= 1;
+            manager.note_end(options.as_deref());
+        } else {
+            self.local.free(number.into());
+            self.load.remove(&self.makeflow.resources(rule));
+        }
+    }
+
+    fn log_change(&mut self, number: u32, state: RuleState) -> Result<(), CommandError> {
+        self.close_outputs(number)?;
+        Ok(self.log.add(number, (state, 0), self.counts(), "")?)
+    }
+
+    /// Whether a rule has failed because a directory was made for it, or was not. It then gets one
+    /// attempt the other way.
+    fn has_misjudged_directories(
+        &self,
+        number: u32,
+        running: &RunningRule<'_>,
+        end: &JobEnd,
+    ) -> bool {
+        let stderr = String::from_utf8_lossy(&end.stderr);
+        let says = |texts: [&str; 2]| texts.iter().any(|text| stderr.contains(text));
+        if self.other_way.contains(&number) || self.has_project() && !self.is_local(number) {
+            false
+        } else if running.left_to_it.is_empty() {
+            let is_removed = |directory: &&str| {
+                running.has_sandbox || fs::remove_dir(local_path(directory)).is_ok()
+            };
+            !running.made_for_it.is_empty()
+                && says(["File exists", "already exists"])
+                && running.made_for_it.iter().rev().all(is_removed)
+        } else {
+            says(["No such file", "nonexistent"])
+                && running
+                    .left_to_it
+                    .iter()
+                    .any(|it| running.has_sandbox || !local_path(it).exists())
+        }
+    }
+
+    fn succeeded(&mut self, number: u32, running: &RunningRule<'_>) -> Result<(), CommandError> {
+        let rule = &self.makeflow.rules[number as usize];
+        let unneeded = self.schedule.succeed(self.makeflow, self.graph, number);
+        if self.tries[number as usize] > 0 {
+            remove(&failed_directory(number as usize))?;
+        }
+        self.close_outputs(number)?;
+        let stamp = Stamp {
+            inputs: running.inputs,
+            directories: running.directories,
+            outputs: stamp_of_outputs(self.makeflow, rule, &self.outputs.owned, &mut self.files),
+            // A rule that runs here may itself write into a directory that it reads.
+            read_us: if self.is_local(number) || running.is_in_place {
+                now_us()
+            } else {
+                running.read_us
+            },
+        };
+        let mut lines = stamp.lines(number, fingerprint(self.makeflow, rule));
+        for file in unneeded {
+            let name = self.makeflow.files.name(file);
+            if !self.outputs.has_other_files(name) {
+                remove(&local_path(name))?;
+                lines += &FileLog::removal_line(name);
+            }
+        }
+        Ok(self
+            .log
+            .add(number, (RuleState::Complete, 0), self.counts(), &lines)?)
+    }
+
+    /// Keeps what a failed rule has written. Returns where it is.
+    fn keep_failed(&self, number: u32, end: &JobEnd) -> Result<String, FileError> {
+        let directory = failed_directory(number as usize);
+        let failed = |source| FileError::new(&directory, source);
+        remove(&directory)?;
+        fs::create_dir(&directory).map_err(failed)?;
+        fs::write(directory.join("stdout"), &end.stdout).map_err(failed)?;
+        fs::write(directory.join("stderr"), &end.stderr).map_err(failed)?;
+        for (at, name) in self.outputs.names(number).enumerate() {
+            let path = local_path(name);
+            if let Some(own_name) = path
+                .file_name()
+                .filter(|_| path.exists() && self.outputs.is_all_own(number, name))
+            {
+                let mut kept = directory.join(own_name).into_os_string();
+                if fs::symlink_metadata(&kept).is_ok() {
+                    kept.push(format!(".{at}"));
+                }
+                // What cannot be moved is removed before the rule runs again.
+                move_path(&path, kept.as_ref()).ok();
+            }
+        }
+        Ok(directory.display().to_string())
+    }
+}

@@ -1,0 +1,86 @@
+//! Limits the rules on this host by the cores and the memory that they state.
+
+use muster_workflow::makeflow::RuleResources;
+
+/// What this host has, and what the running rules occupy.
+#[derive(Debug, Default)]
+pub struct LocalLoad {
+    cores_max: u64,
+    memory_max: u64,
+    cores: u128,
+    memory: u128,
+    /// The running rules that state their cores.
+    stated: usize,
+}
+
+impl LocalLoad {
+    pub fn new(cores_max: u64, memory_max: u64) -> LocalLoad {
+        LocalLoad {
+            cores_max,
+            memory_max,
+            ..LocalLoad::default()
+        }
+    }
+
+    /// Whether a rule may start. One that is larger than the host runs alone. While no rule states
+    /// its cores, only `-j` limits their number.
+    pub fn has_room(&self, needs: &RuleResources) -> bool {
+        let (cores, memory) = amounts(needs);
+        let has_cores = self.stated == 0 && needs.cores.is_none()
+            || self.cores + cores <= self.cores_max.into();
+        self.cores == 0 || has_cores && self.memory + memory <= self.memory_max.into()
+    }
+
+    pub fn add(&mut self, needs: &RuleResources) {
+        let (cores, memory) = amounts(needs);
+        (self.cores, self.memory) = (self.cores + cores, self.memory + memory);
+        self.stated += usize::from(needs.cores.is_some());
+    }
+
+    pub fn remove(&mut self, needs: &RuleResources) {
+        let (cores, memory) = amounts(needs);
+        (self.cores, self.memory) = (self.cores - cores, self.memory - memory);
+        self.stated -= usize::from(needs.cores.is_some());
+    }
+}
+
+fn amounts(needs: &RuleResources) -> (u128, u128) {
+    (
+        needs.cores.unwrap_or(1).max(1).into(),
+        needs.memory.unwrap_or(0).into(),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_share_the_host_by_what_they_state_and_a_larger_one_runs_alone() {
+        let rule = |cores, memory| RuleResources {
+            cores,
+            memory,
+            ..RuleResources::default()
+        };
+        let at_once = |needs: RuleResources, then: RuleResources| {
+            let mut load = LocalLoad::new(4, 1_000);
+            assert!(load.has_room(&needs));
+            load.add(&needs);
+            1 + (0..9)
+                .take_while(|_| load.has_room(&then).then(|| load.add(&then)).is_some())
+                .count()
+        };
+        let plain = rule(None, None);
+        assert_eq!(at_once(plain, plain), 10);
+        assert_eq!(at_once(rule(Some(2), None), rule(Some(2), None)), 2);
+        assert_eq!(at_once(rule(Some(2), None), plain), 3);
+        assert_eq!(at_once(rule(None, Some(300)), rule(None, Some(300))), 3);
+        assert_eq!(
+            (
+                at_once(rule(Some(64), None), plain),
+                at_once(rule(None, Some(5_000)), plain)
+            ),
+            (1, 1)
+        );
+    }
+}

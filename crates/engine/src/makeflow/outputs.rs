@@ -1,0 +1,335 @@
+//! Keeps track of what each rule has made, and removes that before the rule runs again.
+//!
+//! A directory that a rule has made may have got other files since. These are set aside while the
+//! rule runs, so that its `mkdir` succeeds, and come back afterwards.
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Metadata};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use muster_client::FileError;
+use muster_client::sandbox_path::local_path;
+use muster_workflow::makeflow::directories::{directories_above, plain_name};
+use muster_workflow::makeflow::log::{Owned, name_hash};
+use muster_workflow::makeflow::up_to_date::SLACK_US;
+use muster_workflow::makeflow::{Makeflow, Schedule};
+
+use super::clean::make_writable;
+use super::host_files::{entries_below, modified_us, state_of};
+
+/// What the rules of a workflow have made.
+pub struct Outputs<'a> {
+    makeflow: &'a Makeflow,
+    /// By the hash of an output's name.
+    pub owned: BTreeMap<u64, Owned>,
+    /// The rule of each output. Only directories need it.
+    makers: OnceCell<BTreeMap<&'a str, u32>>,
+}
+
+impl<'a> Outputs<'a> {
+    pub fn new(makeflow: &'a Makeflow, owned: BTreeMap<u64, Owned>) -> Outputs<'a> {
+        Outputs {
+            makeflow,
+            owned,
+            makers: OnceCell::new(),
+        }
+    }
+
+    /// Returns the outputs of a rule.
+    pub fn names(&self, rule: u32) -> impl Iterator<Item = &'a str> + use<'a> {
+        let makeflow = self.makeflow;
+        makeflow.rules[rule as usize]
+            .outputs
+            .iter()
+            .map(|output| plain_name(makeflow.name(output)))
+    }
+
+    /// Takes over the outputs of a rule that the original or an earlier release has run. Of a
+    /// directory, the rule has made what was written within `period_us`. Returns lines for the log.
+    pub fn inherit(&mut self, rule: u32, period_us: [u64; 2]) -> String {
+        let is_within = |found: &Metadata| {
+            let created = found
+                .created()
+                .ok()
+                .and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+            let created_us = created.and_then(|at| u64::try_from(at.as_micros()).ok());
+            let is_late = |at: u64| at > period_us[1].saturating_add(SLACK_US);
+            let is_early = |at: u64| at + SLACK_US < period_us[0];
+            // Programs such as `tar` give old times to new files.
+            let is_created = created_us.is_some_and(|at| !is_early(at) && !is_late(at));
+            !created_us.is_some_and(is_early)
+                && modified_us(found).is_some_and(|at| {
+                    (is_created || !is_early(at)) && (found.is_dir() || !is_late(at))
+                })
+        };
+        let mut lines = String::new();
+        for name in self.names(rule) {
+            let Ok(found) = fs::symlink_metadata(local_path(name)) else {
+                continue;
+            };
+            let mut owned = Owned::default();
+            if !found.is_file() {
+                let entries = self
+                    .entries(rule, name)
+                    .into_iter()
+                    .chain([(name.to_owned(), found)]);
+                let names = entries.filter(|(_, found)| is_within(found) && !holds_workflow(name));
+                owned = Owned {
+                    levels: 0,
+                    is_listed: true,
+                    names: names.map(|(path, _)| name_hash(&path)).collect(),
+                };
+            }
+            lines += &self.note(name, owned);
+        }
+        lines
+    }
+
+    /// Removes what a rule has made.
+    pub fn remove(&self, rule: u32, schedule: &Schedule) -> Result<(), FileError> {
+        for name in self.names(rule) {
+            let Some(owned) = self.owned.get(&name_hash(name)) else {
+                continue;
+            };
+            let top = top_of(name, owned);
+            let path = local_path(top);
+            let failed = |source| FileError::new(&path, source);
+            match fs::symlink_metadata(&path) {
+                Ok(found) if found.is_dir() || path.is_dir() && !owned.has(top) => self
+                    .remove_directory(rule, top, owned, schedule)
+                    .map_err(failed)?,
+                Ok(found) if is_untouched(top, &found, owned) => {}
+                Ok(found) if owned.has(top) && (found.is_file() || found.is_symlink()) => {
+                    fs::remove_file(&path).map_err(failed)?
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn remove_directory(
+        &self,
+        rule: u32,
+        top: &str,
+        owned: &Owned,
+        schedule: &Schedule,
+    ) -> io::Result<()> {
+        let mut is_in_use = false;
+        let mut is_of_other = |path: &str| {
+            let other = self.other_maker(rule, path);
+            is_in_use |= other.is_some_and(|other| !schedule.is_waiting(other));
+            other.is_some()
+        };
+        let entries = entries_below(top, |path| !is_of_other(path));
+        let directories = entries.iter().filter(|(_, found)| found.is_dir());
+        for path in directories.map(|(path, _)| path.as_str()).chain([top]) {
+            if owned.has(path) {
+                make_writable(&local_path(path));
+            }
+        }
+        for (path, found) in entries.into_iter().rev() {
+            if owned.has(&path) && found.is_dir() {
+                // It stays if it has other files.
+                fs::remove_dir(local_path(&path)).ok();
+            } else if owned.has(&path) {
+                fs::remove_file(local_path(&path))?;
+            }
+        }
+        let path = local_path(top);
+        move_back(&aside(&path), &path);
+        if owned.has(top) && fs::remove_dir(&path).is_err() && !is_in_use && !aside(&path).exists()
+        {
+            fs::rename(&path, aside(&path))?;
+        }
+        Ok(())
+    }
+
+    /// Notes that a rule begins. `own_directory` returns the directory above an output that the rule
+    /// makes itself. Returns lines for the log: for all outputs with `is_again`, and else for those
+    /// that `# BEGIN` does not describe.
+    pub fn begin(
+        &mut self,
+        rule: u32,
+        is_again: bool,
+        own_directory: impl Fn(&'a str) -> Option<&'a str>,
+    ) -> String {
+        let (mut lines, mut tops) = (String::new(), BTreeSet::new());
+        for name in self.names(rule) {
+            let mut owned = Owned::default();
+            match fs::symlink_metadata(local_path(name)) {
+                Ok(found) if found.is_file() => {
+                    owned.names.insert(state_of(&found).hashes(name)[0]);
+                }
+                Ok(_) if holds_workflow(name) => owned.is_listed = true,
+                Ok(_) => {
+                    let paths = self
+                        .entries(rule, name)
+                        .into_iter()
+                        .map(|(path, _)| name_hash(&path));
+                    let was_own = self
+                        .owned
+                        .get(&name_hash(name))
+                        .is_some_and(|it| it.has(name));
+                    owned.names = paths.chain((!was_own).then(|| name_hash(name))).collect();
+                }
+                Err(_) => {
+                    let top = own_directory(name).filter(|top| tops.insert(*top));
+                    owned.levels = top.map_or(0, |top| name[top.len()..].matches('/').count());
+                }
+            }
+            let is_usual = owned == Owned::default() && !is_again;
+            let line = self.note(name, owned);
+            lines += if is_usual { "" } else { &line };
+        }
+        lines
+    }
+
+    /// Notes what a rule that has ended has put into directories, and moves back what was set aside.
+    /// Returns lines for the log.
+    pub fn end(&mut self, rule: u32) -> String {
+        let mut lines = String::new();
+        for name in self.names(rule) {
+            let Some(owned) = self.owned.get(&name_hash(name)).filter(|it| !it.is_listed) else {
+                continue;
+            };
+            let (top, levels) = (top_of(name, owned), owned.levels);
+            let path = local_path(top);
+            if path.is_dir() || aside(&path).exists() {
+                let paths = self
+                    .entries(rule, top)
+                    .into_iter()
+                    .map(|(path, _)| path)
+                    .chain([top.to_owned()]);
+                let names = paths
+                    .filter(|path| owned.has(path))
+                    .map(|path| name_hash(&path))
+                    .collect();
+                lines += &self.note(
+                    name,
+                    Owned {
+                        levels,
+                        is_listed: true,
+                        names,
+                    },
+                );
+            }
+        }
+        lines
+    }
+
+    /// Moves back what was set aside for a rule. The log must have the lines of [`Outputs::end`].
+    pub fn restore(&self, rule: u32) {
+        for name in self.names(rule) {
+            if let Some(owned) = self.owned.get(&name_hash(name)).filter(|it| it.is_listed) {
+                let path = local_path(top_of(name, owned));
+                move_back(&aside(&path), &path);
+            }
+        }
+    }
+
+    /// Whether all that is, or will be, at the place of an output is of this run of its rule.
+    pub fn is_all_own(&self, rule: u32, name: &str) -> bool {
+        let mut below = self
+            .makers()
+            .range(name..)
+            .take_while(|(other, _)| other.starts_with(name));
+        let is_own = |owned: &Owned| match fs::symlink_metadata(local_path(name)) {
+            Ok(found) if found.is_file() => !is_untouched(name, &found, owned),
+            Ok(_) | Err(_) => owned.names.is_empty(),
+        };
+        self.owned
+            .get(&name_hash(name))
+            .is_some_and(|it| !it.is_listed && is_own(it))
+            && below.all(|(other, maker)| *maker == rule || !other[name.len()..].starts_with('/'))
+    }
+
+    /// Whether an output is a directory with files that no rule is known to have made.
+    pub fn has_other_files(&self, name: &str) -> bool {
+        let name = plain_name(name);
+        self.owned.get(&name_hash(name)).is_some_and(|owned| {
+            let entries = entries_below(name, |path| !self.makers().contains_key(path));
+            entries.iter().any(|(path, _)| !owned.has(path))
+        })
+    }
+
+    /// Returns the directory above an output that its rule made the last time.
+    pub fn made_directory<'n>(&self, name: &'n str) -> Option<&'n str> {
+        self.owned
+            .get(&name_hash(name))
+            .filter(|it| it.levels > 0)
+            .map(|owned| top_of(name, owned))
+    }
+
+    fn note(&mut self, name: &str, owned: Owned) -> String {
+        let line = owned.line(name);
+        self.owned.insert(name_hash(name), owned);
+        line
+    }
+
+    /// Returns what is below a directory, except the outputs of other rules.
+    fn entries(&self, rule: u32, directory: &str) -> Vec<(String, Metadata)> {
+        entries_below(directory, |path| self.other_maker(rule, path).is_none())
+    }
+
+    fn other_maker(&self, rule: u32, path: &str) -> Option<u32> {
+        self.makers()
+            .get(path)
+            .copied()
+            .filter(|maker| *maker != rule)
+    }
+
+    fn makers(&self) -> &BTreeMap<&'a str, u32> {
+        self.makers.get_or_init(|| {
+            let rules = 0..u32::try_from(self.makeflow.rules.len()).unwrap_or(u32::MAX);
+            rules
+                .flat_map(|rule| self.names(rule).map(move |name| (name, rule)))
+                .collect()
+        })
+    }
+}
+
+/// Whether a file was there before its rule began, and has not changed.
+fn is_untouched(name: &str, found: &Metadata, owned: &Owned) -> bool {
+    owned.names.contains(&state_of(found).hashes(name)[0])
+}
+
+/// Returns the output, or the directory above it that its rule makes.
+fn top_of<'n>(name: &'n str, owned: &Owned) -> &'n str {
+    let above = owned
+        .levels
+        .checked_sub(1)
+        .and_then(|more| directories_above(name).nth_back(more));
+    above.unwrap_or(name)
+}
+
+/// Whether a directory is the current one, or above it.
+fn holds_workflow(name: &str) -> bool {
+    let both = fs::canonicalize(local_path(name))
+        .ok()
+        .zip(std::env::current_dir().ok());
+    both.is_some_and(|(directory, here)| here.starts_with(directory))
+}
+
+/// Returns where the other files of a directory are while its rule runs.
+fn aside(directory: &Path) -> PathBuf {
+    let mut name = directory.as_os_str().to_owned();
+    name.push(".makeflow-kept");
+    name.into()
+}
+
+/// Moves files to their former places. One whose name is taken stays where it is.
+fn move_back(from: &Path, to: &Path) {
+    let is_directory = |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
+    if fs::symlink_metadata(to).is_err() {
+        fs::rename(from, to).ok();
+    } else if is_directory(from) && is_directory(to) {
+        for entry in fs::read_dir(from).into_iter().flatten().flatten() {
+            move_back(&entry.path(), &to.join(entry.file_name()));
+        }
+        fs::remove_dir(from).ok();
+    }
+}

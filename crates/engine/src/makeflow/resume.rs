@@ -1,0 +1,98 @@
+//! Takes up what earlier runs have done.
+
+use std::path::Path;
+
+use muster_proto::diagnostic::CommandError;
+use muster_workflow::makeflow::log::{self, Logged, RuleState, Stamp, fingerprint, name_hash};
+use muster_workflow::makeflow::up_to_date::{
+    RuleStatus, last_success, stamp_of_directories, stamp_of_inputs, stamp_of_outputs, up_to_date,
+};
+use muster_workflow::makeflow::{Graph, Makeflow};
+
+use super::file_log::{FileLog, decimals_of, now_us};
+use super::host_files::HostFiles;
+use super::nesting::Nesting;
+use super::outputs::Outputs;
+
+/// Opens the log, and notes the start of a run. Returns it with what the rules have made, and their statuses.
+///
+/// # Errors
+/// The log cannot be read or written, or another run has it.
+pub fn open_log<'a>(
+    path: &Path,
+    (makeflow, graph): (&'a Makeflow, &Graph),
+    nesting: &Nesting,
+) -> Result<(FileLog, Outputs<'a>, Vec<RuleStatus>), CommandError> {
+    let (mut log, mut logged) = FileLog::open(path, makeflow, nesting)?;
+    let mut files = HostFiles::new(makeflow, path);
+    let statuses = up_to_date(makeflow, graph, &logged, &mut files);
+    let mut outputs = Outputs::new(makeflow, std::mem::take(&mut logged.owned));
+    let lines = inherit(
+        (makeflow, graph),
+        &logged,
+        &statuses,
+        &mut outputs,
+        &mut files,
+    );
+    log.write(&format!(
+        "{lines}{}# STARTED {}\n",
+        log::release_line(decimals_of(path)),
+        now_us()
+    ))?;
+    Ok((log, outputs, statuses))
+}
+
+/// Returns the lines by which this release knows what the original or an earlier one has done.
+fn inherit(
+    (makeflow, graph): (&Makeflow, &Graph),
+    logged: &Logged,
+    statuses: &[RuleStatus],
+    outputs: &mut Outputs<'_>,
+    files: &mut HostFiles<'_>,
+) -> String {
+    let (mut lines, inherited) = (String::new(), &logged.inherited);
+    let outdated = statuses
+        .iter()
+        .filter(|it| **it == RuleStatus::Outdated)
+        .count();
+    for number in graph.order() {
+        let rule = &makeflow.rules[number as usize];
+        let success = last_success(makeflow, logged, number).filter(|it| it.stamp.is_none());
+        let is_known = outputs
+            .names(number)
+            .any(|name| outputs.owned.contains_key(&name_hash(name)));
+        let has_run = if inherited.files.is_empty() {
+            inherited.rules.contains(&number) && !inherited.is_of_this_release
+        } else {
+            outputs
+                .names(number)
+                .any(|name| inherited.files.contains_key(&name_hash(name)))
+        };
+        if !is_known && (has_run || success.is_some()) {
+            let has_ended =
+                !logged.running.contains_key(&number) && inherited.rules.contains(&number);
+            let last_us = if has_ended {
+                inherited.until_us
+            } else {
+                u64::MAX
+            };
+            let period_us = [
+                inherited.since_us.unwrap_or_else(now_us),
+                success.map_or(last_us, |it| it.at_us),
+            ];
+            lines += &outputs.inherit(number, period_us);
+        }
+        if success.is_some() && statuses[number as usize] != RuleStatus::Outdated {
+            let stamp = Stamp {
+                inputs: stamp_of_inputs(makeflow, graph, rule, files),
+                outputs: stamp_of_outputs(makeflow, rule, &outputs.owned, files),
+                directories: stamp_of_directories(makeflow, graph, rule, files),
+                read_us: now_us(),
+            };
+            let counts = [outdated, 0, statuses.len() - outdated, 0, 0];
+            lines += &log::line(now_us(), number, RuleState::Complete, 0, counts);
+            lines += &stamp.lines(number, fingerprint(makeflow, rule));
+        }
+    }
+    lines
+}

@@ -1,0 +1,50 @@
+//! Opens FASTA as people have it: gzipped, with a byte order mark, in UTF-16, or with any line ends.
+
+use std::io::{self, BufRead, BufReader, Cursor, Read};
+
+use flate2::bufread::MultiGzDecoder;
+use muster_client::arguments::plain_text;
+use muster_proto::os_text;
+
+/// Returns the plain text of a file. Only UTF-16 is read at once.
+pub fn plain_fasta(input: Box<dyn BufRead>) -> io::Result<Box<dyn BufRead>> {
+    let (mut start, mut input) = peek(input)?;
+    if start.starts_with(b"\x1f\x8b") {
+        (start, input) = peek(Box::new(BufReader::new(MultiGzDecoder::new(input))))?;
+    }
+    if start.starts_with(b"\xff\xfe") || start.starts_with(b"\xfe\xff") {
+        let mut bytes = Vec::new();
+        input.read_to_end(&mut bytes)?;
+        return Ok(Box::new(Cursor::new(
+            os_text::decode(&plain_text(&bytes)).into_owned(),
+        )));
+    }
+    if start == b"\xef\xbb\xbf" {
+        input.read_exact(&mut start)?;
+    }
+    Ok(Box::new(BufReader::with_capacity(
+        1 << 16,
+        LineFeeds(input),
+    )))
+}
+
+/// Returns the first three bytes, and the input with them.
+fn peek(mut input: Box<dyn BufRead>) -> io::Result<(Vec<u8>, Box<dyn BufRead>)> {
+    let mut start = Vec::new();
+    input.by_ref().take(3).read_to_end(&mut start)?;
+    Ok((start.clone(), Box::new(Cursor::new(start).chain(input))))
+}
+
+/// Reads carriage returns as line feeds. Empty lines mean nothing in FASTA.
+struct LineFeeds(Box<dyn BufRead>);
+
+impl Read for LineFeeds {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(buffer)?;
+        buffer[..count]
+            .iter_mut()
+            .filter(|byte| **byte == b'\r')
+            .for_each(|byte| *byte = b'\n');
+        Ok(count)
+    }
+}

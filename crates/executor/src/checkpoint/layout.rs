@@ -1,0 +1,404 @@
+//! The part of a snapshot that the contents of its files do not tell: deletions, directories, links,
+//! permissions and holes.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ffi::CString;
+use std::io;
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+
+use muster_proto::RelPath;
+use muster_proto::limits::SANDBOX_FILES_MAX;
+use muster_store::content::times_of;
+use rustix::fs::{AtFlags, FallocateFlags, FileType, Mode, OFlags, SeekFrom, Stat};
+use rustix::io::Errno;
+use serde::{Deserialize, Serialize};
+
+use crate::collect_outputs::resolve_name;
+use crate::glob::PathPattern;
+use crate::message::RunSpec;
+use crate::remove_tree;
+use crate::sandbox::open_directory;
+use crate::staged_files::StagedFiles;
+
+/// The layout of a sandbox.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Layout {
+    /// The inputs that the task has deleted.
+    pub deleted: Vec<RelPath>,
+    /// A directory precedes what is in it.
+    entries: Vec<(RelPath, Entry)>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Entry {
+    Directory {
+        mode: u32,
+        modified_ns: i64,
+    },
+    /// A file whose contents the snapshot has. Each hole is an offset and a length.
+    File {
+        mode: u32,
+        holes: Vec<(u64, u64)>,
+    },
+    /// Another name of an earlier file.
+    HardLink(RelPath),
+    Symlink(Vec<u8>),
+    Pipe {
+        mode: u32,
+    },
+}
+
+/// Reads the layout of a sandbox.
+struct Reader<'a> {
+    run: &'a RunSpec,
+    staged: &'a StagedFiles,
+    patterns: Vec<PathPattern>,
+    /// Whether new files that no option names are saved.
+    saves_all: bool,
+    /// The targets of saved links.
+    linked: BTreeSet<RelPath>,
+    /// The permissions that the task has given to entries that had to be made readable.
+    modes: HashMap<RelPath, u32>,
+    /// The path of the working directory, with a slash at its end.
+    top: Vec<u8>,
+    inodes: HashMap<(u64, u64), RelPath>,
+    layout: Layout,
+    undeclared: Vec<RelPath>,
+}
+
+impl Layout {
+    /// Reads the layout of the directory `work` at `path`, before any output is taken from it. Also
+    /// returns the files that no option names and that the snapshot needs: changed inputs, and all
+    /// new files if an input is deleted, because the task cannot make them again; and the targets of links.
+    pub fn read(
+        (work, path): (BorrowedFd<'_>, &str),
+        run: &RunSpec,
+        staged: &StagedFiles,
+    ) -> (Layout, Vec<RelPath>) {
+        let patterns = run
+            .outputs
+            .iter()
+            .map(|it| PathPattern::new(it.name.as_str()));
+        let mut reader = Reader {
+            run,
+            staged,
+            patterns: patterns.collect(),
+            saves_all: false,
+            linked: BTreeSet::new(),
+            modes: HashMap::new(),
+            top: format!("{path}/").into_bytes(),
+            inodes: HashMap::new(),
+            layout: Layout::default(),
+            undeclared: Vec::new(),
+        };
+        let deleted = staged.deleted(work);
+        reader.saves_all = deleted.iter().any(|name| !reader.is_declared(name));
+        reader.layout.deleted = deleted;
+        for _ in 0..=LINKS_FOLLOWED_MAX {
+            reader.read_tree(work);
+            if !reader.add_link_targets() {
+                break;
+            }
+        }
+        (reader.layout, reader.undeclared)
+    }
+
+    /// Returns the names of all that the task has written, without directories.
+    pub fn names(&self) -> impl Iterator<Item = &RelPath> {
+        let written = self
+            .entries
+            .iter()
+            .filter(|(_, entry)| !matches!(entry, Entry::Directory { .. }));
+        written.map(|(name, _)| name)
+    }
+
+    /// Applies it to a sandbox that has the files of the snapshot.
+    pub fn apply(&self, work: BorrowedFd<'_>) -> io::Result<()> {
+        for (name, entry) in &self.entries {
+            let (dir, last) = open_parent(work, name)?;
+            entry.restore(work, dir.as_fd(), &last)?;
+        }
+        // A directory may be read-only, and its time follows its entries.
+        for (name, entry) in self.entries.iter().rev() {
+            if let Entry::Directory { mode, modified_ns } = entry {
+                let dir = open_path(work, &name.as_bytes())?;
+                rustix::fs::futimens(&dir, &times_of(*modified_ns))?;
+                rustix::fs::fchmod(&dir, Mode::from_raw_mode(*mode))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Reader<'_> {
+    /// Reads the entries of the whole directory anew.
+    fn read_tree(&mut self, work: BorrowedFd<'_>) {
+        self.layout.entries.clear();
+        self.undeclared.clear();
+        self.inodes.clear();
+        let (mut pending, mut seen) = (vec![Vec::new()], 0);
+        while let Some(parent) = pending.pop().filter(|_| seen < SANDBOX_FILES_MAX) {
+            // The collection of outputs reports what cannot be read.
+            seen += self
+                .read_directory(work, &parent, &mut pending)
+                .unwrap_or(0);
+        }
+    }
+
+    /// Adds the entries of a directory, and appends its subdirectories to `pending`. Returns their number.
+    fn read_directory(
+        &mut self,
+        work: BorrowedFd<'_>,
+        parent: &[u8],
+        pending: &mut Vec<Vec<u8>>,
+    ) -> io::Result<u64> {
+        let dir = open_path(work, parent)?;
+        let mut buffer = [MaybeUninit::uninit(); remove_tree::BUFFER_BYTES];
+        let mut names = Vec::new();
+        remove_tree::read_entries(dir.as_fd(), &mut buffer, |name, _| {
+            names.push(name.to_owned());
+            (names.len() as u64) < SANDBOX_FILES_MAX
+        })?;
+        names.sort();
+        for last in &names {
+            let path = match parent {
+                [] => last.to_bytes().to_vec(),
+                _ => [parent, b"/", last.to_bytes()].concat(),
+            };
+            let found = rustix::fs::statat(&dir, last, AtFlags::SYMLINK_NOFOLLOW)?;
+            if let Ok(name) = RelPath::of_bytes(&path) {
+                if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
+                    pending.push(path);
+                }
+                let entry = self.entry_of(&name, (dir.as_fd(), last), &found);
+                if let Some(Entry::Directory { mode, .. } | Entry::File { mode, .. }) = &entry {
+                    let is_directory = matches!(entry, Some(Entry::Directory { .. }));
+                    let readable = mode | if is_directory { 0o500 } else { 0o400 };
+                    if readable != *mode && self.modes.insert(name.clone(), *mode).is_none() {
+                        rustix::fs::chmodat(
+                            &dir,
+                            last,
+                            Mode::from_raw_mode(readable),
+                            AtFlags::empty(),
+                        )?;
+                    }
+                }
+                self.layout.entries.extend(entry.map(|entry| (name, entry)));
+            }
+        }
+        Ok(names.len() as u64)
+    }
+
+    /// Returns what the snapshot has of an entry.
+    fn entry_of(
+        &mut self,
+        name: &RelPath,
+        (dir, last): (BorrowedFd<'_>, &CString),
+        found: &Stat,
+    ) -> Option<Entry> {
+        let bytes = name.as_bytes();
+        let mode = self
+            .modes
+            .get(name)
+            .copied()
+            .unwrap_or(found.st_mode & 0o7777);
+        let is_saved = self.saves_all
+            || self.staged.contains(&bytes)
+            || self.staged.is_restored(&bytes)
+            || self.is_declared(name)
+            || self.is_linked(name);
+        let kind = FileType::from_raw_mode(found.st_mode);
+        if kind == FileType::Directory {
+            let modified_ns = found
+                .st_mtime
+                .saturating_mul(1_000_000_000)
+                .saturating_add(found.st_mtime_nsec as i64);
+            let leads_to_output = self.run.outputs.iter().any(|it| it.overlaps(name));
+            return (is_saved || leads_to_output).then_some(Entry::Directory { mode, modified_ns });
+        }
+        if !is_saved || self.staged.is_unchanged(&bytes, found) {
+            return None;
+        }
+        if kind == FileType::Symlink {
+            let target = rustix::fs::readlinkat(dir, last, Vec::new())
+                .ok()?
+                .into_bytes();
+            // The next sandbox has another path.
+            let within = target.strip_prefix(&self.top[..]);
+            let within =
+                within.map(|rest| [&b"../".repeat(name.parts().count() - 1), rest].concat());
+            return Some(Entry::Symlink(within.unwrap_or(target)));
+        }
+        if kind != FileType::RegularFile {
+            return (kind == FileType::Fifo).then_some(Entry::Pipe { mode });
+        }
+        if found.st_nlink > 1 {
+            let first = self
+                .inodes
+                .entry((found.st_dev, found.st_ino))
+                .or_insert_with(|| name.clone());
+            if first != name {
+                return Some(Entry::HardLink(first.clone()));
+            }
+        }
+        if !self.is_declared(name) {
+            self.undeclared.push(name.clone());
+        }
+        let is_sparse = found.st_blocks.saturating_mul(512) < found.st_size;
+        let holes = is_sparse.then(|| holes_of(dir, last, found.st_size as u64).ok());
+        Some(Entry::File {
+            mode,
+            holes: holes.flatten().unwrap_or_default(),
+        })
+    }
+
+    /// Whether a saved link leads to this name, to a directory above it, or through it.
+    fn is_linked(&self, name: &RelPath) -> bool {
+        let text = name.as_str();
+        let mut tops = text
+            .match_indices('/')
+            .map(|(at, _)| &text[..at])
+            .chain([text]);
+        !self.linked.is_empty()
+            && tops.any(|top| RelPath::new(top).is_ok_and(|top| self.linked.contains(&top)))
+            || self
+                .linked
+                .range(name.clone()..)
+                .take_while(|it| it.as_str().starts_with(text))
+                .any(|it| it.below(name).is_some())
+    }
+
+    /// Notes the targets of the saved links. Returns whether there are new ones.
+    fn add_link_targets(&mut self) -> bool {
+        let known = self.linked.len();
+        for (name, entry) in &self.layout.entries {
+            if let Entry::Symlink(target) = entry {
+                self.linked.extend(resolve_name(&name.as_bytes(), target));
+            }
+        }
+        self.linked.len() > known
+    }
+
+    fn is_declared(&self, name: &RelPath) -> bool {
+        self.patterns
+            .iter()
+            .any(|pattern| pattern.covers(name.as_str()))
+    }
+}
+
+impl Entry {
+    fn restore(&self, work: BorrowedFd<'_>, dir: BorrowedFd<'_>, last: &CString) -> io::Result<()> {
+        let remove = || match remove_tree::remove_at(dir, last) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        };
+        match self {
+            Entry::Directory { .. } => {
+                make_directory(dir, last.to_bytes())?;
+                rustix::fs::fchmod(open_directory(dir, last)?, Mode::RWXU)?;
+            }
+            Entry::File { mode, holes } => restore_file(dir, last, *mode, holes)?,
+            Entry::HardLink(first) => {
+                let (first_dir, first) = open_parent(work, first)?;
+                remove()?;
+                rustix::fs::linkat(first_dir, &first, dir, last, AtFlags::empty())?;
+            }
+            Entry::Symlink(target) => {
+                remove()?;
+                rustix::fs::symlinkat(&target[..], dir, last)?;
+            }
+            Entry::Pipe { mode } => {
+                remove()?;
+                rustix::fs::mknodat(dir, last, FileType::Fifo, Mode::from_raw_mode(*mode), 0)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn restore_file(
+    dir: BorrowedFd<'_>,
+    last: &CString,
+    mode: u32,
+    holes: &[(u64, u64)],
+) -> io::Result<()> {
+    let open = |access| {
+        let flags = access | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        rustix::fs::openat(dir, last, flags, Mode::empty())
+    };
+    let file = open(OFlags::RDONLY)?;
+    if !holes.is_empty() {
+        let before = rustix::fs::fstat(&file)?;
+        rustix::fs::fchmod(&file, Mode::RUSR | Mode::WUSR)?;
+        let writable = open(OFlags::WRONLY)?;
+        for &(offset, length) in holes {
+            // A file system without holes keeps the zeros.
+            rustix::fs::fallocate(
+                &writable,
+                FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
+                offset,
+                length,
+            )
+            .ok();
+        }
+        let modified_ns = before
+            .st_mtime
+            .saturating_mul(1_000_000_000)
+            .saturating_add(before.st_mtime_nsec as i64);
+        rustix::fs::futimens(&file, &times_of(modified_ns))?;
+    }
+    Ok(rustix::fs::fchmod(&file, Mode::from_raw_mode(mode))?)
+}
+
+fn holes_of(dir: BorrowedFd<'_>, last: &CString, bytes: u64) -> io::Result<Vec<(u64, u64)>> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = rustix::fs::openat(dir, last, flags, Mode::empty())?;
+    let (mut holes, mut at) = (Vec::new(), 0);
+    while at < bytes && holes.len() < HOLES_MAX {
+        let begins = rustix::fs::seek(&file, SeekFrom::Hole(at))?;
+        at = match rustix::fs::seek(&file, SeekFrom::Data(begins)) {
+            Err(Errno::NXIO) => bytes,
+            data => data?,
+        };
+        holes.extend((begins < at).then(|| (begins, at - begins)));
+    }
+    Ok(holes)
+}
+
+/// Opens the directory at `path` below `work`. No link is followed.
+fn open_path(work: BorrowedFd<'_>, path: &[u8]) -> io::Result<OwnedFd> {
+    let mut parts = path
+        .split(|byte| *byte == b'/')
+        .filter(|part| !part.is_empty());
+    parts.try_fold(open_directory(work, c".")?, |dir, part| {
+        open_directory(dir.as_fd(), part)
+    })
+}
+
+/// Opens the directory of `name` in the same way, and creates missing ones. Returns it and the last component.
+fn open_parent(work: BorrowedFd<'_>, name: &RelPath) -> io::Result<(OwnedFd, CString)> {
+    if name.levels_up() > 0 || name.as_str() == muster_proto::HERE {
+        return Err(io::Error::other("the name is not within the sandbox"));
+    }
+    let name = name.as_bytes();
+    let mut parts = name.split(|byte| *byte == b'/');
+    let last = CString::new(parts.next_back().unwrap_or_default())?;
+    let dir = parts.try_fold(open_directory(work, c".")?, |dir, part| {
+        make_directory(dir.as_fd(), part)?;
+        open_directory(dir.as_fd(), part)
+    })?;
+    Ok((dir, last))
+}
+
+fn make_directory(dir: BorrowedFd<'_>, name: &[u8]) -> io::Result<()> {
+    match rustix::fs::mkdirat(dir, name, Mode::RWXU) {
+        Ok(()) | Err(Errno::EXIST) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
+}
+
+/// Holes of one file that are made again.
+const HOLES_MAX: usize = 65_536;
+/// Links behind each other whose targets are saved.
+const LINKS_FOLLOWED_MAX: usize = 8;

@@ -1,0 +1,151 @@
+//! Puts a snapshot into a sandbox that has its inputs. What it restores counts as written by the run.
+
+use std::ffi::CString;
+use std::io::{self, Read};
+use std::os::fd::{AsFd, OwnedFd};
+
+use muster_proto::task::{Checkpoint, InputFile, InputKind};
+use muster_proto::{HERE, RelPath};
+use muster_store::content::{CheckoutMode, ContentStore, FileUse};
+use rustix::fs::Mode;
+
+use super::{Layout, named_outputs};
+use crate::glob::PathPattern;
+use crate::message::{ExitReason, RunSpec};
+use crate::place_inputs::{path_of, set_attributes, staging_failure, usage_of};
+use crate::remove_tree;
+use crate::sandbox::{Sandbox, open_directory};
+
+impl Sandbox {
+    /// Removes the inputs that the task had deleted, and places its saved files over all others.
+    pub(crate) fn restore(
+        &mut self,
+        store: &ContentStore,
+        run: &RunSpec,
+        checkpoint: &Checkpoint,
+    ) -> Result<(), ExitReason> {
+        let Some(file) = &checkpoint.layout else {
+            return self.restore_files(store, run, checkpoint, &|_| true);
+        };
+        let layout = read_layout(store, file).map_err(|error| failed(store, file, &error))?;
+        self.delete(&layout.deleted)
+            .map_err(|error| failed(store, file, &error))?;
+        self.restore_files(store, run, checkpoint, &|_| true)?;
+        layout
+            .apply(self.work.as_fd())
+            .map_err(|error| failed(store, file, &error))?;
+        for name in layout.names() {
+            self.staged.mark_restored(&name.as_bytes());
+        }
+        Ok(())
+    }
+
+    /// Puts the named files of the last snapshot in the place of those of a save that was cut short.
+    pub(crate) fn restore_named(&mut self, store: &ContentStore, run: &RunSpec) {
+        let named: Vec<PathPattern> = named_outputs(run)
+            .map(|it| PathPattern::new(it.name.as_str()))
+            .collect();
+        let is_named = |name: &RelPath| named.iter().any(|it| it.covers(name.as_str()));
+        if let Some(spec) = &run.checkpoint {
+            // If that fails, the user gets what is there.
+            self.restore_files(store, run, &spec.previous, &is_named)
+                .ok();
+        }
+    }
+
+    fn restore_files(
+        &mut self,
+        store: &ContentStore,
+        run: &RunSpec,
+        checkpoint: &Checkpoint,
+        is_wanted: &dyn Fn(&RelPath) -> bool,
+    ) -> Result<(), ExitReason> {
+        for input in &checkpoint.files {
+            if input.kind == InputKind::Archive {
+                for name in self
+                    .unpack_archive(store, run, input, &|name| is_wanted(&name).then_some(name))?
+                    .names
+                {
+                    self.staged.mark_restored(&name.as_bytes());
+                }
+            } else if is_wanted(&input.name) {
+                self.restore_file(store, input)
+                    .map_err(|error| failed(store, input, &error))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn delete(&mut self, names: &[RelPath]) -> io::Result<()> {
+        for name in names {
+            match self.remove_entry(name) {
+                // Its directory is deleted too.
+                Err(error)
+                    if matches!(
+                        error.raw_os_error(),
+                        Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP)
+                    ) => {}
+                removed => removed?,
+            }
+            self.staged.mark_restored(&name.as_bytes());
+        }
+        Ok(())
+    }
+
+    fn restore_file(&mut self, store: &ContentStore, input: &InputFile) -> io::Result<()> {
+        self.create_parents(&input.name)?;
+        // It fails where a link leads to the directory.
+        self.remove_entry(&input.name)?;
+        let path = path_of(&input.name);
+        // A copy, because the task goes on writing to it.
+        store.checkout(
+            input.file.digest,
+            &path,
+            CheckoutMode::Copy,
+            usage_of(input.kind),
+        )?;
+        if let InputKind::File(attributes) = input.kind {
+            set_attributes(&path, attributes)?;
+        }
+        self.staged.mark_restored(&input.name.as_bytes());
+        Ok(())
+    }
+
+    /// Removes what has this name, if anything has. No link is followed.
+    fn remove_entry(&self, name: &RelPath) -> io::Result<()> {
+        if name.levels_up() > 0 || name.as_str() == HERE {
+            return Err(io::Error::other("the name is not within the sandbox"));
+        }
+        let name = name.as_bytes();
+        let mut parts = name.split(|byte| *byte == b'/');
+        let last = CString::new(parts.next_back().unwrap_or_default())?;
+        let mut dir: OwnedFd = self.work.try_clone()?;
+        for part in parts {
+            dir = open_directory(dir.as_fd(), part)?;
+        }
+        // The task has changed the directory, so it has made it writable.
+        let mode = Mode::from_raw_mode(rustix::fs::fstat(&dir)?.st_mode);
+        if !mode.contains(Mode::WUSR) {
+            rustix::fs::fchmod(&dir, mode | Mode::WUSR)?;
+        }
+        match remove_tree::remove_at(dir.as_fd(), &last) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+fn read_layout(store: &ContentStore, input: &InputFile) -> io::Result<Layout> {
+    store.ensure_verified(input.file.digest, FileUse::Data)?;
+    let mut bytes = Vec::new();
+    store
+        .open_object(input.file.digest)?
+        .read_to_end(&mut bytes)?;
+    postcard::from_bytes(&bytes).map_err(io::Error::other)
+}
+
+fn failed(store: &ContentStore, input: &InputFile, error: &io::Error) -> ExitReason {
+    // If it is corrupt, verifying removes it, so that it is fetched again.
+    store.verify(input.file.digest).ok();
+    staging_failure(&input.name, error)
+}

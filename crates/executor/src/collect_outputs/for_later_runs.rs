@@ -1,0 +1,130 @@
+//! Collects files that only later runs get: the rest of a snapshot, and the unchanged inputs in
+//! output directories.
+
+use std::collections::HashMap;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+
+use muster_proto::limits::FILES_PER_TASK_MAX;
+use muster_proto::outcome::ReturnedFile;
+use muster_proto::task::{FileRef, InputKind, OutputFile, OutputLocation, OutputNeed, ReturnWhen};
+use muster_proto::{RelPath, os_text};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags};
+
+use super::{Collector, PACKED_BYTES_MAX, SEPARATE_FILES_MAX, split_name, store_failure};
+use crate::glob::PathPattern;
+use crate::message::{ExitReason, RunSpec};
+
+impl Collector<'_> {
+    /// Collects for a snapshot the outputs that only a success returns, and the files `undeclared`.
+    pub(super) fn collect_rest(
+        &mut self,
+        run: &RunSpec,
+        undeclared: &[RelPath],
+    ) -> Result<Vec<ReturnedFile>, ExitReason> {
+        let returned = self.outputs.len();
+        let optional = |name: &RelPath| OutputFile {
+            name: name.clone(),
+            when: ReturnWhen::Always,
+            need: OutputNeed::Optional,
+            location: OutputLocation::Master,
+        };
+        for output in run
+            .outputs
+            .iter()
+            .filter(|it| it.when == ReturnWhen::Success)
+        {
+            self.collect_declared(&optional(&output.name))?;
+        }
+        // The layout has the links.
+        self.links.clear();
+        for name in undeclared {
+            if let Ok(dir) = self.open_subdirectory(split_name(name.as_str()).0) {
+                self.collect_entry(dir.as_fd(), name, &optional(name))?.ok();
+            }
+        }
+        self.finish_pack()?;
+        Ok(self.outputs.split_off(returned))
+    }
+
+    /// Notes an unchanged input in the directory `parent`, if `output` names that whole directory.
+    pub(super) fn note_unchanged(&mut self, name: RelPath, parent: &str, output: &OutputFile) {
+        if parent == output.name.as_str()
+            || !parent.is_empty() && PathPattern::new(output.name.as_str()).covers(parent)
+        {
+            self.unchanged.push((name, output.location));
+        }
+    }
+
+    /// Adds the noted inputs, so that a task which reads their directory gets it whole.
+    pub(super) fn collect_unchanged(&mut self, run: &RunSpec) -> Result<(), ExitReason> {
+        if self.unchanged.is_empty() {
+            return Ok(());
+        }
+        let inputs = run
+            .inputs
+            .iter()
+            .filter(|input| input.kind != InputKind::Archive);
+        let inputs: HashMap<&RelPath, FileRef> =
+            inputs.map(|input| (&input.name, input.file)).collect();
+        for (name, location) in std::mem::take(&mut self.unchanged) {
+            if self.taken.insert(name.clone()) {
+                let added = self.add_unchanged(&name, inputs.get(&name).copied(), location);
+                added.map_err(|error| store_failure(name.as_str(), &error))?;
+            }
+        }
+        let before = self.outputs.len();
+        self.finish_pack()?;
+        if let Some(pack) = self.outputs.get_mut(before) {
+            pack.location = OutputLocation::UnchangedPack;
+        }
+        Ok(())
+    }
+
+    /// Adds one of them. `input` are its contents, if it did not come in an archive.
+    fn add_unchanged(
+        &mut self,
+        name: &RelPath,
+        input: Option<FileRef>,
+        location: OutputLocation,
+    ) -> io::Result<()> {
+        let (parent, last) = split_name(name.as_str());
+        let last = os_text::decode(last);
+        let dir = self
+            .open_subdirectory(parent)
+            .map_err(|_| io::ErrorKind::NotFound)?;
+        let found = rustix::fs::statat(&dir, &*last, AtFlags::SYMLINK_NOFOLLOW)?;
+        let attributes = self.attributes_of(&found);
+        if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
+            return self.pack.add_directory(&name.as_bytes(), attributes);
+        }
+        if FileType::from_raw_mode(found.st_mode) == FileType::Symlink {
+            let target = rustix::fs::readlinkat(&dir, &*last, Vec::new())?;
+            return self
+                .pack
+                .add_link(&name.as_bytes(), target.as_bytes(), attributes);
+        }
+        let (bytes, count) = (found.st_size as u64, self.outputs.len());
+        let is_site = location == OutputLocation::Site;
+        let is_separate = count < SEPARATE_FILES_MAX
+            || (is_site || bytes > PACKED_BYTES_MAX) && count < FILES_PER_TASK_MAX / 2;
+        if let Some(file) = input.filter(|_| is_separate) {
+            self.outputs.push(ReturnedFile {
+                name: name.clone(),
+                file,
+                executable: attributes.is_executable(),
+                location: if is_site {
+                    location
+                } else {
+                    OutputLocation::Unchanged(attributes)
+                },
+            });
+            return Ok(());
+        }
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::openat(&dir, &*last, flags, Mode::empty())?);
+        self.pack
+            .add_file(&name.as_bytes(), attributes, bytes, file)
+    }
+}

@@ -1,0 +1,173 @@
+//! Limits the files that a task can reach (P8). It holds from the task's first instruction, and for
+//! what the supervisor opens in its name.
+
+mod landlock_rules;
+mod mounts;
+
+use std::ffi::OsString;
+use std::fs;
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::path::{Path, PathBuf};
+
+use muster_proto::protection::Protection;
+use serde::{Deserialize, Serialize};
+
+/// What the tasks of a worker may reach.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileAccess {
+    /// The means.
+    pub protection: Protection,
+    /// Keys and state. They need not exist.
+    pub hidden: Vec<OsString>,
+    /// A directory of links to the state and the keys of daemons, which are hidden too.
+    pub state_links: Option<OsString>,
+    /// What confined tasks may read besides the system's directories.
+    pub readable: Vec<OsString>,
+    /// What they may write.
+    pub writable: Vec<OsString>,
+}
+
+/// Returns whether this kernel offers a protection to this process.
+pub fn is_available(protection: Protection) -> bool {
+    match protection {
+        Protection::None => true,
+        Protection::Namespace => mounts::is_available(),
+        Protection::Landlock | Protection::Confined => landlock_rules::is_available(),
+    }
+}
+
+/// The limits of one process. All paths are canonical.
+#[derive(Debug)]
+pub(super) struct Restriction {
+    protection: Protection,
+    /// None of them is below another.
+    hidden: Vec<PathBuf>,
+    /// What it may reach unless that is hidden.
+    allowed: Vec<(PathBuf, Access)>,
+    /// What it may reach in any case: its slot and its software.
+    own: Vec<(PathBuf, Access)>,
+    directory: PathBuf,
+}
+
+/// What a process may do with a file or a tree.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Access {
+    /// Read and execute.
+    Read,
+    /// Everything.
+    Write,
+}
+
+impl Restriction {
+    /// Returns the limits of a process that starts in `directory`.
+    pub fn new(rules: &FileAccess, own: Vec<(PathBuf, Access)>, directory: PathBuf) -> Restriction {
+        let links = rules
+            .state_links
+            .iter()
+            .filter_map(|dir| fs::read_dir(dir).ok())
+            .flatten()
+            .flatten();
+        let linked = links.map(|link| link.path()).filter(|dir| {
+            ["identity.pem", "authority.key"]
+                .iter()
+                .any(|name| dir.join(name).exists())
+        });
+        let hidden = rules.hidden.iter().map(PathBuf::from).chain(linked);
+        let mut hidden: Vec<PathBuf> = hidden.filter_map(|path| path.canonicalize().ok()).collect();
+        hidden.sort();
+        hidden.dedup_by(|below, above| below.starts_with(above));
+        let allowed: Vec<(&Path, Access)> = if rules.protection == Protection::Confined {
+            let readable = SYSTEM
+                .iter()
+                .map(Path::new)
+                .chain(rules.readable.iter().map(Path::new));
+            let writable = rules
+                .writable
+                .iter()
+                .map(Path::new)
+                .chain([Path::new(DEVICES)]);
+            readable
+                .map(|path| (path, Access::Read))
+                .chain(writable.map(|path| (path, Access::Write)))
+                .collect()
+        } else {
+            vec![(Path::new("/"), Access::Write)]
+        };
+        let allowed = allowed
+            .into_iter()
+            .filter_map(|(path, access)| Some((path.canonicalize().ok()?, access)))
+            .collect();
+        Restriction {
+            protection: rules.protection,
+            hidden,
+            allowed,
+            own,
+            directory,
+        }
+    }
+
+    /// Whether it also keeps the signals of a task among its own processes, where the kernel can.
+    pub fn scopes_signals(&self) -> bool {
+        self.protection != Protection::Namespace
+    }
+
+    /// Whether the process may be in its directory.
+    pub fn allows_directory(&self) -> bool {
+        self.allows(&self.directory, Access::Read)
+    }
+
+    /// Whether the process may get a file that the supervisor has opened.
+    pub fn allows_file(&self, file: BorrowedFd<'_>, access: Access) -> bool {
+        // Pipes and sockets have no path.
+        path_of(file).is_ok_and(|path| {
+            path.is_relative() || !path.starts_with("/proc") && self.allows(&path, access)
+        })
+    }
+
+    fn allows(&self, path: &Path, wanted: Access) -> bool {
+        let covers =
+            |(tree, access): &(PathBuf, Access)| path.starts_with(tree) && *access >= wanted;
+        self.own.iter().any(covers)
+            || self.allowed.iter().any(covers)
+                && !self.hidden.iter().any(|hidden| path.starts_with(hidden))
+    }
+
+    /// Restricts this process, which has one thread, and changes to the directory.
+    pub fn apply(&self) -> io::Result<()> {
+        match self.protection {
+            Protection::None => {}
+            Protection::Namespace => mounts::hide(&self.hidden, &self.own)?,
+            Protection::Landlock | Protection::Confined => landlock_rules::restrict(self)?,
+        }
+        // From a directory that was entered earlier, `..` would lead below the mounts.
+        std::env::set_current_dir(&self.directory)
+    }
+}
+
+/// Returns the path of an open file.
+pub(super) fn path_of(file: BorrowedFd<'_>) -> io::Result<PathBuf> {
+    fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+/// What confined tasks may read.
+const SYSTEM: [&str; 15] = [
+    "/bin",
+    "/etc",
+    "/etc/resolv.conf",
+    "/lib",
+    "/lib32",
+    "/lib64",
+    "/libx32",
+    "/nix/store",
+    "/opt",
+    "/proc",
+    "/sbin",
+    "/sys",
+    "/usr",
+    "/var/cache/fontconfig",
+    "/var/lib/sss/mc",
+];
+
+/// What they may write: devices, and memory that the processes of a task share.
+const DEVICES: &str = "/dev";

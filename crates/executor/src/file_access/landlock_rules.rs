@@ -1,0 +1,91 @@
+//! Limits a task by Landlock. Its rules can only allow, so a hidden directory is left out by allowing
+//! everything beside it and beside the directories above it. Nothing can be created in these.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use landlock::{
+    ABI, Access as _, AccessFs, BitFlags, CompatLevel, Compatible as _, PathBeneath, Ruleset,
+    RulesetAttr as _, RulesetCreated, RulesetCreatedAttr as _, RulesetError, RulesetStatus, Scope,
+};
+use rustix::fs::{FileType, Mode, OFlags};
+
+use super::{Access, Restriction};
+
+/// The rights that are limited, as far as the kernel knows them. Later ones concern devices and sockets.
+const RIGHTS: ABI = ABI::V3;
+
+pub(super) fn is_available() -> bool {
+    let required = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+    required
+        .handle_access(AccessFs::from_all(ABI::V1))
+        .and_then(Ruleset::create)
+        .is_ok()
+}
+
+pub(super) fn restrict(restriction: &Restriction) -> io::Result<()> {
+    let restricted = || -> Result<RulesetStatus, RulesetError> {
+        let mut rules = Ruleset::default()
+            .handle_access(AccessFs::from_all(RIGHTS))?
+            .scope(Scope::Signal)?
+            .create()?;
+        for (path, access) in &restriction.allowed {
+            allow_except(&mut rules, path, rights_of(*access), &restriction.hidden)?;
+        }
+        for (path, access) in &restriction.own {
+            allow(&mut rules, path, rights_of(*access))?;
+        }
+        Ok(rules.restrict_self()?.ruleset)
+    };
+    match restricted() {
+        Ok(RulesetStatus::FullyEnforced | RulesetStatus::PartiallyEnforced) => Ok(()),
+        Ok(RulesetStatus::NotEnforced) | Err(_) => Err(io::Error::from_raw_os_error(libc::EPERM)),
+    }
+}
+
+fn rights_of(access: Access) -> BitFlags<AccessFs> {
+    match access {
+        Access::Read => AccessFs::from_read(RIGHTS),
+        Access::Write => AccessFs::from_all(RIGHTS),
+    }
+}
+
+fn allow_except(
+    rules: &mut RulesetCreated,
+    path: &Path,
+    rights: BitFlags<AccessFs>,
+    hidden: &[PathBuf],
+) -> Result<(), RulesetError> {
+    if hidden.iter().any(|it| path.starts_with(it)) {
+        return Ok(());
+    }
+    if !hidden.iter().any(|it| it.starts_with(path)) {
+        return allow(rules, path, rights);
+    }
+    allow(rules, path, AccessFs::ReadDir.into())?;
+    let mut entries = fs::read_dir(path).into_iter().flatten().flatten();
+    entries.try_for_each(|entry| allow_except(rules, &entry.path(), rights, hidden))
+}
+
+/// Allows a file or a tree. A link is left out: its target has a rule of its own, or is hidden.
+fn allow(
+    rules: &mut RulesetCreated,
+    path: &Path,
+    rights: BitFlags<AccessFs>,
+) -> Result<(), RulesetError> {
+    let Ok(file) = rustix::fs::open(
+        path,
+        OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+        Mode::empty(),
+    ) else {
+        return Ok(());
+    };
+    let rights = match rustix::fs::fstat(&file).map(|found| FileType::from_raw_mode(found.st_mode))
+    {
+        Ok(FileType::Directory) => rights,
+        Ok(FileType::Symlink) | Err(_) => return Ok(()),
+        Ok(_) => rights & AccessFs::from_file(RIGHTS),
+    };
+    rules.add_rule(PathBeneath::new(file, rights)).map(drop)
+}

@@ -1,0 +1,108 @@
+//! Hides directories below empty file systems, in a mount namespace of the task's own.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
+use rustix::mount::{
+    MountFlags, MountPropagationFlags, mount, mount_bind, mount_bind_recursive, mount_change,
+    mount_remount,
+};
+use rustix::process::Pid;
+
+use super::Access;
+use crate::sys::{self, Reaped, WaitMode};
+
+/// Tries it in a copy of this process.
+pub(super) fn is_available() -> bool {
+    // SAFETY: the C library keeps its allocator usable in the copy, which takes no other lock and exits.
+    match unsafe { libc::fork() } {
+        0 => sys::exit_immediately(hide(&[PathBuf::from("/etc")], &[]).is_err().into()),
+        -1 => false,
+        pid => {
+            matches!(sys::reap(Pid::from_raw(pid), WaitMode::Block), Ok(Reaped::Child(dead)) if dead.code == Ok(0))
+        }
+    }
+}
+
+/// Hides `hidden` from this process, except for what is its `own`.
+pub(super) fn hide(hidden: &[PathBuf], own: &[(PathBuf, Access)]) -> io::Result<()> {
+    enter_namespace()?;
+    let mut kept: Vec<(&Path, Access, OwnedFd)> = Vec::new();
+    for (path, access) in own
+        .iter()
+        .filter(|(path, _)| hidden.iter().any(|it| path.starts_with(it)))
+    {
+        kept.push((
+            path,
+            *access,
+            rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?,
+        ));
+    }
+    let (directories, files): (Vec<&PathBuf>, Vec<&PathBuf>) =
+        hidden.iter().partition(|path| path.is_dir());
+    let flags = MountFlags::NOSUID | MountFlags::NODEV;
+    for directory in &directories {
+        mount("tmpfs", *directory, "tmpfs", flags, c"mode=700")?;
+    }
+    for file in files {
+        mount_bind("/dev/null", file)?;
+    }
+    for (path, access, source) in kept {
+        show(path, access, &source)?;
+    }
+    for directory in directories {
+        mount_remount(directory, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
+    }
+    Ok(())
+}
+
+/// Enters a mount namespace; without the privilege, inside a user namespace.
+fn enter_namespace() -> io::Result<()> {
+    let user = (
+        rustix::process::geteuid().as_raw(),
+        rustix::process::getegid().as_raw(),
+    );
+    // SAFETY: the calls change nothing that Rust relies on.
+    if unsafe { libc::unshare(libc::CLONE_NEWNS) } == -1 {
+        // SAFETY: as above.
+        if unsafe { libc::unshare(libc::CLONE_NEWUSER | libc::CLONE_NEWNS) } == -1 {
+            return Err(io::Error::last_os_error());
+        }
+        sys::map_user(user)?;
+    }
+    Ok(mount_change(
+        "/",
+        MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC,
+    )?)
+}
+
+/// Shows `source` at its path, which is below an empty file system.
+fn show(path: &Path, access: Access, source: &OwnedFd) -> io::Result<()> {
+    let source = PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd()));
+    if source.is_dir() {
+        fs::create_dir_all(path)?;
+    } else {
+        fs::create_dir_all(path.parent().unwrap_or(path))?;
+        File::create(path)?;
+    }
+    mount_bind_recursive(&source, path)?;
+    if access == Access::Read {
+        // A user namespace may not drop these flags.
+        let had = rustix::fs::statvfs(path)?.f_flag;
+        let locked = [
+            (StatVfsMountFlags::NOSUID, MountFlags::NOSUID),
+            (StatVfsMountFlags::NODEV, MountFlags::NODEV),
+            (StatVfsMountFlags::NOEXEC, MountFlags::NOEXEC),
+        ];
+        let flags: MountFlags = locked
+            .into_iter()
+            .filter(|(flag, _)| had.contains(*flag))
+            .map(|(_, flag)| flag)
+            .collect();
+        mount_remount(path, flags | MountFlags::BIND | MountFlags::RDONLY, "")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,100 @@
+//! Finds the filters of a task's pipelines, such as `tee` in `simulate | tee log`.
+//!
+//! SIGTERM would end a filter before the program in front of it has saved. The snapshot would then
+//! have the program's state, and lack its last output. A filter needs no signal: it ends with its input.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+
+use rustix::process::Pid;
+
+/// Returns those of `processes` that read, at any distance, the output of one that handles SIGTERM,
+/// and have nothing to save themselves.
+pub(super) fn find_filters(processes: &[Pid]) -> Vec<Pid> {
+    if processes.len() < 2 {
+        return Vec::new();
+    }
+    let stages = processes.iter().map(|pid| Stage::read(*pid));
+    let (savers, mut others): (Vec<Stage>, Vec<Stage>) = stages.partition(|it| it.may_save);
+    let mut pipes: BTreeSet<Pipe> = savers.into_iter().flat_map(|it| it.outputs).collect();
+    let mut filters = Vec::new();
+    loop {
+        let is_fed = |it: &mut Stage| it.inputs.iter().any(|pipe| pipes.contains(pipe));
+        let found: Vec<Stage> = others.extract_if(.., is_fed).collect();
+        if found.is_empty() {
+            return filters;
+        }
+        for stage in found {
+            filters.push(stage.pid);
+            pipes.extend(stage.outputs);
+        }
+    }
+}
+
+/// The device and the inode of a pipe.
+type Pipe = (u64, u64);
+
+/// A process and its pipes.
+struct Stage {
+    pid: Pid,
+    /// Its standard input and named pipes. A script that captures a program's output is no filter.
+    inputs: Vec<Pipe>,
+    outputs: Vec<Pipe>,
+    may_save: bool,
+}
+
+impl Stage {
+    /// A process that has ended has no pipes.
+    fn read(pid: Pid) -> Stage {
+        let (mut inputs, mut outputs) = (Vec::new(), Vec::new());
+        let descriptors = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_pid()));
+        for link in descriptors
+            .into_iter()
+            .flatten()
+            .flatten()
+            .take(DESCRIPTORS_SEEN_MAX)
+        {
+            let Some(pipe) = fs::metadata(link.path())
+                .ok()
+                .filter(|it| it.file_type().is_fifo())
+            else {
+                continue;
+            };
+            let is_named = fs::read_link(link.path()).is_ok_and(|it| it.is_absolute());
+            // The permissions of the link say how the file is open.
+            if link.metadata().is_ok_and(|it| it.mode() & 0o200 != 0) {
+                outputs.push((pipe.dev(), pipe.ino()));
+            } else if is_named || link.file_name() == "0" {
+                inputs.push((pipe.dev(), pipe.ino()));
+            }
+        }
+        let status = fs::read(format!("/proc/{}/status", pid.as_raw_pid())).unwrap_or_default();
+        let status = String::from_utf8_lossy(&status);
+        let field = |name| {
+            status
+                .lines()
+                .find_map(|line| line.strip_prefix(name))
+                .map(str::trim)
+        };
+        let has_sigterm = |name| {
+            let signals = field(name).and_then(|mask| u64::from_str_radix(mask, 16).ok());
+            signals.is_some_and(|mask| mask & (1 << (libc::SIGTERM - 1)) != 0)
+        };
+        Stage {
+            pid,
+            inputs,
+            outputs,
+            // A program that waits for the signal in a thread of its own blocks it.
+            may_save: (has_sigterm("SigCgt:") || has_sigterm("SigBlk:"))
+                && field("Name:").is_none_or(|name| !CATCHING_FILTERS.contains(&name)),
+        }
+    }
+}
+
+/// The descriptors of one process that are looked at, from the lowest.
+const DESCRIPTORS_SEEN_MAX: usize = 64;
+/// Filters that handle SIGTERM only to remove their temporary files.
+const CATCHING_FILTERS: [&str; 8] = [
+    "gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "sort",
+];

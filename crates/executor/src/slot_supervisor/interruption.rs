@@ -1,0 +1,139 @@
+//! The end of a run with checkpoints: whether it was interrupted, and whether it has saved.
+
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::time::Duration;
+
+use muster_proto::Span;
+use muster_proto::task::GO_ON;
+
+use super::{LinkState, SlotSupervisor};
+use crate::checkpoint::{Layout, NamedState, SavedFiles, named_outputs};
+use crate::message::{ExitReason, RunSpec};
+use crate::place_inputs::staging_failure;
+use crate::running_program::RunningProgram;
+use crate::sys;
+
+/// What a run leaves for the next attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Saving {
+    /// It has no checkpoints, or was not interrupted.
+    NotDue,
+    /// The previous snapshot stays.
+    Nothing,
+    /// It stays too, and what the run has saved may be torn.
+    CutShort,
+    /// A new snapshot.
+    Snapshot,
+}
+
+impl SlotSupervisor<'_> {
+    /// Restores the streams of a run with checkpoints, and reads the files that it names in `dir`.
+    pub(super) fn begin_stretch(
+        &self,
+        run: &RunSpec,
+        dir: BorrowedFd<'_>,
+    ) -> Result<Option<NamedState>, ExitReason> {
+        let Some(spec) = &run.checkpoint else {
+            return Ok(None);
+        };
+        // A signal from before its start is not meant for this run.
+        sys::take_pending_sigterm();
+        let restored = self.streams.restore(&self.store, &spec.previous);
+        restored.map_err(|(name, error)| staging_failure(name, &error))?;
+        Ok(Some(NamedState::read(dir, run)))
+    }
+
+    /// Waits a moment for a signal that has reached the program first. A batch system signals the
+    /// processes of a job one by one, and a program may have saved and exited with 0 by then.
+    pub(super) fn await_signal(
+        &mut self,
+        run: &RunSpec,
+        program: &mut RunningProgram,
+    ) -> io::Result<LinkState> {
+        let shares_signals = run
+            .checkpoint
+            .as_ref()
+            .is_some_and(|spec| spec.shares_signals);
+        if !shares_signals || named_outputs(run).next().is_none() {
+            return Ok(LinkState::Open);
+        }
+        let now = self.clock.now();
+        let until = now
+            + now
+                .since(program.started)
+                .clamp(SIGNAL_WAIT_MIN, SIGNAL_WAIT_MAX);
+        while program.stop_reason().is_none() && !program.asks_to_continue() {
+            if program.has_outside_signal || sys::take_pending_sigterm() {
+                program.has_outside_signal = true;
+                program.stop(ExitReason::Stopped, Span::ZERO);
+            } else if self.clock.now() >= until {
+                break;
+            } else if self.wait_ready(SIGNAL_POLL)?.has_message
+                && let LinkState::Closed = self.read_messages(Some((run.run_id, program)))?
+            {
+                return Ok(LinkState::Closed);
+            }
+            sys::drain_signals(self.signals.as_fd());
+        }
+        Ok(LinkState::Open)
+    }
+
+    /// Decides what an ended run leaves. `before` are the named files in `dir` at its start.
+    pub(super) fn saving(
+        &self,
+        run: &RunSpec,
+        program: &RunningProgram,
+        before: Option<&NamedState>,
+        dir: BorrowedFd<'_>,
+    ) -> io::Result<Saving> {
+        let is_stopped = matches!(
+            program.stop_reason(),
+            Some(ExitReason::Stopped | ExitReason::TimedOut)
+        );
+        let asks = program.asks_to_continue() && (is_stopped || program.stop_reason().is_none());
+        let Some(before) = before.filter(|_| is_stopped || asks) else {
+            return Ok(Saving::NotDue);
+        };
+        let has_lost_output =
+            program.has_filters && (program.has_outside_signal || sys::take_pending_sigterm());
+        // In the user's directory no snapshot can take the files back, and the streams go with them.
+        let is_whole = run.in_place.is_some()
+            || !(program.was_cut_short()
+                || has_lost_output
+// A snapshot has no names for those.
+|| self.sandbox.staged.has_changed_above(dir)
+                || self.has_lacked_space(program.started)?);
+        let has_saved = named_outputs(run).next().is_none()
+            || is_whole && before.has_changed(dir, run, program.exit_code() == Some(GO_ON));
+        Ok(if has_saved {
+            Saving::Snapshot
+        } else if is_whole {
+            Saving::Nothing
+        } else {
+            Saving::CutShort
+        })
+    }
+
+    /// Reads what a snapshot needs besides the outputs, before those are taken from the sandbox.
+    pub(super) fn prepare_snapshot(&self, run: &RunSpec) -> SavedFiles {
+        if run.in_place.is_some() || named_outputs(run).next().is_none() {
+            return SavedFiles::default();
+        }
+        let (layout, undeclared) = Layout::read(
+            (self.sandbox.dir(), &self.sandbox.path()),
+            run,
+            &self.sandbox.staged,
+        );
+        SavedFiles {
+            outputs: Vec::new(),
+            layout,
+            undeclared,
+        }
+    }
+}
+
+/// The wait for a signal is as long as the run, within these bounds.
+const SIGNAL_WAIT_MIN: Span = Span::millis(100);
+const SIGNAL_WAIT_MAX: Span = Span::secs(1);
+const SIGNAL_POLL: Duration = Duration::from_millis(10);

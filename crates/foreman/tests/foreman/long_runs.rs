@@ -1,0 +1,91 @@
+//! Long runs save before they leave, and are not killed for a copy that is behind them.
+
+use muster_foreman::SiteState;
+use muster_proto::limits::WORKER_GRACE;
+use muster_proto::machine::Relation;
+use muster_proto::outcome::Loss;
+use muster_proto::wire::{Frame, Vacate};
+use muster_proto::{LinkId, Role, Span, TaskId};
+use muster_testkit::samples::inventory;
+
+use crate::harness::{Harness, MASTER, attempt_no, first, peer};
+
+#[test]
+fn a_stopped_site_lets_a_task_with_checkpoints_save() {
+    let (mut harness, master, worker) = with_run();
+
+    harness.set_state(SiteState::Stopped);
+
+    assert_eq!(harness.take_frames(worker), [Frame::from(vacate())]);
+    assert_eq!(harness.take_summary(master).lost, []);
+}
+
+#[test]
+fn a_vacated_attempt_goes_to_no_other_worker() {
+    let (mut harness, master, worker) = with_run();
+    let other = harness.add_worker("w2", 1);
+    harness.receive(master, vacate());
+
+    harness.lose(worker, first(1), Loss::HostFault);
+
+    assert_eq!(harness.take_summary(other).assigned, []);
+    assert_eq!(
+        harness.take_summary(master).lost,
+        [(first(1), Loss::HostFault)]
+    );
+}
+
+#[test]
+fn a_long_run_that_was_given_up_is_listed_for_the_master_when_it_returns() {
+    for (seconds, is_kept) in [(80, true), (5, false)] {
+        let (mut harness, master, worker) = with_run();
+        harness.disconnect(worker);
+        harness.advance(WORKER_GRACE);
+        let worker = harness.connect(&peer(Role::Worker, "w1"), Relation::Child);
+        let mut held = inventory(&[first(1)], true);
+        held.held[0].run_time = Span::secs(seconds);
+
+        harness.receive(worker, held);
+        harness.tick();
+
+        assert_eq!(harness.take_summary(master).held == [first(1)], is_kept);
+        assert_eq!(harness.take_summary(worker).cancelled.is_empty(), is_kept);
+    }
+}
+
+#[test]
+fn a_new_attempt_replaces_only_a_short_run_and_the_master_learns_which_has_ended() {
+    let second = (TaskId(1), attempt_no(1, 2));
+    for (seconds, ended) in [(80, second), (5, first(1))] {
+        let (mut harness, master, worker) = with_run();
+        harness.advance(Span::secs(seconds));
+
+        harness.assign(master, (MASTER, 1), &[second], &[]);
+
+        let told = harness.take_summary(master);
+        assert_eq!(told.lost, [(ended, Loss::Evicted)]);
+        assert_eq!(told.held == [first(1)], ended == second);
+        assert_eq!(
+            harness.take_summary(worker).cancelled.is_empty(),
+            ended == second
+        );
+    }
+}
+
+/// Returns a foreman whose worker runs a task with checkpoints, its master and that worker.
+fn with_run() -> (Harness, LinkId, LinkId) {
+    let mut harness = Harness::new();
+    harness.template.checkpoint = true;
+    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
+    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    assert_eq!(harness.take_summary(worker).assigned, [first(1)]);
+    harness.take_frames(master);
+    (harness, master, worker)
+}
+
+fn vacate() -> Vacate {
+    Vacate {
+        master: MASTER,
+        attempts: vec![first(1)],
+    }
+}

@@ -1,0 +1,93 @@
+//! With `--delay` the master permits each start, and learns when it has happened.
+
+use muster_proto::outcome::Loss;
+use muster_proto::wire::{Frame, Speculate, Started};
+use muster_proto::{LinkId, Span};
+
+use crate::harness::{Harness, MASTER, first};
+
+#[test]
+fn the_start_of_a_permitted_speculative_run_is_reported() {
+    let (mut harness, master, _) = with_started();
+    let other = harness.add_worker("w2", 1);
+    permit(&mut harness, master);
+    assert_eq!(harness.take_summary(other).assigned, [first(1)]);
+    assert!(!is_told(&mut harness, master));
+
+    harness.receive(other, started());
+
+    assert!(is_told(&mut harness, master));
+}
+
+#[test]
+fn a_permit_that_finds_no_slot_does_not_keep_the_master_waiting() {
+    let (mut harness, master, _) = with_started();
+    permit(&mut harness, master);
+    assert!(is_told(&mut harness, master));
+}
+
+#[test]
+fn a_task_that_a_host_has_lost_goes_back_to_the_master() {
+    let (mut harness, master, worker) = with_started();
+    harness.add_worker("w2", 1);
+
+    harness.lose(worker, first(1), Loss::HostFault);
+
+    assert_eq!(
+        harness.take_summary(master).lost,
+        [(first(1), Loss::HostFault)]
+    );
+}
+
+#[test]
+fn a_started_task_that_a_child_refuses_later_goes_back_to_the_master() {
+    let (mut harness, master, child) = with_started();
+    let other = harness.add_worker("w2", 1);
+
+    harness.lose(child, first(1), Loss::NotServed);
+
+    assert_eq!(harness.take_summary(other).assigned, []);
+    assert_eq!(
+        harness.take_summary(master).lost,
+        [(first(1), Loss::Evicted)]
+    );
+}
+
+/// Returns a foreman whose worker has started a task with `--delay`, its master and that worker.
+fn with_started() -> (Harness, LinkId, LinkId) {
+    let mut harness = Harness::new();
+    (
+        harness.template.start_interval,
+        harness.template.speculation,
+    ) = (Some(Span::secs(2)), true);
+    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
+    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.receive(worker, started());
+    assert!(is_told(&mut harness, master));
+    (harness, master, worker)
+}
+
+fn permit(harness: &mut Harness, master: LinkId) {
+    harness.receive(
+        master,
+        Speculate {
+            master: MASTER,
+            attempts: vec![first(1)],
+        },
+    );
+    harness.tick();
+}
+
+fn is_told(harness: &mut Harness, master: LinkId) -> bool {
+    harness.tick();
+    harness
+        .take_frames(master)
+        .contains(&Frame::from(started()))
+}
+
+fn started() -> Started {
+    Started {
+        master: MASTER,
+        attempts: vec![first(1)],
+    }
+}

@@ -1,0 +1,163 @@
+//! A site returns the tasks that it cannot run, so that they wait neither here nor in a loop (M14).
+
+use muster_foreman::SiteState;
+use muster_proto::outcome::Loss;
+use muster_proto::wire::{DrainChange, DrainWindow, Drains, Frame, Recall};
+use muster_proto::{LinkId, Span};
+use muster_testkit::samples::offer;
+
+use crate::harness::{Harness, MASTER, first};
+
+#[test]
+fn m14_waiting_tasks_are_not_served_once_the_last_worker_has_refused_their_kind() {
+    let (mut harness, master, worker) = with_tasks(2);
+
+    harness.lose(worker, first(1), Loss::NotServed);
+
+    assert_eq!(
+        harness.take_summary(master).lost,
+        [1, 2].map(|task| (first(task), Loss::NotServed))
+    );
+}
+
+#[test]
+fn the_master_gets_an_offer_when_a_child_may_take_what_it_has_refused() {
+    let (mut harness, master, worker) = with_tasks(1);
+    harness.lose(worker, first(1), Loss::NotServed);
+    harness.take_frames(master);
+
+    harness.receive(worker, offer(1));
+    harness.tick();
+
+    assert!(matches!(harness.take_frames(master)[..], [Frame::Offer(_)]));
+}
+
+#[test]
+fn a_later_offer_does_not_overtake_a_refusal() {
+    let (mut harness, master, worker) = with_tasks(1);
+    harness.lose(worker, first(1), Loss::NotServed);
+
+    harness.add_worker("w2", 1);
+
+    let frames = harness.take_gated_frames(master);
+    assert!(
+        matches!(&frames[..], [(Frame::Reports(_), refusal), (Frame::Offer(_), offer)] if refusal <= offer)
+    );
+}
+
+#[test]
+fn m14_a_recall_returns_no_task_that_can_start_in_the_same_turn() {
+    let (mut harness, master, worker) = with_tasks(3);
+    harness.receive(worker, offer(2));
+
+    harness.receive(
+        master,
+        Recall {
+            master: MASTER,
+            attempts: vec![first(2), first(3)],
+        },
+    );
+    harness.tick();
+
+    assert_eq!(
+        harness.take_summary(master).lost,
+        [(first(3), Loss::Evicted)]
+    );
+}
+
+#[test]
+fn a_closed_site_returns_a_task_that_was_on_its_way() {
+    let (mut harness, master, _) = with_tasks(1);
+    harness.set_state(SiteState::Closed);
+
+    harness.assign(master, (MASTER, 1), &[first(2)], &[]);
+
+    assert_eq!(
+        harness.take_summary(master).lost,
+        [(first(2), Loss::Evicted)]
+    );
+}
+
+#[test]
+fn a_closed_site_rests_although_a_straggler_is_due() {
+    let mut harness = Harness::new();
+    harness.template.policy.fast_abort_percent = Some(200);
+    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 11));
+    harness.assign(
+        master,
+        (MASTER, 1),
+        &Vec::from_iter((1..=11).map(first)),
+        &[],
+    );
+    (1..=10).for_each(|task| harness.finish(worker, first(task), &[]));
+    harness.receive(
+        worker,
+        muster_proto::wire::Started {
+            master: MASTER,
+            attempts: vec![first(11)],
+        },
+    );
+
+    harness.set_state(SiteState::Closed);
+    harness.advance(Span::secs(600));
+
+    assert_eq!(harness.take_summary(worker).cancelled, []);
+}
+
+#[test]
+fn a_refusal_for_a_drain_is_withdrawn_when_the_drain_ends() {
+    let (mut harness, master, worker) = with_tasks(1);
+    harness.add_worker("w2", 1);
+    let windows = vec![DrainWindow {
+        name: "w2".to_owned(),
+        begins_ms: 0,
+        ends_ms: 60_000,
+    }];
+    harness.receive(
+        master,
+        Drains {
+            master: MASTER,
+            change: DrainChange::All,
+            windows,
+        },
+    );
+
+    harness.lose(worker, first(1), Loss::NotServed);
+
+    assert_eq!(
+        harness.take_summary(master).lost,
+        [(first(1), Loss::NotServed)]
+    );
+
+    harness.receive(
+        master,
+        Drains {
+            master: MASTER,
+            change: DrainChange::All,
+            windows: Vec::new(),
+        },
+    );
+    harness.tick();
+
+    let frames = harness.take_frames(master);
+    assert!(
+        frames
+            .iter()
+            .any(|frame| matches!(frame, muster_proto::wire::Frame::Offer(_))),
+        "{frames:?}"
+    );
+}
+
+/// Returns a foreman with so many tasks, its master, and its worker of one core.
+fn with_tasks(count: u64) -> (Harness, LinkId, LinkId) {
+    let mut harness = Harness::new();
+    let (master, worker) = (harness.connect_parent("m1"), harness.add_worker("w1", 1));
+    harness.assign(
+        master,
+        (MASTER, 1),
+        &Vec::from_iter((1..=count).map(first)),
+        &[],
+    );
+    harness.take_frames(master);
+    (harness, master, worker)
+}

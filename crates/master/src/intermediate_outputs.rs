@@ -1,0 +1,80 @@
+//! Site outputs that were made for other tasks. When these tasks have ended, sites keep the newest
+//! of them for later readers, within the limit of the output cache.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::Digest;
+use muster_proto::limits::{DISK_BLOCK_BYTES, OUTPUT_CACHE_FILES_MAX};
+use muster_proto::task::FileRef;
+
+/// The site outputs that tasks have taken with `--input-from`.
+#[derive(Debug, Default)]
+pub(crate) struct IntermediateOutputs {
+    in_use: BTreeSet<Digest>,
+    /// Those without a reader, by the number of their release.
+    unused: BTreeMap<u64, FileRef>,
+    release_numbers: BTreeMap<Digest, u64>,
+    releases: u64,
+    unused_bytes: u64,
+}
+
+impl IntermediateOutputs {
+    /// Notes that a task reads the output.
+    pub fn add_reader(&mut self, digest: Digest) {
+        self.in_use.insert(digest);
+    }
+
+    /// Notes that nothing refers to a site output any more. Returns the intermediate outputs for
+    /// which `bytes_max` has no room.
+    pub fn release(&mut self, file: FileRef, bytes_max: u64) -> Vec<Digest> {
+        if !self.in_use.remove(&file.digest) {
+            return Vec::new();
+        }
+        if disk_bytes(file) > bytes_max {
+            return vec![file.digest];
+        }
+        // A file that is read again counts once, as the newest.
+        self.releases += 1;
+        if let Some(earlier) = self.release_numbers.insert(file.digest, self.releases) {
+            self.unused.remove(&earlier);
+        } else {
+            self.unused_bytes += disk_bytes(file);
+        }
+        self.unused.insert(self.releases, file);
+        let mut evicted = Vec::new();
+        while (self.unused_bytes > bytes_max || self.unused.len() > OUTPUT_CACHE_FILES_MAX)
+            && let Some((_, oldest)) = self.unused.pop_first()
+        {
+            self.release_numbers.remove(&oldest.digest);
+            self.unused_bytes -= disk_bytes(oldest);
+            evicted.push(oldest.digest);
+        }
+        evicted
+    }
+}
+
+fn disk_bytes(file: FileRef) -> u64 {
+    file.bytes
+        .max(1)
+        .div_ceil(DISK_BLOCK_BYTES)
+        .saturating_mul(DISK_BLOCK_BYTES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_outputs_go_first_and_one_that_is_read_again_counts_once() {
+        let mut outputs = IntermediateOutputs::default();
+        let mut read = |n: u8, blocks: u64| {
+            let (digest, bytes) = (Digest([n; 32]), blocks * DISK_BLOCK_BYTES);
+            outputs.add_reader(digest);
+            outputs.release(FileRef { digest, bytes }, 2 * DISK_BLOCK_BYTES)
+        };
+
+        assert_eq!([read(1, 1), read(2, 1), read(1, 1)].concat(), []);
+        assert_eq!(read(3, 3), [Digest([3; 32])]);
+        assert_eq!(read(4, 1), [Digest([2; 32])]);
+    }
+}

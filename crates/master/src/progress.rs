@@ -1,0 +1,152 @@
+//! Applies the events that change an open or a failed task. A part of the durable state's fold.
+
+use std::collections::BTreeSet;
+use std::mem;
+
+use muster_proto::task::{
+    Checkpoint, DependencyKind, InputFile, MadeInput, TaskBody, replace_inputs,
+};
+use muster_proto::{AttemptNo, RelPath, TaskId};
+
+use crate::{Amended, DurableState, OpenTask};
+
+impl DurableState {
+    /// Replaces the checkpoint of an open task.
+    pub(crate) fn set_checkpoint(&mut self, task: TaskId, checkpoint: &Checkpoint) {
+        self.change_task(task, |body| {
+            body.progress.get_or_insert_default().checkpoint = Some(checkpoint.clone())
+        });
+    }
+
+    /// Counts a failed attempt that another follows.
+    pub(crate) fn count_failure(&mut self, task: TaskId, attempt_no: AttemptNo) {
+        self.change_task(task, |body| {
+            let progress = body.progress.get_or_insert_default();
+            progress.failures = progress.failures.saturating_add(1);
+            progress.last_failure = Some(attempt_no);
+        });
+    }
+
+    /// Gives an open task outputs of others, in the place of dependencies or inputs of their names.
+    /// It does not count all references anew, because a task may get thousands one by one.
+    pub(crate) fn receive_inputs(&mut self, task: TaskId, made: &[MadeInput]) {
+        let Some(OpenTask { body, .. }) = self.open.get_mut(&task) else {
+            return;
+        };
+        let names: BTreeSet<&RelPath> = made.iter().map(|input| &input.name).collect();
+        let before = body.weight();
+        body.dependencies
+            .retain(|it| it.input_name().is_none_or(|name| !names.contains(name)));
+        let inputs = &mut body.progress.get_or_insert_default().made_inputs;
+        let replaced: Vec<MadeInput> = inputs
+            .extract_if(.., |input| names.contains(&input.name))
+            .collect();
+        inputs.extend_from_slice(made);
+        self.open_weight = self.open_weight + body.weight() - before;
+        self.add_references(made.iter().flat_map(MadeInput::all_files));
+        self.remove_references(replaced.iter().flat_map(MadeInput::all_files));
+    }
+
+    /// Ends the wait of an open task. Journals of wire version 8 have its made inputs in `found`.
+    pub(crate) fn make_ready(&mut self, task: TaskId, found: &[InputFile]) {
+        self.change_task(task, |body| {
+            body.inputs.extend_from_slice(found);
+            // A failure has happened, whatever a retry of that task does.
+            let met = mem::take(&mut body.dependencies).into_iter();
+            let met = met
+                .filter(|it| matches!(it.kind, DependencyKind::Succeeded | DependencyKind::Ended));
+            body.progress.get_or_insert_default().met.extend(met);
+        });
+    }
+
+    /// Applies a record of wire version 8: files that a task has saved, or that others have made.
+    pub(crate) fn merge_inputs(&mut self, task: TaskId, files: &[InputFile]) {
+        self.change_task(task, |body| {
+            if body.dependencies.is_empty() {
+                let progress = body.progress.get_or_insert_default();
+                return progress.checkpoint.get_or_insert_default().merge(files);
+            }
+            let is_given = |name: &RelPath| files.iter().any(|file| file.name == *name);
+            body.dependencies
+                .retain(|it| !it.input_name().is_some_and(is_given));
+            let mut inputs = mem::take(&mut body.inputs).into();
+            replace_inputs(&mut inputs, files);
+            body.inputs = inputs.into();
+        });
+    }
+
+    /// Makes the retry of a task wait again for those predecessors that run again too.
+    pub(crate) fn wait_for_retries(&mut self, earlier: TaskId, task: TaskId) {
+        let Some(progress) = self
+            .open
+            .get(&task)
+            .and_then(|open| open.body.progress.as_ref())
+        else {
+            return;
+        };
+        let made = progress.made_inputs.iter().map(MadeInput::dependency);
+        let again = progress.met.iter().cloned().chain(made).filter(|it| {
+            let mut retried = self.failed.retried_in(it.first, it.last);
+            retried.any(|predecessor| self.newest(predecessor) > earlier)
+        });
+        let again: BTreeSet<_> = again.collect();
+        if again.is_empty() {
+            return;
+        }
+        self.change_task(task, |body| {
+            let progress = body.progress.get_or_insert_default();
+            progress.met.retain(|it| !again.contains(it));
+            progress
+                .made_inputs
+                .retain(|it| !again.contains(&it.dependency()));
+            body.dependencies.extend(again);
+        });
+    }
+
+    /// Replaces failed tasks by the same with other files.
+    pub(crate) fn amend(&mut self, amended: &Amended) {
+        let template = amended.template;
+        if let Some(contents) = &amended.contents {
+            self.template_count = template.0;
+            self.add_template(template, contents);
+        }
+        for (task, body) in &amended.tasks {
+            if let Some(before) = self.failed.take(*task, None) {
+                self.keep_failed(
+                    *task,
+                    OpenTask {
+                        template,
+                        body: body.clone(),
+                    },
+                );
+                self.release(&before);
+            }
+        }
+    }
+
+    /// Changes the body of an open task, and counts its weight and its files anew.
+    fn change_task(&mut self, task: TaskId, change: impl FnOnce(&mut TaskBody)) {
+        let Some(OpenTask { body, .. }) = self.open.get_mut(&task) else {
+            return;
+        };
+        let (weight, before): (usize, Vec<InputFile>) =
+            (body.weight(), body.files().cloned().collect());
+        change(body);
+        self.open_weight = self.open_weight + body.weight() - weight;
+        let after: Vec<InputFile> = body.files().cloned().collect();
+        self.add_references(&after);
+        self.remove_references(&before);
+    }
+}
+
+/// Returns a task as a new run begins it: with its made inputs, and without its attempts.
+pub(crate) fn without_attempts(mut body: TaskBody) -> TaskBody {
+    if let Some(progress) = &mut body.progress {
+        (
+            progress.checkpoint,
+            progress.failures,
+            progress.last_failure,
+        ) = (None, 0, None);
+    }
+    body
+}

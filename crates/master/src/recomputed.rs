@@ -1,0 +1,107 @@
+//! Lost outputs that were computed again with other bytes. Their readers get the new ones, and a
+//! mixture of both is reported (M10). A part of the durable state.
+
+use std::collections::BTreeMap;
+
+use muster_proto::limits::{FILES_PER_TASK_MAX, RECOMPUTED_TASKS_MAX};
+use muster_proto::outcome::{MixedInput, ReturnedFile};
+use muster_proto::task::{InputFile, MadeInput, TaskBody};
+use muster_proto::{Digest, TaskId};
+use serde::{Deserialize, Serialize};
+
+/// The tasks whose outputs have changed.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct RecomputedOutputs(pub BTreeMap<TaskId, Recomputed>);
+
+/// The changed outputs of one task. A part of the journal's format.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recomputed {
+    /// The contents that they had.
+    pub lost: Vec<Digest>,
+    /// The site outputs of the last run.
+    pub outputs: Vec<ReturnedFile>,
+    /// The first task that has read lost contents.
+    pub reader: Option<TaskId>,
+}
+
+impl RecomputedOutputs {
+    /// Whether no output has changed.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Notes that the outputs of `producer` have changed, perhaps once more.
+    pub fn add(&mut self, producer: TaskId, new: Recomputed) {
+        let known = self.0.entry(producer).or_default();
+        known.lost.extend(new.lost);
+        known
+            .lost
+            .drain(..known.lost.len().saturating_sub(FILES_PER_TASK_MAX));
+        (known.outputs, known.reader) = (new.outputs, known.reader.or(new.reader));
+        if self.0.len() > RECOMPUTED_TASKS_MAX {
+            self.0.pop_first();
+        }
+    }
+
+    /// Returns an input with the new contents, if it has lost ones.
+    pub fn update(&self, made: &MadeInput) -> Option<MadeInput> {
+        let changed = self.0.get(&made.producer)?;
+        let new_file = |input: &InputFile| {
+            let name = input
+                .name
+                .moved(&made.name, &made.output)
+                .filter(|_| changed.lost.contains(&input.file.digest))?;
+            let new = changed.outputs.iter().find(|output| output.name == name)?;
+            Some(InputFile {
+                name: input.name.clone(),
+                ..new.to_input()?
+            })
+        };
+        let files: Vec<InputFile> = made
+            .files
+            .iter()
+            .map(|input| new_file(input).unwrap_or_else(|| input.clone()))
+            .collect();
+        (files != made.files).then(|| MadeInput {
+            files,
+            ..made.clone()
+        })
+    }
+
+    /// Returns those inputs of a task that have lost contents, with the new ones.
+    pub fn updates(&self, body: &TaskBody) -> Vec<MadeInput> {
+        body.made_inputs()
+            .iter()
+            .filter_map(|made| self.update(made))
+            .collect()
+    }
+
+    /// Returns an input of `task`, which has run, that exists in two forms which both were read.
+    pub fn mixed_input(&self, task: TaskId, body: &TaskBody) -> Option<MixedInput> {
+        body.made_inputs().iter().find_map(|made| {
+            let own = self.update(made).map(|_| task);
+            let earlier_reader = self.0.get(&made.producer)?.reader.or(own)?;
+            Some(MixedInput {
+                producer: made.producer,
+                earlier_reader,
+            })
+        })
+    }
+
+    /// Notes a reader of lost contents that has ended after they were replaced.
+    pub fn add_reader(&mut self, mixed: MixedInput) {
+        if let Some(changed) = self.0.get_mut(&mixed.producer) {
+            changed.reader.get_or_insert(mixed.earlier_reader);
+        }
+    }
+
+    /// Returns the outputs whose lost contents were read, the latest first.
+    pub fn mixed(&self) -> impl Iterator<Item = MixedInput> {
+        self.0.iter().rev().filter_map(|(producer, changed)| {
+            Some(MixedInput {
+                producer: *producer,
+                earlier_reader: changed.reader?,
+            })
+        })
+    }
+}

@@ -1,0 +1,131 @@
+//! Lost site outputs that are computed again with other bytes (M10).
+
+use muster_proto::machine::FetchResult;
+use muster_proto::outcome::MixedInput;
+use muster_proto::wire::Assigned;
+use muster_proto::{LinkId, Span, TaskId};
+
+use crate::checkpoints::saving;
+use crate::harness::{Harness, TaskAttempt, file, template};
+use crate::site_outputs::SITE_OUTPUT;
+
+const OTHER_BYTES: u8 = SITE_OUTPUT + 1;
+
+#[test]
+fn m14_a_waiting_reader_gets_the_new_bytes() {
+    let (mut harness, site) = with_output();
+    harness.submit_reader(template(0), 1, SITE_OUTPUT);
+    let reader = harness.take_assigned(site)[0];
+    recompute(&mut harness, site, reader);
+
+    let again = harness.take_tasks(site).remove(0);
+    harness.succeed(site, id(&again));
+
+    assert_eq!(again.body.made_inputs()[0].files[0].file, file(OTHER_BYTES));
+    assert_eq!(
+        last_mixture(&harness),
+        None,
+        "nobody has read the lost bytes"
+    );
+}
+
+#[test]
+fn m10_an_earlier_reader_of_the_lost_bytes_is_reported() {
+    let (mut harness, site) = with_output();
+    (0..2).for_each(|_| harness.submit_reader(template(0), 1, SITE_OUTPUT));
+    let early = harness.take_assigned(site)[0];
+    harness.succeed(site, early);
+    let late = harness.take_assigned(site)[0];
+    recompute(&mut harness, site, late);
+    let mut harness = harness.restart();
+    let site = harness.add_foreman("f1");
+
+    let again = harness.take_assigned(site)[0];
+    harness.succeed(site, again);
+
+    assert_eq!(
+        last_mixture(&harness),
+        Some(MixedInput {
+            producer: TaskId(1),
+            earlier_reader: early.0
+        })
+    );
+}
+
+#[test]
+fn m13_a_reader_drops_what_it_has_computed_from_the_lost_bytes() {
+    let (mut harness, site) = with_output();
+    harness.submit_reader(saving(0), 1, SITE_OUTPUT);
+    let first = harness.take_assigned(site)[0];
+    harness.save(site, first, 10);
+    let second = harness.take_assigned(site)[0];
+    recompute(&mut harness, site, second);
+    let third = harness.take_tasks(site).remove(0);
+    assert_eq!(
+        third.body.saved_time(),
+        Span::secs(10),
+        "a cache may still have the lost bytes"
+    );
+
+    harness.fail_without_input(site, id(&third));
+    let mut harness = harness.restart();
+    let site = harness.add_foreman("f1");
+    harness.save(site, second, 20);
+    harness.succeed(site, second);
+
+    let anew = harness.take_tasks(site).remove(0);
+    assert_eq!(anew.body.saved_time(), Span::ZERO);
+    assert_eq!(anew.body.made_inputs()[0].files[0].file, file(OTHER_BYTES));
+}
+
+#[test]
+fn a_lost_output_is_recomputed_from_an_intermediate_one_that_was_freed() {
+    let (mut harness, site) = with_output();
+    harness.master = harness.master.with_output_cache(0);
+    let (user, second_output) = (harness.add_user(), SITE_OUTPUT + 2);
+    harness.submit_reader(template(0), 1, SITE_OUTPUT);
+    let second = harness.take_assigned(site)[0];
+    harness.deliver(user, &[1]);
+    harness.finish(site, second, &[second_output]);
+    harness.submit_reader(template(0), 2, second_output);
+    let third = harness.take_assigned(site)[0];
+    harness.fail_without_input(site, third);
+    harness.finish_fetch(site, second_output, FetchResult::Absent);
+    let second_again = harness.take_assigned(site)[0];
+
+    harness.fail_without_input(site, second_again);
+
+    let first_again = harness.take_tasks(site).remove(0);
+    assert_eq!(
+        first_again.body.progress.and_then(|it| it.recomputes),
+        Some(TaskId(1))
+    );
+}
+
+/// Returns a master whose task 1 has left an output at a site.
+fn with_output() -> (Harness, LinkId) {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 1);
+    let site = harness.add_foreman("f1");
+    let attempt = harness.take_assigned(site)[0];
+    harness.finish(site, attempt, &[SITE_OUTPUT]);
+    (harness, site)
+}
+
+/// Lets a reader find that the site has lost the output, and the recomputation give other bytes.
+fn recompute(harness: &mut Harness, site: LinkId, reader: TaskAttempt) {
+    harness.fail_without_input(site, reader);
+    harness.finish_fetch(site, SITE_OUTPUT, FetchResult::Absent);
+    let maker = harness.take_assigned(site)[0];
+    let mut ran = crate::harness::ran(Ok(()), &[SITE_OUTPUT]);
+    std::sync::Arc::make_mut(&mut ran).outputs[0].file = file(OTHER_BYTES);
+    harness.end(site, maker, muster_proto::outcome::AttemptEnd::Ran(ran));
+}
+
+fn id(task: &Assigned) -> TaskAttempt {
+    (task.task, task.attempt_no)
+}
+
+fn last_mixture(harness: &Harness) -> Option<MixedInput> {
+    harness.outcomes().pop()?.mixed_input.as_deref().copied()
+}

@@ -1,0 +1,193 @@
+//! Interrupted tasks continue from their snapshots (M13).
+
+use std::sync::Arc;
+
+use muster_proto::machine::FetchResult;
+use muster_proto::outcome::{AttemptEnd, Failure, Interruption, OutcomeKind};
+use muster_proto::task::{
+    Checkpoint, GO_ON, OutputFile, OutputLocation, OutputNeed, ReturnWhen, Template,
+};
+use muster_proto::wire::StopTasks;
+use muster_proto::{LinkId, RelPath, Span, TaskId};
+use muster_testkit::samples::{first, input};
+
+use crate::harness::{Harness, TaskAttempt, ran, template};
+
+#[test]
+fn m13_a_snapshot_replaces_the_one_before_and_survives_a_restart() {
+    let (mut harness, worker) = with_task(saving(0));
+    harness.save(worker, first(1), 10);
+    let second = harness.take_assigned(worker)[0];
+    harness.save(worker, second, 20);
+
+    let mut harness = harness.restart();
+    let worker = harness.add_worker("w1", 1);
+
+    let tasks = harness.take_tasks(worker);
+    assert_eq!(
+        tasks[0].body.checkpoint().map(|it| &it.files[..]),
+        Some(&[input(20)][..])
+    );
+}
+
+#[test]
+fn a_late_snapshot_does_not_replace_a_later_one() {
+    let (mut harness, worker) = with_task(saving(0));
+    harness.save(worker, first(1), 20);
+    let second = harness.take_assigned(worker)[0];
+
+    harness.save(worker, first(1), 10);
+
+    harness.lose(worker, second, muster_proto::outcome::Loss::Evicted);
+    assert_eq!(
+        harness.take_tasks(worker)[0].body.saved_time(),
+        Span::secs(20)
+    );
+}
+
+#[test]
+fn code_85_without_progress_backs_off_for_five_seconds_and_then_names_the_pattern() {
+    let (mut harness, worker) = with_task(saving(0));
+    let mut attempt = first(1);
+    for pause_ms in [160, 320, 640, 1_280, 2_560] {
+        harness.end(worker, attempt, interrupted(None));
+        harness.advance(Span::millis(pause_ms - 1));
+        assert_eq!(harness.take_assigned(worker), []);
+        assert!(
+            harness
+                .explain(1)
+                .concat()
+                .contains("checkpoint has not changed")
+        );
+        harness.advance(Span::millis(1));
+        attempt = harness.take_assigned(worker)[0];
+    }
+
+    harness.end(worker, attempt, interrupted(None));
+
+    assert_eq!(result(&harness), Err(Failure::NoCheckpoint(state())));
+}
+
+#[test]
+fn progress_resets_the_back_off() {
+    let (mut harness, worker) = with_task(saving(0));
+    let mut attempt = first(1);
+    for saved in 1..10 {
+        harness.end(worker, attempt, interrupted(None));
+        harness.advance(Span::millis(160));
+        let next = harness.take_assigned(worker)[0];
+        harness.save(worker, next, saved);
+        attempt = harness.take_assigned(worker)[0];
+    }
+    assert!(harness.outcomes().is_empty());
+}
+
+#[test]
+fn a_cancel_that_meets_code_85_stays_a_cancel() {
+    let (mut harness, worker) = with_task(saving(3));
+    let user = harness.add_user();
+    harness.receive(
+        user,
+        StopTasks {
+            ranges: vec![(TaskId(1), TaskId(1))],
+        },
+    );
+    harness.tick();
+
+    harness.save(worker, first(1), 10);
+
+    assert_eq!(result(&harness), Err(Failure::Cancelled));
+}
+
+#[test]
+fn a_time_limit_with_retries_left_keeps_the_snapshot() {
+    let (mut harness, worker) = with_task(saving(1));
+    let mut ran = ran(Err(Failure::TimeLimit), &[]);
+    Arc::make_mut(&mut ran).interruption = Some(Box::new(Interruption {
+        checkpoint: Some(snapshot(10)),
+    }));
+
+    harness.end(worker, first(1), AttemptEnd::Ran(ran));
+    harness.finish_fetch(worker, 10, FetchResult::Stored);
+
+    assert_eq!(
+        harness.take_tasks(worker)[0].body.saved_time(),
+        Span::secs(10)
+    );
+}
+
+#[test]
+fn the_count_of_retries_survives_a_restart_and_charges_a_repeated_report_once() {
+    let (mut harness, worker) = with_task(template(2));
+    harness.fail(worker, first(1));
+    for is_repeated in [true, false] {
+        harness = harness.restart();
+        let worker = harness.add_worker("w1", 1);
+        if is_repeated {
+            harness.receive(worker, crate::harness::failure(first(1)));
+        }
+        assert!(harness.outcomes().is_empty());
+        let attempt = harness.take_assigned(worker)[0];
+        harness.fail(worker, attempt);
+    }
+    assert_eq!(
+        (result(&harness), harness.outcomes()[0].attempts),
+        (Err(Failure::Exit(1)), 3)
+    );
+}
+
+impl Harness {
+    /// Ends an attempt with code 85 and a snapshot of so many seconds, whose file has that number.
+    pub fn save(&mut self, link: LinkId, attempt: TaskAttempt, seconds: u8) {
+        self.end(link, attempt, interrupted(Some(snapshot(seconds))));
+        self.finish_fetch(link, seconds, FetchResult::Stored);
+    }
+}
+
+/// Returns a template with checkpoints.
+pub fn saving(retries: u16) -> Template {
+    let state = OutputFile {
+        name: state(),
+        need: OutputNeed::Optional,
+        when: ReturnWhen::Checkpoint,
+        location: OutputLocation::Master,
+    };
+    Template {
+        checkpoint: true,
+        outputs: vec![state],
+        ..template(retries)
+    }
+}
+
+fn with_task(template: Template) -> (Harness, LinkId) {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template, 1);
+    let worker = harness.add_worker("w1", 1);
+    assert_eq!(harness.take_assigned(worker), [first(1)]);
+    (harness, worker)
+}
+
+fn state() -> RelPath {
+    RelPath::new("state*").expect("a good path")
+}
+
+fn snapshot(seconds: u8) -> Checkpoint {
+    Checkpoint {
+        files: vec![input(seconds)],
+        run_time: Span::secs(seconds.into()),
+        ..Checkpoint::default()
+    }
+}
+
+fn interrupted(checkpoint: Option<Checkpoint>) -> AttemptEnd {
+    let mut ran = ran(Err(Failure::Exit(GO_ON)), &[]);
+    Arc::make_mut(&mut ran).interruption = Some(Box::new(Interruption { checkpoint }));
+    AttemptEnd::Ran(ran)
+}
+
+fn result(harness: &Harness) -> Result<(), Failure> {
+    match &harness.outcomes()[0].kind {
+        OutcomeKind::Ran { ran, .. } => ran.result.clone(),
+        other => panic!("{other:?}"),
+    }
+}

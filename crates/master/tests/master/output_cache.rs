@@ -1,0 +1,74 @@
+//! Delivered outputs stay for later tasks, within limits.
+
+use muster_proto::limits::{DISK_BLOCK_BYTES, OUTPUT_CACHE_AGE_MAX, UNNEEDED_GRACE};
+use muster_proto::machine::FetchResult;
+use muster_proto::outcome::{Failure, OutcomeKind};
+use muster_proto::{LinkId, Span, TaskId};
+
+use crate::harness::{Harness, digest, file, template};
+
+#[test]
+fn a_task_gets_a_delivered_output_also_after_a_restart() {
+    let (mut harness, _) = with_delivered(u64::MAX, 1);
+    harness.stored = vec![file(1)];
+    let mut harness = harness.restart();
+    let worker = harness.add_worker("w1", 1);
+    assert!(can_read(&mut harness, worker, 1));
+}
+
+#[test]
+fn the_oldest_outputs_go_when_their_blocks_exceed_the_limit() {
+    let (mut harness, worker) = with_delivered(2 * DISK_BLOCK_BYTES, 3);
+    harness.advance(UNNEEDED_GRACE);
+    assert_eq!(harness.forgotten, [digest(1)]);
+    assert_eq!(
+        [1, 2, 3].map(|task| can_read(&mut harness, worker, task)),
+        [false, true, true]
+    );
+}
+
+#[test]
+fn outputs_go_when_they_are_too_old() {
+    let (mut harness, worker) = with_delivered(u64::MAX, 1);
+    harness.advance(Span(OUTPUT_CACHE_AGE_MAX.0 - 1));
+    assert!(can_read(&mut harness, worker, 1));
+    harness.advance(Span(1));
+    assert!(!can_read(&mut harness, worker, 1));
+}
+
+#[test]
+fn an_output_that_the_store_lacks_after_a_restart_is_gone() {
+    let (harness, _) = with_delivered(u64::MAX, 1);
+    let mut harness = harness.restart();
+    let worker = harness.add_worker("w1", 1);
+    assert!(!can_read(&mut harness, worker, 1));
+}
+
+/// Returns a master whose tasks each had an output of their number, and are delivered.
+fn with_delivered(cache_bytes: u64, tasks: u8) -> (Harness, LinkId) {
+    let mut harness = Harness::new();
+    harness.master = harness.master.with_output_cache(cache_bytes);
+    let (worker, user) = (harness.add_worker("w1", 1), harness.add_user());
+    for task in 1..=tasks {
+        harness.submit_tasks(template(0), 1);
+        let attempt = harness.take_assigned(worker)[0];
+        harness.finish(worker, attempt, &[task]);
+        harness.finish_fetch(worker, task, FetchResult::Stored);
+        harness.deliver(user, &[task.into()]);
+    }
+    (harness, worker)
+}
+
+/// Submits a reader of a task's output. Returns whether it runs with that; otherwise it is told why not.
+fn can_read(harness: &mut Harness, worker: LinkId, task: u8) -> bool {
+    harness.submit_reader(template(0), task.into(), task);
+    let Some(reader) = harness.take_tasks(worker).pop() else {
+        let kind = &harness.outcomes().pop().expect("it has failed").kind;
+        assert!(
+            matches!(kind, OutcomeKind::GivenUp(Failure::OutputGone(of, _)) if *of == TaskId(task.into()))
+        );
+        return false;
+    };
+    harness.succeed(worker, (reader.task, reader.attempt_no));
+    reader.body.made_inputs()[0].files[0].file == file(task)
+}

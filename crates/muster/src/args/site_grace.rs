@@ -1,0 +1,36 @@
+//! The option that sets how long a master or foreman waits for a disconnected site.
+
+use clap::Args;
+use muster_client::task_options::values::{parse_name, parse_time};
+use muster_node::daemon::SiteGrace;
+use muster_proto::Span;
+
+/// The grace times of sites.
+#[derive(Args, Clone, Debug)]
+pub struct SiteGraceArgs {
+    /// Time after which the tasks of a disconnected site run elsewhere, for all sites or for one; may be repeated
+    /// [default: as long as each task has run without a checkpoint, from 46s to 1h]
+    #[arg(long, value_name = "[SITE=]TIME", value_parser = parse_site_grace)]
+    site_grace: Vec<(Option<String>, Span)>,
+}
+
+impl SiteGraceArgs {
+    /// Returns the times that are set.
+    pub fn grace(&self) -> SiteGrace {
+        let mut grace = SiteGrace::default();
+        for (site, time) in &self.site_grace {
+            match site {
+                Some(site) => grace.sites.extend([(site.clone(), *time)]),
+                None => grace.all = Some(*time),
+            }
+        }
+        grace
+    }
+}
+
+fn parse_site_grace(text: &str) -> Result<(Option<String>, Span), String> {
+    match text.split_once('=') {
+        Some((site, time)) => Ok((Some(parse_name(site)?), parse_time(time)?)),
+        None => Ok((None, parse_time(text)?)),
+    }
+}

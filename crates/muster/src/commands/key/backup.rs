@@ -1,0 +1,77 @@
+//! `muster key backup` and `restore`: the signing key, the members and the revocations in one file.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::PathBuf;
+
+use clap::Args;
+use muster_client::FileError;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_transport::identity::{BackupSummary, IdentityError, restore_backup};
+
+use crate::args::KeysArgs;
+use crate::output::print;
+use crate::replace_keys::{check_replaceable, set_aside};
+
+/// Write the key that signs all certificates, the members and the revocations to a file
+///
+/// Whoever reads the file owns the federation. Make a new one after each revocation or rotation.
+#[derive(Args, Debug)]
+pub struct BackupArgs {
+    /// File to write
+    file: PathBuf,
+    #[command(flatten)]
+    keys: KeysArgs,
+}
+
+/// Make this the host of the federation's key, by a file of `muster key backup`
+#[derive(Args, Debug)]
+pub struct RestoreArgs {
+    /// File that `muster key backup` wrote
+    file: PathBuf,
+    /// Keep other keys that this host has aside, even if they are in use
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    keys: KeysArgs,
+}
+
+pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
+    let dir = args.keys.dir()?;
+    if !dir.join("authority.key").exists() {
+        return Err(IdentityError::Backup(format!(
+            "{} has no key that signs: run this on the host that invites",
+            dir.display()
+        ))
+        .into());
+    }
+    let summary = args.keys.authority()?.write_backup(&args.file)?;
+    print(&format!(
+        "Saved {}. Keep the file as secret as a password.\n",
+        describe(&summary)
+    ))
+}
+
+pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
+    let (dir, mut text) = (args.keys.dir()?, String::new());
+    let read = File::open(&args.file)
+        .and_then(|file| file.take(BACKUP_BYTES_MAX).read_to_string(&mut text));
+    read.map_err(|source| FileError::new(&args.file, source))?;
+    let summary = restore_backup(&text, &dir, || {
+        check_replaceable(&dir, args.replace).and_then(|()| set_aside(&dir))
+    })?;
+    print(&format!(
+        "Restored {}. Start a master or a replica here, so that certificates are renewed.\n",
+        describe(&summary)
+    ))
+}
+
+fn describe(summary: &BackupSummary) -> String {
+    format!(
+        "the key of federation {}, {} member(s) and {} revocation(s)",
+        summary.federation, summary.members, summary.revocations
+    )
+}
+
+/// A member takes about a kilobyte.
+const BACKUP_BYTES_MAX: u64 = 256 << 20;

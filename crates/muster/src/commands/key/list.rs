@@ -1,0 +1,116 @@
+//! `muster key list`: shows the members and the open invitations.
+
+use clap::Args;
+use muster_proto::certificates::RENEWABLE_MS;
+use muster_proto::certificates::life_cycle::WARNING_MS;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_report::escape::escape_control;
+use muster_report::text_table::Align::Left;
+use muster_report::text_table::TextTable;
+use muster_transport::clock::wall_ms;
+use muster_transport::identity::Member;
+use serde_json::json;
+
+use super::{KEY_DIGITS, described};
+use crate::args::KeysArgs;
+use crate::output::{format_minutes, print};
+
+/// List the hosts and people that have joined, and the open invitations
+#[derive(Args, Debug)]
+pub struct ListArgs {
+    #[command(flatten)]
+    keys: KeysArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
+    let authority = args.keys.authority()?;
+    let (members, invitations) = (authority.members()?, authority.invitations()?);
+    let is_rotating = authority.is_rotating();
+    if args.json {
+        let members = members.iter().map(|member| {
+            json!({
+                "name": member.peer.to_string(),
+                "key": member.key.to_string(),
+                "expires_ms": member.expires_ms,
+                "revoked": member.revoked,
+                "shut_out": member.is_shut_out,
+                "expires_soon": is_expiring(member),
+                "needs_new_certificate": is_rotating && member.is_of_earlier,
+            })
+        });
+        let invitations = invitations.iter().map(|(invitation, uses)| {
+            json!({
+                "role": invitation.role.as_str(),
+                "site": invitation.site,
+                "name": invitation.name,
+                "expires_ms": invitation.expires_ms,
+                "uses": uses,
+            })
+        });
+        let json = json!({
+            "schema": "muster.keys/1",
+            "members": members.collect::<Vec<_>>(),
+            "invitations": invitations.collect::<Vec<_>>(),
+        });
+        return print(&format!("{json}\n"));
+    }
+    let mut text = if members.is_empty() {
+        "No host has joined by an invitation.\n".to_owned()
+    } else {
+        member_table(&members, is_rotating)
+    };
+    for (invitation, uses) in &invitations {
+        let left = invitation.expires_ms.saturating_sub(wall_ms());
+        let state = match left {
+            0 => "expired".to_owned(),
+            left => format!("open for {}", format_minutes(left)),
+        };
+        text += &format!(
+            "invitation for {}: {state}, {uses} left\n",
+            described(invitation)
+        );
+    }
+    let dir = args.keys.dir()?;
+    text += &format!(
+        "\nThe key that signs all certificates is in {}. Your own tasks on this host can read it. `muster key backup` saves it.\n",
+        escape_control(&dir.display().to_string())
+    );
+    print(&text)
+}
+
+fn member_table(members: &[Member], is_rotating: bool) -> String {
+    let mut table = TextTable::new([Left; 3]);
+    table.row([&"name", &"key", &"certificate"]);
+    for member in members {
+        let left = member.expires_ms.saturating_sub(wall_ms());
+        let state = match (&member.revoked, left) {
+            (Some(reason), _) => format!("revoked: {}", escape_control(reason)),
+            (None, _) if member.is_shut_out => {
+                "shut out by a rotation; it needs an invitation".to_owned()
+            }
+            (None, 0) if member.expires_ms + RENEWABLE_MS < wall_ms() => {
+                "warning: expired over a year ago; it needs an invitation".to_owned()
+            }
+            (None, 0) => "warning: expired; renewed when it connects within a year".to_owned(),
+            (None, left) if is_expiring(member) => format!(
+                "warning: expires in {}; it has not asked for a renewal",
+                format_minutes(left)
+            ),
+            (None, left) if is_rotating && member.is_of_earlier => {
+                format!("of the old key, for {}", format_minutes(left))
+            }
+            (None, left) => format!("valid for {}, then renewed", format_minutes(left)),
+        };
+        let key = member.key.to_string()[..KEY_DIGITS].to_owned();
+        table.row([&member.peer, &key, &state]);
+    }
+    table.to_string()
+}
+
+/// Whether its certificate expires within a week, or has expired.
+fn is_expiring(member: &Member) -> bool {
+    member.revoked.is_none() && !member.is_shut_out && member.expires_ms <= wall_ms() + WARNING_MS
+}

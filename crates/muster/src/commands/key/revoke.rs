@@ -1,0 +1,165 @@
+//! `muster key revoke`: shuts hosts and people out, and cancels their tasks on request.
+
+use std::net::SocketAddr;
+
+use clap::Args;
+use muster_client::find_master::CONNECT_TIMEOUT;
+use muster_client::{Client, TaskRange, to_ranges};
+use muster_proto::TaskId;
+use muster_proto::certificates::person_of;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::limits::RANGES_MAX;
+use muster_proto::task_record::TaskRecord;
+use muster_proto::task_set::TaskSet;
+use muster_report::escape::escape_control;
+use muster_transport::identity::{IdentityError, Member};
+
+use super::spread::{Spread, location_at};
+use super::{KEY_DIGITS, confirm};
+use crate::args::{KeysArgs, MasterAddressArgs};
+use crate::output::print;
+use crate::runtime::runtime;
+use crate::task_list::TaskFilter;
+
+/// Shut hosts or people out: their links end, and new ones are refused
+///
+/// The key is revoked, not the name, so they can be invited again. The command says who has confirmed.
+#[derive(Args, Debug)]
+pub struct RevokeArgs {
+    /// A name, a site, SITE/ROLE/NAME or the beginning of a key, as `muster key list` shows them
+    #[arg(value_name = "NAME", required = true)]
+    names: Vec<String>,
+    /// The reason, which those who are refused are told
+    #[arg(long, value_name = "TEXT", default_value = "no reason was given")]
+    reason: String,
+    /// Cancel the tasks of these people in all projects that are reached [default: ask on a terminal]
+    #[arg(long)]
+    cancel_tasks: bool,
+    #[command(flatten)]
+    master: MasterAddressArgs,
+}
+
+/// Whether a name on the command line means a member.
+fn is_meant(name: &str, member: &Member) -> bool {
+    let peer = &member.peer;
+    let is_key = name.len() >= KEY_DIGITS / 2 && member.key.to_string().starts_with(name);
+    is_key || [&peer.to_string(), &peer.site, &peer.name].contains(&&name.to_owned())
+}
+
+pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
+    let authority = KeysArgs {
+        keys: args.master.keys.clone(),
+    }
+    .authority()?;
+    let members = authority.members()?;
+    let mut meant = Vec::new();
+    for name in &args.names {
+        let found: Vec<Member> = members
+            .iter()
+            .filter(|member| is_meant(name, member))
+            .cloned()
+            .collect();
+        if found.is_empty() {
+            let text = format!(
+                "{} has not joined by an invitation, so it has no key of its own to revoke. If that host has a copy of your keys, \
+                 `muster key rotate` shuts out all copies",
+                escape_control(name)
+            );
+            return Err(IdentityError::NothingToRevoke(text).into());
+        }
+        meant.extend(found);
+    }
+    authority.revoke(&meant, &args.reason)?;
+    let code = print(
+        &meant
+            .iter()
+            .map(|member| format!("revoked {}\n", member.peer))
+            .collect::<String>(),
+    )?;
+    let people: Vec<&str> = meant
+        .iter()
+        .filter_map(|member| person_of(&member.peer))
+        .collect();
+    runtime()?.block_on(async {
+        let spread = Spread::run(&authority, &args.master).await?;
+        let mut code = code;
+        for host in spread.unknown_masters.iter().filter(|_| !people.is_empty()) {
+            eprintln!(
+                "muster: their tasks on the host {host} are not known: give --catalog or --master"
+            );
+            code = if args.cancel_tasks {
+                ExitCode::Failed
+            } else {
+                code
+            };
+        }
+        for (project, address) in spread.masters().filter(|_| !people.is_empty()) {
+            if let Err(error) = offer_to_cancel((project, address), &people, args).await {
+                eprintln!("muster: their tasks in project {project} are not known: {error}");
+                code = if args.cancel_tasks {
+                    ExitCode::Failed
+                } else {
+                    code
+                };
+            }
+        }
+        Ok(code)
+    })
+}
+
+async fn offer_to_cancel(
+    (project, address): (&str, SocketAddr),
+    people: &[&str],
+    args: &RevokeArgs,
+) -> Result<(), CommandError> {
+    let location = location_at(address, &args.master);
+    let client = location.connect(CONNECT_TIMEOUT).await?;
+    let tasks = open_tasks_of(&client, people).await?;
+    // Nothing keeps a link alive while the question is open.
+    client.close().await;
+    let count: u64 = tasks.iter().map(|(first, last)| last.0 - first.0 + 1).sum();
+    if count == 0 {
+        return Ok(());
+    }
+    let text = format!("They have {count} task(s) in project {project} that have not ended");
+    if !args.cancel_tasks && confirm(&format!("{text}. Cancel them?")) != Some(true) {
+        eprintln!("{text}. These go on; the same command with --cancel-tasks cancels them.");
+        return Ok(());
+    }
+    let (client, mut cancelled) = (location.connect(CONNECT_TIMEOUT).await?, 0);
+    for ranges in tasks.chunks(RANGES_MAX) {
+        cancelled += client.cancel(ranges.to_vec()).await?;
+    }
+    client.close().await;
+    print(&format!(
+        "cancelled {cancelled} task(s) in project {project}\n"
+    ))
+    .map(drop)
+}
+
+async fn open_tasks_of(client: &Client, people: &[&str]) -> Result<Vec<TaskRange>, CommandError> {
+    let last = client.numbering().await?.last_used;
+    let all: TaskSet = (last.0 > 0)
+        .then_some((TaskId(1), last))
+        .into_iter()
+        .collect();
+    let states = client.task_states(&all).await?;
+    let open = states
+        .iter()
+        .filter(|it| it.state == muster_proto::wire::KnownState::Open && !it.is_own);
+    let mut tasks = Vec::new();
+    let note = |record: &TaskRecord| {
+        tasks.extend(
+            record
+                .submitter
+                .as_deref()
+                .filter(|name| people.contains(name))
+                .map(|_| record.task),
+        );
+        Ok(())
+    };
+    TaskFilter::of(open.map(|it| it.range).collect())
+        .for_each(client, note)
+        .await?;
+    Ok(to_ranges(tasks))
+}

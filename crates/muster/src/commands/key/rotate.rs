@@ -1,0 +1,66 @@
+//! `muster key rotate`: replaces the key that signs all certificates.
+
+use clap::Args;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_transport::identity::Authority;
+
+use super::confirm;
+use super::spread::Spread;
+use crate::args::{KeysArgs, MasterAddressArgs};
+use crate::output::print;
+use crate::runtime::runtime;
+
+/// Replace the key that signs all certificates, without stopping work
+///
+/// Hosts that have joined get new certificates by themselves. Afterwards, --finish shuts out all others, such as hosts with a copy of
+/// the old key.
+#[derive(Args, Debug)]
+pub struct RotateArgs {
+    /// Trust certificates of the new key only. If that shuts out members, list them first, and ask on a terminal
+    #[arg(long)]
+    finish: bool,
+    /// Do not ask
+    #[arg(long, requires = "finish")]
+    yes: bool,
+    #[command(flatten)]
+    master: MasterAddressArgs,
+}
+
+pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
+    let authority = KeysArgs {
+        keys: args.master.keys.clone(),
+    }
+    .authority()?;
+    if !args.finish {
+        authority.rotate()?;
+    } else if may_finish(&authority, args.yes)? {
+        authority.finish_rotation()?;
+    } else {
+        eprintln!(
+            "Nothing has changed. Their next command, or a daemon that runs there, gets a certificate of the new key."
+        );
+        return Ok(ExitCode::Failed);
+    }
+    runtime()?.block_on(Spread::run(&authority, &args.master))?;
+    print(if args.finish {
+        "Only certificates of the new key are trusted.\n"
+    } else {
+        "There is a new key. Hosts that have joined get new certificates within seconds if a daemon runs there, and otherwise with \
+             their next command; `muster key list` shows which have. Then `muster key rotate --finish` shuts out everything that has only \
+             the old key. Make a new `muster key backup` now.\n"
+    })
+}
+
+fn may_finish(authority: &Authority, is_confirmed: bool) -> Result<bool, CommandError> {
+    let mut late = authority.members()?;
+    late.retain(|member| member.is_of_earlier && !member.is_shut_out && member.revoked.is_none());
+    if late.is_empty() || !authority.is_rotating() {
+        return Ok(true);
+    }
+    eprintln!(
+        "These have no certificate of the new key. This shuts them out, and they then need an invitation:"
+    );
+    late.iter()
+        .for_each(|member| eprintln!("  {}", member.peer));
+    Ok(is_confirmed || confirm("Finish the rotation?").unwrap_or(true))
+}

@@ -1,0 +1,92 @@
+//! The options of Makeflow that have no function here.
+
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
+use muster_engine::Unsupported;
+
+/// Those of them that were given.
+#[derive(Debug, Default)]
+pub struct OtherOptions {
+    without_effect: Vec<&'static str>,
+    refused: Vec<&'static str>,
+}
+
+impl OtherOptions {
+    /// Refuses the options whose loss would change results.
+    pub fn check(&self) -> Result<(), Unsupported> {
+        self.refused
+            .first()
+            .map_or(Ok(()), |name| Err(Unsupported(format!("--{name}"))))
+    }
+
+    /// Names those that have no effect.
+    pub fn warn(&self) {
+        for name in &self.without_effect {
+            eprintln!("muster: warning: --{name} has no effect");
+        }
+    }
+}
+
+impl FromArgMatches for OtherOptions {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<OtherOptions, clap::Error> {
+        let given = |list: &'static str| {
+            list.split_whitespace()
+                .map(long_name)
+                .filter(|name| matches.contains_id(name))
+                .collect()
+        };
+        Ok(OtherOptions {
+            without_effect: given(WITHOUT_EFFECT),
+            refused: given(REFUSED),
+        })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        OtherOptions::from_arg_matches(matches).map(|given| *self = given)
+    }
+}
+
+impl Args for OtherOptions {
+    fn augment_args(command: Command) -> Command {
+        let options = WITHOUT_EFFECT
+            .split_whitespace()
+            .chain(REFUSED.split_whitespace());
+        command.args(options.map(|word| {
+            let short = word
+                .split_once(',')
+                .and_then(|(short, _)| short.chars().next());
+            let option = Arg::new(long_name(word))
+                .long(long_name(word))
+                .short(short)
+                .hide(true)
+                .action(ArgAction::Append);
+            if word.ends_with('=') {
+                option
+            } else {
+                option.num_args(0).default_missing_value("")
+            }
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        OtherOptions::augment_args(command)
+    }
+}
+
+fn long_name(word: &'static str) -> &'static str {
+    word.rsplit(',')
+        .next()
+        .unwrap_or(word)
+        .trim_end_matches('=')
+}
+
+/// Each is `[SHORT,]LONG`, and ends with `=` if it takes a value.
+const WITHOUT_EFFECT: &str = "A,disable-afs-check a,advertise E,wq-estimate-capacity= L,batch-log= S,submission-timeout= \
+    t,keepalive-timeout= u,keepalive-interval= m,email= f,summary-log= wq-keepalive-timeout= wq-keepalive-interval= shared-fs= \
+    debug-rotate-max= local-disk= gc-size= work-queue-preferred-connection= preferred-connection= batch-mem-type= file-status= \
+    file-status-interval= wait-for-files-upto= log-verbose skip-file-check do-not-save-failed-output disable-cache cache-mode= cache= \
+    disable-heartbeat safe-submit-mode verbose-jobnames ignore-memory-spec send-environment keep-wrapper-stdout storage-print= \
+    archive archive-read archive-write archive-dir= archive-s3= archive-s3-no-check= s3-hostname= s3-keyid= s3-secretkey= \
+    monitor= monitor-exe= monitor-interval= monitor-with-time-series monitor-with-opened-files monitor-log-fmt= monitor-measure-dir \
+    allocation= tlq= amazon-config= lambda-config= k8s-image= mpi-cores= mpi-memory= enforcement parrot-path= env-replace-path=";
+const REFUSED: &str = "mounts= working-dir= docker-tar= umbrella-spec= umbrella-binary= umbrella-log-prefix= umbrella-mode= \
+    vc3-builder vc3-exe= vc3-log= vc3-options=";

@@ -1,0 +1,53 @@
+//! Makes room for other keys, when a host joins a federation or restores a backup.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use muster_client::{FileError, dirs};
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_transport::clock::wall_ms;
+use muster_transport::keys::JoinedHost;
+
+/// The directory has an authority that is in use.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "this host has keys of its own in {}, and processes that use them. With --replace they are kept aside, and the new ones take their \
+     place; or choose another directory by --keys",
+    .0.display()
+)]
+struct HasKeys(PathBuf);
+
+impl Diagnostic for HasKeys {
+    fn code(&self) -> &'static str {
+        "MU0104"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}
+
+/// Checks that the keys in `dir` may be replaced. An authority that no process has used is of no value.
+pub fn check_replaceable(dir: &Path, is_wanted: bool) -> Result<(), CommandError> {
+    if !dir.join("authority.key").exists() {
+        // A host that has joined may be invited again.
+        JoinedHost::open(dir)?;
+        return Ok(());
+    }
+    let state = dirs::state()?;
+    let is_used = ["masters", "foremen", "workers", "catalog"]
+        .iter()
+        .any(|name| state.join(name).exists());
+    if is_used && !is_wanted {
+        return Err(HasKeys(dir.to_owned()).into());
+    }
+    Ok(())
+}
+
+/// Renames the directory of this host's keys.
+pub fn set_aside(dir: &Path) -> Result<(), CommandError> {
+    let aside = dir.with_extension(format!("until-{}", wall_ms() / 1_000));
+    fs::rename(dir, &aside).map_err(|source| FileError::new(dir, source))?;
+    eprintln!("The keys that this host had are in {}.", aside.display());
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! Raises the catalog's command version once all replicas know the new commands. A replica of an
+//! earlier release cannot take part after that, so it waits until a project needs them.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_catalog::COMMAND_VERSION;
+use muster_proto::catalog::{Command, Filter, Freshness, KeyKind, Member, Pattern, Refusal, Value};
+use muster_proto::legacy::LAST_VERSION;
+use muster_proto::wire::CloseCode;
+use muster_transport::identity::Credentials;
+use tokio::time::{sleep, timeout};
+
+use super::addresses::resolve;
+use super::connection::connect_to;
+use super::{CatalogError, Client};
+
+/// Runs in the replica that listens at `address`, until the catalog has this release's version.
+pub(crate) async fn raise_when_upgraded(mut address: SocketAddr, credentials: Arc<Credentials>) {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    let client = Client::new(vec![address.to_string()], Arc::clone(&credentials));
+    loop {
+        sleep(INTERVAL).await;
+        match try_to_raise(&client, &credentials).await {
+            Ok(Step::Raised) | Err(CatalogError::Refused(Refusal::Outdated)) => {
+                return client.close().await;
+            }
+            Ok(Step::NotUpgraded) => sleep(UPGRADE_INTERVAL).await,
+            Ok(Step::NotNeeded) | Err(_) => {}
+        }
+    }
+}
+
+enum Step {
+    NotNeeded,
+    NotUpgraded,
+    Raised,
+}
+
+async fn try_to_raise(client: &Client, credentials: &Credentials) -> Result<Step, CatalogError> {
+    let all = |kind| Filter {
+        kind,
+        names: Pattern::All,
+    };
+    if client
+        .list(&all(KeyKind::Project), Freshness::Stale, TIMEOUT)
+        .await?
+        .0
+        .is_empty()
+    {
+        return Ok(Step::NotNeeded);
+    }
+    for named in client
+        .list(&all(KeyKind::Member), Freshness::Linearizable, TIMEOUT)
+        .await?
+        .0
+    {
+        if let Value::Member(member) = &named.item.value
+            && !is_upgraded(member, credentials).await
+        {
+            return Ok(Step::NotUpgraded);
+        }
+    }
+    client
+        .command(
+            Command::SetCommandVersion {
+                version: COMMAND_VERSION,
+            },
+            TIMEOUT,
+        )
+        .await?;
+    tracing::info!(
+        version = COMMAND_VERSION,
+        "all replicas are upgraded: the catalog has a new command version"
+    );
+    Ok(Step::Raised)
+}
+
+/// Whether a replica answers, with a wire version that came with the new commands.
+async fn is_upgraded(member: &Member, credentials: &Credentials) -> bool {
+    for address in resolve(&member.addresses).await {
+        if let Ok(Ok((link, (_, frames)))) =
+            timeout(TIMEOUT, connect_to(address, credentials)).await
+        {
+            let is_upgraded = *link.peer() == member.peer && frames.version() > LAST_VERSION;
+            link.finish(CloseCode::Done).await;
+            return is_upgraded;
+        }
+    }
+    false
+}
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const UPGRADE_INTERVAL: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,88 @@
+//! The variables of a user's shell that pools and services keep.
+
+use std::collections::BTreeMap;
+use std::env;
+
+use muster_pool::BatchSystem;
+
+/// Those by which programs are found, and reach their servers.
+const GENERAL: [&str; 17] = [
+    "PATH",
+    "LD_LIBRARY_PATH",
+    "SSH_AUTH_SOCK",
+    "KRB5CCNAME",
+    "X509_USER_PROXY",
+    "MODULEPATH",
+    "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+    "CURL_CA_BUNDLE",
+    "http_proxy",
+    "https_proxy",
+    "all_proxy",
+    "no_proxy",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "ALL_PROXY",
+    "NO_PROXY",
+];
+/// What those of batch systems begin with.
+const BATCH_PREFIXES: [&str; 9] = [
+    "SLURM_",
+    "SBATCH_",
+    "SGE_",
+    "CONDOR_",
+    "_CONDOR_",
+    "PBS_",
+    "LSF_",
+    "LSB_DEFAULT",
+    "MUNGE_",
+];
+/// Those of a batch job in which the shell runs begin with these. They do not apply to other jobs.
+const JOB_PREFIXES: [&str; 9] = [
+    "SLURM_JOB",
+    "SLURM_STEP",
+    "SLURM_NODE",
+    "SLURM_MEM_PER_",
+    "SLURM_CPU",
+    "PBS_JOB",
+    "PBS_NODE",
+    "_CONDOR_MACHINE_AD",
+    "_CONDOR_SCRATCH_DIR",
+];
+/// Those that say where a daemon's files are, and its time zone.
+const OF_DAEMONS: [&str; 5] = [
+    "XDG_STATE_HOME",
+    "XDG_CONFIG_HOME",
+    "XDG_CACHE_HOME",
+    "XDG_DATA_HOME",
+    "TZ",
+];
+
+/// Returns the variables that the commands of a pool need. Keys of AWS are kept only for systems
+/// that use them, because jobs inherit the variables.
+pub fn pool_variables(system: &BatchSystem) -> BTreeMap<String, String> {
+    let uses_aws = if let BatchSystem::Command { submit, .. } = system {
+        submit.contains("aws")
+    } else {
+        matches!(system, BatchSystem::Ec2(_))
+    };
+    select(|name| uses_aws && name.starts_with("AWS_"))
+}
+
+/// Returns the variables that a master, foreman or catalog replica needs.
+pub fn service_variables() -> BTreeMap<String, String> {
+    select(|name| name.starts_with("MUSTER_") || OF_DAEMONS.contains(&name))
+}
+
+fn select(is_extra: impl Fn(&str) -> bool) -> BTreeMap<String, String> {
+    let is_needed = |name: &str| {
+        let begins_with =
+            |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
+        GENERAL.contains(&name)
+            || is_extra(name)
+            || begins_with(&BATCH_PREFIXES) && !begins_with(&JOB_PREFIXES)
+    };
+    let variables = env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    variables.filter(|(name, _)| is_needed(name)).collect()
+}

@@ -1,0 +1,146 @@
+//! The variables that keep threads, `mpirun` and `srun` within the cores and the node of their task.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use muster_proto::shell::quote;
+use tempfile::TempDir;
+
+use crate::host::{is_batch_job, real_program, variable};
+
+/// Numbers of threads that would override `OMP_NUM_THREADS`, or stand for it. HTCondor and Slurm
+/// set most of them to the cores of the whole job.
+pub(super) const THREAD_COUNTS: [&str; 17] = [
+    "OMP_THREAD_LIMIT",
+    "OPENBLAS_NUM_THREADS",
+    "GOTO_NUM_THREADS",
+    "MKL_NUM_THREADS",
+    "BLIS_NUM_THREADS",
+    "NUMEXPR_NUM_THREADS",
+    "NUMBA_NUM_THREADS",
+    "JULIA_NUM_THREADS",
+    "RAYON_NUM_THREADS",
+    "GOMAXPROCS",
+    "PYTHON_CPU_COUNT",
+    "ROOT_MAX_THREADS",
+    "TF_NUM_THREADS",
+    "TF_LOOP_PARALLEL_ITERATIONS",
+    "CUBACORES",
+    "SLURM_CPUS_PER_TASK",
+    "SLURM_CPUS_ON_NODE",
+];
+
+/// Launchers of Open MPI 4 and 5 and of Intel MPI bind their ranks from the first core on, whatever
+/// else runs there. Open MPI also refuses more ranks than it has slots.
+const NO_BINDING: [(&str, &str); 5] = [
+    ("OMPI_MCA_hwloc_base_binding_policy", "none"),
+    ("OMPI_MCA_rmaps_base_oversubscribe", "1"),
+    ("PRTE_MCA_hwloc_default_binding_policy", "none"),
+    ("PRTE_MCA_rmaps_default_mapping_policy", ":oversubscribe"),
+    ("I_MPI_PIN", "0"),
+];
+/// The ranks that Open MPI starts without `-n`.
+const DEFAULT_RANKS: [&str; 2] = [
+    "OMPI_MCA_orte_set_default_slots",
+    "PRTE_MCA_prte_set_default_slots",
+];
+/// In a batch job, launchers would take its nodes and tasks for those of the task.
+const IGNORE_JOB: [(&str, &str); 5] = [
+    ("OMPI_MCA_ras", "^slurm,tm,gridengine,lsf"),
+    ("PRTE_MCA_ras", "^slurm,pbs,gridengine,lsf"),
+    ("HYDRA_RMK", "user"),
+    ("HYDRA_BOOTSTRAP", "fork"),
+    ("I_MPI_HYDRA_BOOTSTRAP", "fork"),
+];
+
+/// What a worker's batch job means for the programs of its tasks.
+#[derive(Debug, Default)]
+pub(super) struct Launchers {
+    is_in_job: bool,
+    /// A directory with an `srun` that starts its step on this node, beside those of other tasks.
+    srun_dir: Option<TempDir>,
+}
+
+impl Launchers {
+    /// Looks at the job of this process. Only a worker that serves a site keeps steps on its node:
+    /// with `muster run` in a job, `srun` is how tasks reach the other nodes.
+    pub fn detect(serves_site: bool) -> Launchers {
+        let place = variable("SLURM_JOB_ID")
+            .zip(variable("SLURMD_NODENAME"))
+            .filter(|_| serves_site);
+        Launchers {
+            is_in_job: is_batch_job(&variable),
+            srun_dir: place.and_then(|(job, node)| write_srun(&job, &node)),
+        }
+    }
+
+    /// Returns the variables for a task of so many cores. Those that the user has set stay.
+    pub fn defaults(&self, cores: &str) -> impl Iterator<Item = (&'static str, String)> {
+        let of_job = IGNORE_JOB.into_iter().filter(|_| self.is_in_job);
+        let overlap = self.srun_dir.as_ref().map(|_| ("SLURM_OVERLAP", "1"));
+        let fixed = NO_BINDING
+            .into_iter()
+            .chain(of_job)
+            .chain(overlap)
+            .map(|(name, value)| (name, value.to_owned()));
+        fixed.chain(DEFAULT_RANKS.map(|name| (name, cores.to_owned())))
+    }
+
+    /// Whether tasks get steps of the worker's Slurm job.
+    pub fn has_srun(&self) -> bool {
+        self.srun_dir.is_some()
+    }
+
+    /// Makes a job of several nodes look like one of a single node. A login shell may put the real
+    /// `srun` first again, which would otherwise run a task's program once on each node.
+    pub fn hide_other_nodes(&self, variables: &mut Vec<(String, String)>) {
+        let is_count = |name: &str| matches!(name, "SLURM_NNODES" | "SLURM_JOB_NUM_NODES");
+        if self.has_srun()
+            && variables
+                .iter()
+                .any(|(name, count)| is_count(name) && count != "1")
+        {
+            variables.retain(|(name, _)| !matches!(name.as_str(), "SLURM_NTASKS" | "SLURM_NPROCS"));
+            let counts = variables.iter_mut().filter(|(name, _)| is_count(name));
+            counts.for_each(|(_, count)| "1".clone_into(count));
+        }
+    }
+
+    /// Puts that `srun` first into the search path among `variables`.
+    pub fn extend_path(&self, variables: &mut [(String, String)]) {
+        let path = variables.iter_mut().rfind(|(name, _)| name == "PATH");
+        if let (Some((_, path)), Some(dir)) = (path, &self.srun_dir) {
+            *path = format!("{}:{path}", dir.path().display());
+        }
+    }
+}
+
+/// Writes a wrapper of the real `srun`. Variables cannot name the node of a step, and those of the
+/// worker's own step would give it the size of the job. The task's options come later, and win.
+/// A job that a task submits inherits the search path, and gets the real `srun` unchanged.
+fn write_srun(job: &str, node: &str) -> Option<TempDir> {
+    let real = real_program("srun", None).ok()?;
+    let script = format!(
+        "#!/bin/sh\n\
+         [ \"${{SLURM_JOB_ID-}}\" = {job} ] || exec {real} \"$@\"\n\
+         unset SLURM_CPUS_PER_TASK SLURM_TRES_PER_TASK SLURM_NTASKS_PER_NODE SLURM_DISTRIBUTION SLURM_NPROCS\n\
+         unset SLURM_CPU_BIND SLURM_CPU_BIND_TYPE SLURM_CPU_BIND_LIST SLURM_CPU_BIND_VERBOSE\n\
+         SLURM_NNODES=1 SLURM_NTASKS=1 exec {real} --nodes=1 --nodelist={node} --cpu-bind=quiet,none \"$@\"\n",
+        job = quote(job),
+        real = quote(real.to_str()?),
+        node = quote(node)
+    );
+    let written = tempfile::Builder::new()
+        .prefix("muster-srun-")
+        .tempdir()
+        .and_then(|dir| {
+            let path = dir.path().join("srun");
+            fs::write(&path, script)?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o700)).map(|()| dir)
+        });
+    written
+        .inspect_err(
+            |error| tracing::warn!(%error, "srun in a task may start its step on another node"),
+        )
+        .ok()
+}

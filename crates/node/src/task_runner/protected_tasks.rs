@@ -1,0 +1,31 @@
+//! Decides which tasks of a worker have limited access to files (P8).
+
+use std::sync::Arc;
+
+use muster_executor::file_access::FileAccess;
+use muster_proto::protection::Protection;
+use muster_proto::task::Template;
+
+/// The limits of a worker's tasks, and the person whose account the worker has.
+#[derive(Clone, Debug)]
+pub struct TaskProtection {
+    /// The limits.
+    pub access: Arc<FileAccess>,
+    /// The person, if it is known. Their tasks are free unless all are confined.
+    pub own_person: Option<String>,
+}
+
+impl TaskProtection {
+    /// Returns the limits of the tasks of a template.
+    pub(super) fn of(&self, template: &Template) -> Option<Arc<FileAccess>> {
+        let is_limited = match self.access.protection {
+            Protection::None => false,
+            Protection::Landlock | Protection::Namespace => {
+                template.submitter.is_some()
+                    && template.submitter.as_deref() != self.own_person.as_deref()
+            }
+            Protection::Confined => true,
+        };
+        is_limited.then(|| Arc::clone(&self.access))
+    }
+}

@@ -1,0 +1,236 @@
+//! Predicts what the worker of a job will offer: by what the job asks for, and by what the workers
+//! of earlier jobs have offered.
+
+use std::collections::BTreeSet;
+
+use muster_proto::features::{is_of_gpu, is_of_host};
+use muster_proto::fit::{WorkerLimits, usable_time};
+use muster_proto::limits::WORKER_DISK_BYTES;
+use muster_proto::wire::WaitingTasks;
+use muster_proto::{Resources, Span};
+use serde::{Deserialize, Serialize};
+
+use crate::{BatchSystem, Definition, JobRequest, Pool, WallMs};
+
+/// What the worker of a job has offered.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Sample {
+    job: u64,
+    at_ms: WallMs,
+    host: Option<String>,
+    request: JobRequest,
+    limits: WorkerLimits,
+}
+
+/// A prediction, as far as it concerns one kind of tasks.
+#[derive(Debug)]
+pub(crate) struct ExpectedWorker {
+    pub limits: WorkerLimits,
+    /// Whether a limit that the tasks depend on is unknown, and assumed to suffice.
+    pub is_guess: bool,
+}
+
+impl Pool {
+    /// Learns from what the workers of jobs have offered. `samples` has the names of the jobs.
+    pub fn learn(
+        &mut self,
+        now: WallMs,
+        definition: &Definition,
+        samples: &[(String, WorkerLimits)],
+    ) {
+        self.samples
+            .retain(|sample| now.saturating_sub(sample.at_ms) < SAMPLE_LIFE_MS);
+        for (name, limits) in samples {
+            let Some(number) = definition.job_number(name) else {
+                continue;
+            };
+            if let Some(known) = self.samples.iter_mut().find(|sample| sample.job == number) {
+                known.limits.unseen_places.clone_from(&limits.unseen_places);
+            }
+            // A worker that has waited for its foreman has less time than a new one.
+            let Some(job) = self
+                .jobs
+                .get_mut(&number)
+                .filter(|job| job.needs_sample && !job.was_unobserved)
+            else {
+                continue;
+            };
+            job.needs_sample = false;
+            let sample = Sample {
+                job: number,
+                at_ms: now,
+                host: job.host.clone(),
+                request: job.request(),
+                limits: limits.clone(),
+            };
+            let most = if sample.host.is_some() {
+                1
+            } else {
+                SAMPLES_MAX
+            };
+            let alike = Vec::from_iter(
+                (0..self.samples.len()).filter(|at| self.samples[*at].host == sample.host),
+            );
+            if alike.len() >= most {
+                self.samples.remove(alike[0]);
+            }
+            self.samples.push(sample);
+        }
+    }
+
+    /// Predicts the worker of a job on `host`, or on a node that the batch system chooses.
+    pub(crate) fn expect(
+        &self,
+        definition: &Definition,
+        request: &JobRequest,
+        host: Option<&str>,
+        tasks: &WaitingTasks,
+    ) -> ExpectedWorker {
+        let samples = self
+            .samples
+            .iter()
+            .filter(|sample| sample.host.as_deref() == host)
+            .collect();
+        let mut prediction = Prediction {
+            definition,
+            request,
+            tasks,
+            samples,
+            is_guess: false,
+        };
+        let shape = prediction.shape(self.worker_slots);
+        let limits = WorkerLimits {
+            shape,
+            counted: definition.counted.clone(),
+            features: prediction.features(shape.gpus),
+            time: prediction.time(),
+            unseen_places: prediction.unseen_places(),
+        };
+        ExpectedWorker {
+            limits,
+            is_guess: prediction.is_guess,
+        }
+    }
+}
+
+struct Prediction<'a> {
+    definition: &'a Definition,
+    request: &'a JobRequest,
+    tasks: &'a WaitingTasks,
+    /// Oldest first.
+    samples: Vec<&'a Sample>,
+    is_guess: bool,
+}
+
+impl Prediction<'_> {
+    fn shape(&mut self, usual_slots: u32) -> Resources {
+        let (task, asked) = (self.tasks.resources, self.request.shape);
+        let cores = self.amount(|it| it.cores_milli.into());
+        let memory = self.amount(|it| it.memory_bytes);
+        let has_no_gpus = asked.gpus == 0
+            && (self.definition.gpus.is_some() || !self.definition.fixed_limits().gpus);
+        let gpus = if has_no_gpus {
+            Some(0)
+        } else {
+            self.amount(|it| it.gpus.into())
+        };
+        self.is_guess |= cores.is_none()
+            && (task.cores_milli > 1_000 || self.definition.nodes.is_some())
+            || memory.is_none() && task.memory_bytes > 0
+            || gpus.is_none() && task.gpus > 0;
+        let narrow = |amount: u64| u32::try_from(amount).unwrap_or(u32::MAX);
+        Resources {
+            cores_milli: cores.map_or(
+                task.cores_milli
+                    .max(usual_slots.max(1).saturating_mul(1_000)),
+                narrow,
+            ),
+            gpus: gpus.map_or(u32::MAX, narrow),
+            memory_bytes: memory.unwrap_or(u64::MAX),
+            disk_bytes: if asked.disk_bytes == 0 {
+                WORKER_DISK_BYTES
+            } else {
+                asked.disk_bytes
+            },
+        }
+    }
+
+    /// Returns the most that a job with this request has got of a resource, or else what it asks
+    /// for. Defaults may depend on the cores.
+    fn amount(&self, of: fn(&Resources) -> u64) -> Option<u64> {
+        let (asked, cores) = (of(&self.request.shape), self.request.shape.cores_milli);
+        let is_alike = |it: &&&Sample| {
+            of(&it.request.shape) == asked && (asked > 0 || it.request.shape.cores_milli == cores)
+        };
+        let seen = self
+            .samples
+            .iter()
+            .filter(is_alike)
+            .map(|it| of(&it.limits.shape))
+            .max();
+        seen.or((asked > 0).then_some(asked))
+    }
+
+    fn features(&mut self, gpus: u32) -> BTreeSet<String> {
+        let mut features: BTreeSet<String> = self.definition.features.iter().cloned().collect();
+        let needed = self.tasks.features.split_ascii_whitespace();
+        for feature in needed.filter(|it| is_of_host(it) && (gpus > 0 || !is_of_gpu(it))) {
+            let telling = || {
+                self.samples
+                    .iter()
+                    .filter(|it| !is_of_gpu(feature) || it.limits.shape.gpus > 0)
+            };
+            let is_unknown = telling().next().is_none();
+            if is_unknown || telling().any(|it| it.limits.features.contains(feature)) {
+                self.is_guess |= features.insert(feature.to_owned()) && is_unknown;
+            }
+        }
+        features
+    }
+
+    fn time(&mut self) -> Option<Span> {
+        let limit = self
+            .request
+            .time_limit_ms
+            .or(self.definition.time_limit_ms)
+            .map(Span::millis);
+        let stated = limit.map(|limit| usable_time(limit) - START_TIME.min(Span(limit.0 / 20)));
+        let alike = self
+            .samples
+            .iter()
+            .filter(|it| it.request.time_limit_ms == self.request.time_limit_ms);
+        // The next worker may take a little longer to start.
+        let of_sample = |it: &&Sample| {
+            it.limits.time.map_or(UNLIMITED, |time| {
+                time - Span(START_TIME.0.min(time.0 / 20) / 2)
+            })
+        };
+        let seen = alike.map(of_sample).max();
+        let has_queue = !self.definition.system.has_whole_hosts();
+        self.is_guess |=
+            has_queue && stated.is_none() && seen.is_none() && self.tasks.time_limit().is_some();
+        stated
+            .into_iter()
+            .chain(seen)
+            .min()
+            .filter(|time| *time < UNLIMITED)
+    }
+
+    fn unseen_places(&self) -> BTreeSet<u64> {
+        let place = self.tasks.place;
+        let is_unseen = matches!(self.definition.system, BatchSystem::Ec2(_))
+            || self
+                .samples
+                .last()
+                .is_some_and(|it| it.limits.unseen_places.contains(&place));
+        BTreeSet::from_iter((place != 0 && is_unseen).then_some(place))
+    }
+}
+
+/// The time from the start of a job to the first task of its worker, or a twentieth of a short job.
+const START_TIME: Span = Span::secs(10);
+const UNLIMITED: Span = Span(u64::MAX);
+/// The samples of a batch system that are kept: its nodes may differ.
+const SAMPLES_MAX: usize = 16;
+/// The time after which a limit is tried again: the cluster may have changed.
+const SAMPLE_LIFE_MS: u64 = 6 * 3_600_000;

@@ -1,0 +1,194 @@
+//! What a pool learns from the list of its batch system's jobs.
+
+use std::collections::BTreeSet;
+
+use crate::{Definition, Job, JobChange, JobNumber, JobRequest, JobState, Pool, WallMs};
+
+/// An answer of the batch system about all jobs of a pool.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listing {
+    /// The jobs.
+    pub jobs: Vec<ListedJob>,
+    /// Hosts that did not answer. Nothing is known of their jobs.
+    pub silent_hosts: BTreeSet<String>,
+}
+
+/// A job in a list.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedJob {
+    /// Its name.
+    pub name: String,
+    /// Its number.
+    pub id: JobNumber,
+    /// The cluster that was asked, if it is not the local one.
+    pub cluster: Option<String>,
+    /// Its state.
+    pub state: ListedState,
+    /// Why it is in that state, in the words of the batch system.
+    pub reason: String,
+}
+
+/// The state of a job as the batch system says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListedState {
+    /// It waits in the queue, or is held.
+    Waiting,
+    /// It waits, and will never start by itself.
+    Stuck,
+    /// It has started.
+    Running,
+    /// It has ended.
+    Ended,
+    /// It is there.
+    Present,
+}
+
+impl Pool {
+    /// Notes the answer to a question for all jobs.
+    pub fn listed(
+        &mut self,
+        now: WallMs,
+        definition: &Definition,
+        answer: Result<Listing, String>,
+    ) {
+        let listing = match answer {
+            Ok(listing) => listing,
+            Err(text) => return self.list_error = text,
+        };
+        self.list_error.clear();
+        let mut present = BTreeSet::new();
+        let mut over = Vec::new();
+        self.jobs
+            .values_mut()
+            .for_each(|job| job.live.is_listed = false);
+        let named: BTreeSet<u64> = listing
+            .jobs
+            .iter()
+            .filter_map(|listed| definition.job_number(&listed.name))
+            .collect();
+        for listed in listing.jobs {
+            let renamed = || {
+                self.find_renamed(definition, &listed)
+                    .filter(|number| !named.contains(number))
+            };
+            let Some(number) = definition.job_number(&listed.name).or_else(renamed) else {
+                continue;
+            };
+            if listed.state == ListedState::Ended {
+                over.push((number, listed.reason));
+            } else {
+                present.insert(number);
+                self.note_present(now, number, listed);
+            }
+        }
+        for (number, reason) in over {
+            let is_connected = |job: &Job| job.connected_ms.is_some();
+            if !present.contains(&number) && !self.jobs.get(&number).is_none_or(is_connected) {
+                self.end(now, definition, number, reason);
+            }
+        }
+        self.is_empty = present.is_empty();
+        self.note_missing(now, definition, &present, &listing.silent_hosts);
+    }
+
+    /// Returns the job that has this number under another name. A number that was stored before a
+    /// restart may have gone to another job, so it counts only with the name that is known for it.
+    fn find_renamed(&self, definition: &Definition, listed: &ListedJob) -> Option<u64> {
+        let is_in_options = || definition.given_job_name() == Some(&listed.name);
+        let is_it = |job: &Job| {
+            job.id.as_ref() == Some(&listed.id)
+                && (job.cluster.is_none() || job.cluster == listed.cluster)
+                && (job.live.has_fresh_number
+                    || job.listed_name.as_ref() == Some(&listed.name)
+                    || is_in_options())
+        };
+        self.jobs
+            .iter()
+            .find(|(_, job)| is_it(job))
+            .map(|(number, _)| *number)
+    }
+
+    fn note_present(&mut self, now: WallMs, number: u64, listed: ListedJob) {
+        if !self.jobs.contains_key(&number) {
+            // It was taken for ended, or its submission for refused.
+            let known = self.ended.iter().position(|ended| ended.number == number);
+            let known = known.and_then(|at| self.ended.remove(at));
+            let job = known.map_or_else(
+                || Job::new(now, JobRequest::default(), None),
+                |ended| ended.job,
+            );
+            self.note(now, number, JobChange::Found { time: job.time });
+            self.jobs.insert(number, job);
+        }
+        self.last = self.last.max(number);
+        let Some(job) = self.jobs.get_mut(&number) else {
+            return;
+        };
+        job.id = Some(listed.id);
+        (job.cluster, job.listed_name) = (listed.cluster, Some(listed.name));
+        (job.live.is_listed, job.live.has_fresh_number) = (true, true);
+        if listed.state == ListedState::Stuck && job.failure.is_empty() {
+            job.failure.clone_from(&listed.reason);
+        }
+        job.reason = listed.reason;
+        job.missing = 0;
+        job.state = match listed.state {
+            ListedState::Waiting | ListedState::Stuck => JobState::Waiting,
+            ListedState::Running => JobState::Running,
+            ListedState::Present | ListedState::Ended => match job.state {
+                JobState::Submitting => JobState::Waiting,
+                known @ (JobState::Waiting | JobState::Running) => known,
+            },
+        };
+    }
+
+    /// Ends jobs that were missing often enough.
+    fn note_missing(
+        &mut self,
+        now: WallMs,
+        definition: &Definition,
+        present: &BTreeSet<u64>,
+        silent: &BTreeSet<String>,
+    ) {
+        let mut gone = Vec::new();
+        for (number, job) in &mut self.jobs {
+            let is_silent = job.host.as_ref().is_some_and(|host| silent.contains(host));
+            if present.contains(number) || job.connected_ms.is_some() {
+                continue;
+            }
+            job.missing += 1;
+            let enough = match (job.state, job.has_connected || job.cancelled_ms.is_some()) {
+                (JobState::Submitting, _) | (_, true) => 2,
+                (JobState::Waiting | JobState::Running, false) => MISSING_MAX,
+            };
+            let enough = match (is_silent, &job.id) {
+                (true, Some(_)) => SILENT_MAX,
+                // Most probably the host was as silent when the job was to start.
+                (true, None) => SILENT_STARTS_MAX,
+                (false, _) => enough,
+            };
+            if job.missing >= enough {
+                gone.push(*number);
+            }
+        }
+        for number in gone {
+            let job = self.jobs.get(&number);
+            let refusal = job.filter(|job| job.state == JobState::Submitting);
+            match refusal.map(|job| job.reason.clone()) {
+                Some(reason) if reason.is_empty() => {
+                    self.jobs.remove(&number);
+                    self.note(now, number, JobChange::Refused { reason });
+                }
+                Some(reason) => self.refused(now, definition, number, &reason),
+                None => self.end(now, definition, number, String::new()),
+            }
+        }
+    }
+}
+
+/// Lists in a row that lack a job until it counts as ended, if its worker has never connected.
+const MISSING_MAX: u32 = 4;
+/// Questions in a row that the host of a job may leave without an answer while its worker is not connected.
+const SILENT_MAX: u32 = 200;
+/// The same for a job that is not known to have started.
+const SILENT_STARTS_MAX: u32 = 5;

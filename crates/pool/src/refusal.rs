@@ -1,0 +1,164 @@
+//! Decides whether a pool can start a worker for tasks, and says why not.
+
+use muster_proto::Span;
+use muster_proto::fit::{Misfit, WorkerLimits};
+use muster_proto::served_people::OWNER;
+use muster_proto::wire::WaitingTasks;
+
+use crate::{Definition, Desired, JobRequest, Pool, WallMs};
+
+/// A job whose worker is expected to take some tasks.
+#[derive(Debug)]
+pub(crate) struct Proposal<'a> {
+    pub request: JobRequest,
+    /// The hosts that suit them, if the pool chooses hosts.
+    pub hosts: Option<Vec<&'a str>>,
+    /// Whether only a first worker can show that it takes them.
+    pub is_guess: bool,
+}
+
+impl Pool {
+    /// Returns why a new worker would take none of these tasks, or why their job is refused.
+    pub fn refusal(
+        &self,
+        now: WallMs,
+        definition: &Definition,
+        tasks: &WaitingTasks,
+    ) -> Option<String> {
+        self.propose(now, definition, tasks).err()
+    }
+
+    /// Returns why it starts no workers at all.
+    pub fn obstacle(&self, now: WallMs, definition: &Definition) -> Option<String> {
+        let (name, reason) = (&definition.name, &self.hold.reason);
+        if definition.desired != Desired::Running {
+            Some("it is paused or being removed".to_owned())
+        } else if self.hold.is_final {
+            Some(format!(
+                "it waits for `muster pool resume {name}`: {reason}"
+            ))
+        } else if self.hold.is_on(now) {
+            Some(format!("it tries again later: {reason}"))
+        } else {
+            (!self.last_failure.is_empty())
+                .then(|| format!("its last job has failed: {}", self.last_failure))
+        }
+    }
+
+    /// Returns the job to submit for these tasks, or why its worker would take none of them.
+    pub(crate) fn propose<'a>(
+        &self,
+        now: WallMs,
+        definition: &'a Definition,
+        tasks: &WaitingTasks,
+    ) -> Result<Proposal<'a>, String> {
+        if !definition.serves(tasks) {
+            return Err(format!(
+                "it runs only tasks of {}",
+                definition.person.as_deref().unwrap_or(OWNER)
+            ));
+        }
+        let mut request = JobRequest::for_tasks(definition, tasks);
+        if let Some(hosts) = definition.system.hosts() {
+            return self.propose_hosts(definition, request, hosts, tasks);
+        }
+        let mut worker = self.expect(definition, &request, None, tasks);
+        let may_ask_for_time =
+            definition.time_limit_ms.is_none() && !definition.fixed_limits().time;
+        let needs_time = definition.asks_for_time && tasks.time_limit().is_some()
+            || tasks.misfit(&worker.limits, Span::ZERO) == Some(Misfit::Time);
+        if may_ask_for_time && needs_time {
+            request = request.with_time_for(tasks.span.0 / 1_000);
+            worker = self.expect(definition, &request, None, tasks);
+        }
+        check_fit(tasks, &worker.limits)?;
+        match self
+            .request_holds
+            .iter()
+            .find(|(held, hold)| *held == request && hold.is_on(now))
+        {
+            Some((_, hold)) => Err(format!("a job for them was refused: {}", hold.reason)),
+            None => Ok(Proposal {
+                request,
+                hosts: None,
+                is_guess: worker.is_guess,
+            }),
+        }
+    }
+
+    fn propose_hosts<'a>(
+        &self,
+        definition: &Definition,
+        request: JobRequest,
+        mut hosts: Vec<&'a str>,
+        tasks: &WaitingTasks,
+    ) -> Result<Proposal<'a>, String> {
+        let mut reason = String::new();
+        hosts.retain(|host| {
+            let worker = self.expect(definition, &request, Some(host), tasks);
+            check_fit(tasks, &worker.limits)
+                .map_err(|misfit| reason = misfit)
+                .is_ok()
+        });
+        if hosts.is_empty() {
+            return Err(reason);
+        }
+        // Each host has limits of its own.
+        Ok(Proposal {
+            request,
+            hosts: Some(hosts),
+            is_guess: false,
+        })
+    }
+}
+
+impl Definition {
+    /// Whether its workers run tasks of the person who has submitted these.
+    pub(crate) fn serves(&self, tasks: &WaitingTasks) -> bool {
+        self.person
+            .as_deref()
+            .is_none_or(|person| person == tasks.submitter.as_deref().unwrap_or(OWNER))
+    }
+}
+
+/// Says why a new worker takes none of the tasks.
+fn check_fit(tasks: &WaitingTasks, worker: &WorkerLimits) -> Result<(), String> {
+    let Some(misfit) = tasks.misfit(worker, Span::ZERO) else {
+        return Ok(());
+    };
+    let (task, shape) = (&tasks.resources, &worker.shape);
+    let cores = |milli: u32| f64::from(milli) / 1e3;
+    let bytes = |what: &str, needed: u64, has: u64| {
+        format!(
+            "tasks need {} MiB of {what}, and its workers have {} MiB",
+            needed.div_ceil(1 << 20),
+            has >> 20
+        )
+    };
+    Err(match misfit {
+        Misfit::Cores => format!(
+            "tasks need {} cores, and its workers have {}",
+            cores(task.cores_milli),
+            cores(shape.cores_milli)
+        ),
+        Misfit::Gpus => format!(
+            "tasks need {} GPU(s), and its workers have {}",
+            task.gpus, shape.gpus
+        ),
+        Misfit::Memory => bytes("memory", task.memory_bytes, shape.memory_bytes),
+        Misfit::Disk => bytes("disk", task.disk_bytes, shape.disk_bytes),
+        Misfit::Counted => format!(
+            "tasks need --resource {}, and its workers have less",
+            tasks.counted
+        ),
+        Misfit::Feature(name) => format!("tasks need the feature {name}, and its workers lack it"),
+        Misfit::Time => format!(
+            "tasks have a time limit of {} s, which is longer than the {} s that its workers have for tasks",
+            tasks.span.0.div_ceil(1_000_000),
+            worker.time.unwrap_or_default().0 / 1_000_000
+        ),
+        Misfit::Directory => {
+            "tasks run in place, in a directory that its workers do not see".to_owned()
+        }
+    })
+}

@@ -1,0 +1,203 @@
+//! Amazon EC2, through the `aws` program. A job is an instance. It shares no disk with the foreman:
+//! its user data fetch the program, and hold a one-time token for the worker's identity.
+
+use muster_proto::shell::quote;
+use serde_json::{Value, json};
+
+use super::{CommandLine, Submission};
+use crate::plan::INSTANCE_START_MS;
+use crate::{Definition, Ec2Settings, JobNumber, ListedJob, ListedState};
+
+/// The file with the user data, in the job's directory.
+pub(super) const USER_DATA: &str = "user-data";
+/// The tags by which a pool finds its instances, and tells them apart.
+const POOL_TAG: &str = "muster-pool";
+const JOB_TAG: &str = "muster-job";
+/// The options of `aws` that say where and as whom it calls. They apply to every call.
+const GLOBAL_OPTIONS: [&str; 4] = ["--region", "--profile", "--endpoint-url", "--ca-bundle"];
+
+/// Returns the script that an instance runs at its first boot. However it ends, the instance shuts
+/// down, which terminates it.
+pub(super) fn user_data(settings: &Ec2Settings, submission: &Submission<'_>) -> String {
+    let (url, name) = (quote(&settings.program_url), &submission.files.name);
+    format!(
+        r#"#!/bin/sh
+trap 'kill "$watchdog" 2> /dev/null; shutdown -h now' EXIT
+trap 'exit 1' HUP INT TERM
+fail() {{ echo "muster: $*" >&2; exit 1; }}
+dir=$(mktemp -d "${{TMPDIR:-/var/tmp}}/muster.XXXXXX") && cd "$dir" || fail "no directory for the worker"
+export HOME="${{HOME:-$dir}}" MUSTER_STATE="$dir/state"
+(
+  waited=0
+  until [ -s identity ]; do
+    [ "$waited" -lt {start_s} ] || exec shutdown -h now
+    sleep 5
+    waited=$((waited + 5))
+  done
+) < /dev/null > /dev/null 2>&1 &
+watchdog=$!
+if command -v curl > /dev/null 2>&1; then
+  curl --fail --silent --show-error --location --retry 3 --output muster {url}
+else
+  wget --quiet --tries=3 --output-document=muster {url}
+fi || fail "the program cannot be fetched"
+echo '{hash}  muster' | sha256sum -c - > /dev/null 2>&1 || fail "the program does not have the expected hash"
+chmod 755 muster
+(umask 077 && echo {token} > token)
+cat > script <<'END-{name}'
+{script}
+END-{name}
+sh ./script
+"#,
+        start_s = INSTANCE_START_MS / 1_000,
+        hash = settings.program_sha256,
+        token = quote(submission.identity),
+        script = submission.script.trim_end(),
+    )
+}
+
+pub(super) fn submit(
+    settings: &Ec2Settings,
+    submission: &Submission<'_>,
+    more: &[&str],
+) -> CommandLine {
+    let (definition, name) = (submission.definition, &submission.files.name);
+    let mut tags = settings.tags.clone();
+    tags.entry("Name".to_owned())
+        .or_insert_with(|| name.clone());
+    tags.extend([
+        (POOL_TAG.to_owned(), pool_tag(definition)),
+        (JOB_TAG.to_owned(), name.clone()),
+    ]);
+    let tags = Vec::from_iter(
+        tags.iter()
+            .map(|(key, value)| json!({ "Key": key, "Value": value })),
+    );
+    let tagged =
+        json!(["instance", "volume"].map(|kind| json!({ "ResourceType": kind, "Tags": tags })));
+    let mut line = CommandLine::new(["aws", "ec2", "run-instances"]);
+    line.words.extend(definition.options.iter().cloned());
+    let own = [
+        ["--count", "1"],
+        // A repeated request starts no second instance.
+        ["--client-token", name],
+        ["--instance-initiated-shutdown-behavior", "terminate"],
+        ["--tag-specifications", &tagged.to_string()],
+        [
+            "--user-data",
+            &format!("file://{}", submission.path(USER_DATA)),
+        ],
+        ["--output", "json"],
+    ]
+    .map(|pair| pair.map(str::to_owned));
+    line.words.extend(own.into_iter().flatten());
+    if settings.is_spot {
+        let market = json!({ "MarketType": "spot", "SpotOptions": { "SpotInstanceType": "one-time", "InstanceInterruptionBehavior": "terminate" } });
+        line.words
+            .extend(["--instance-market-options".to_owned(), market.to_string()]);
+    }
+    line.words
+        .extend(more.iter().map(|word| (*word).to_owned()));
+    line
+}
+
+pub(super) fn job_id(printed: &str) -> Option<JobNumber> {
+    let reply: Value = serde_json::from_str(printed).ok()?;
+    Some(reply["Instances"][0]["InstanceId"].as_str()?.to_owned())
+}
+
+pub(super) fn list(definition: &Definition) -> CommandLine {
+    let filter = format!("Name=tag:{POOL_TAG},Values={}", pool_tag(definition));
+    call(
+        definition,
+        &[
+            "describe-instances",
+            "--filters",
+            &filter,
+            "--output",
+            "json",
+        ],
+    )
+}
+
+pub(super) fn listed(printed: &str) -> Result<Vec<ListedJob>, String> {
+    let reply: Value = serde_json::from_str(printed).unwrap_or_default();
+    let reservations = reply["Reservations"]
+        .as_array()
+        .ok_or("`aws ec2 describe-instances` has printed no complete list")?;
+    let instances = reservations
+        .iter()
+        .filter_map(|it| it["Instances"].as_array())
+        .flatten();
+    let job = |instance: &Value| {
+        let tag = instance["Tags"]
+            .as_array()?
+            .iter()
+            .find(|tag| tag["Key"] == JOB_TAG)?;
+        let state = instance["State"]["Name"].as_str()?;
+        let cause = instance["StateReason"]["Message"]
+            .as_str()
+            .filter(|text| !text.is_empty());
+        Some(ListedJob {
+            name: tag["Value"].as_str()?.to_owned(),
+            id: instance["InstanceId"].as_str()?.to_owned(),
+            cluster: None,
+            state: match state {
+                "pending" => ListedState::Waiting,
+                "shutting-down" | "terminated" => ListedState::Ended,
+                // Its disk is still paid for.
+                "stopping" | "stopped" => ListedState::Stuck,
+                _ => ListedState::Running,
+            },
+            reason: cause.map_or(state.to_owned(), |cause| format!("{state}: {cause}")),
+        })
+    };
+    Ok(instances.filter_map(job).collect())
+}
+
+/// Returns the command that prints the console of an instance, where its user data write.
+pub(super) fn output(definition: &Definition, id: &str) -> CommandLine {
+    call(
+        definition,
+        &[
+            "get-console-output",
+            "--instance-id",
+            id,
+            "--query",
+            "Output",
+            "--output",
+            "text",
+        ],
+    )
+}
+
+pub(super) fn cancel(definition: &Definition, ids: impl Iterator<Item = String>) -> CommandLine {
+    let mut line = call(definition, &["terminate-instances"]);
+    line.words.push("--instance-ids".to_owned());
+    line.words.extend(ids);
+    line
+}
+
+fn call(definition: &Definition, words: &[&str]) -> CommandLine {
+    let mut line = CommandLine::new(["aws", "ec2"].iter().chain(words).copied());
+    for name in GLOBAL_OPTIONS {
+        let value = definition.option_values(&[name]).last();
+        line.words.extend(
+            value
+                .into_iter()
+                .flat_map(|value| [name.to_owned(), value.to_owned()]),
+        );
+    }
+    line.words.extend(
+        definition
+            .options
+            .iter()
+            .filter(|option| *option == "--no-verify-ssl")
+            .cloned(),
+    );
+    line
+}
+
+fn pool_tag(definition: &Definition) -> String {
+    format!("{}-{}", definition.name, definition.id)
+}

@@ -1,0 +1,253 @@
+//! The worker of a job takes the task for which the job was submitted. A real scheduler decides
+//! that, for a worker that is made from the job's script.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_pool::{
+    BatchSystem, Definition, JobFiles, ListedJob, ListedState, Listing, Pool, WorkerUse, job_script,
+};
+use muster_proto::counted::{Counted, CountedWorker};
+use muster_proto::fit::{Request, WorkerLimits, usable_time};
+use muster_proto::limits::WORKER_DISK_BYTES;
+use muster_proto::rng::Rng;
+use muster_proto::task::{FileRef, Policy};
+use muster_proto::{Capabilities, MasterId, Resources, Span, TaskId, TaskKey, Time};
+use muster_sched::{ChildId, ChildKind, ClassSpec, QueueEnd, Scheduler, TaskInputs};
+
+/// What a worker finds on its node if its script does not say. Pools do not know it.
+#[derive(Debug)]
+struct Node {
+    shape: Resources,
+    time_limit: Option<Span>,
+}
+
+struct NoInputs;
+
+impl TaskInputs for NoInputs {
+    fn for_each_input(&self, _: TaskKey, _: &mut dyn FnMut(FileRef)) {}
+}
+
+fn draw_definition(rng: &mut Rng) -> Definition {
+    let ssh = BatchSystem::Ssh {
+        hosts: vec!["node".to_owned()],
+    };
+    let systems = [
+        BatchSystem::Slurm,
+        BatchSystem::Slurm,
+        BatchSystem::Pbs,
+        BatchSystem::GridEngine,
+        BatchSystem::HtCondor,
+        BatchSystem::Local,
+        ssh,
+    ];
+    let system = rng.pick(&systems).clone();
+    let is_slurm = system == BatchSystem::Slurm;
+    let options = ["--mem=2G", "--exclusive", "--gres=gpu:1", "--time=30"];
+    let options = options
+        .into_iter()
+        .filter(|_| is_slurm && rng.permille(150));
+    Definition {
+        options: options.map(str::to_owned).collect(),
+        nodes: (is_slurm && rng.permille(300)).then_some(2),
+        cores_milli: *rng.pick(&[None, None, Some(1_000), Some(4_000)]),
+        memory_bytes: *rng.pick(&[None, None, Some(1_000_000_000), Some(4 << 30)]),
+        gpus: *rng.pick(&[None, None, Some(0), Some(2)]),
+        time_limit_ms: *rng.pick(&[None, Some(60_000), Some(600_000), Some(3_600_000)]),
+        counted: Counted::from_iter([("port", *rng.pick(&[0, 2]))]),
+        no_memory: rng.permille(100),
+        ..Definition::new("p", "0a", system)
+    }
+}
+
+fn draw_class(rng: &mut Rng) -> ClassSpec {
+    let gpus = *rng.pick(&[0, 0, 0, 1, 2]);
+    let resources = Resources {
+        cores_milli: *rng.pick(&[500, 1_000, 1_000, 1_500, 4_000]),
+        gpus,
+        memory_bytes: *rng.pick(&[0, 0, 1_000_000_000, 1_000 << 20, (4 << 30) + 1]),
+        disk_bytes: *rng.pick(&[0, 0, 0, 3 << 30, 200 << 30]),
+    };
+    let seconds = rng.pick(&[
+        None,
+        None,
+        Some(30),
+        Some(60),
+        Some(570),
+        Some(600),
+        Some(3_590),
+    ]);
+    ClassSpec {
+        owner: MasterId(1),
+        request: Request {
+            resources,
+            gpu_share_milli: if gpus == 1 { *rng.pick(&[0, 250]) } else { 0 },
+            counted: Counted::from_iter([("port", *rng.pick(&[0, 0, 0, 1, 3]))]),
+        },
+        of_project: Counted::NONE,
+        policy: Policy {
+            wall_max: seconds.map(Span::secs),
+            ..Policy::default()
+        },
+        category: String::new(),
+        place: String::new(),
+        features: String::new(),
+        server: 0,
+        has_speculation: false,
+        leased_max: None,
+        submitter: String::new(),
+        needs_permits: false,
+        start_interval: None,
+        template: None,
+        group: None,
+        needs: Capabilities::NONE,
+    }
+}
+
+/// Returns what the worker of a script offers on a node, two seconds after its start.
+fn worker_of(script: &str, node: &Node) -> WorkerLimits {
+    let line = script.lines().last().expect("the worker's command");
+    let option = |name: &str| {
+        let value = line
+            .split([' ', '\''])
+            .find_map(|word| word.strip_prefix(name))?;
+        value.trim_end_matches(['M', 's']).parse::<u32>().ok()
+    };
+    let bytes = |name: &str| option(name).map(|mib| u64::from(mib) << 20);
+    let time_limit = option("--time-limit=").map(|seconds| Span::secs(seconds.into()));
+    WorkerLimits {
+        shape: Resources {
+            cores_milli: option("--cores=").map_or(node.shape.cores_milli, |cores| cores * 1_000),
+            gpus: option("--gpus=").unwrap_or(node.shape.gpus),
+            memory_bytes: bytes("--memory=").unwrap_or(node.shape.memory_bytes),
+            disk_bytes: bytes("--disk=").unwrap_or(WORKER_DISK_BYTES),
+        },
+        counted: Counted::from_iter(option("--resource=port=").map(|amount| ("port", amount))),
+        time: time_limit
+            .or(node.time_limit)
+            .map(|limit| usable_time(limit) - Span::secs(2)),
+        features: BTreeSet::new(),
+        unseen_places: BTreeSet::new(),
+    }
+}
+
+fn takes_task(sched: &mut Scheduler, worker: &WorkerLimits) -> bool {
+    let child = ChildId(0);
+    sched.add_child(child, ChildKind::Worker, "site", "node");
+    let counted = CountedWorker {
+        shape: worker.shape,
+        counted: worker.counted.clone(),
+    };
+    sched.set_counted_workers(child, &[(counted, 1)]);
+    sched.set_offer(child, &[(worker.shape, 1)]);
+    if let Some(left) = worker.time {
+        sched.set_end(child, Time(0), left);
+    }
+    let mut placed = Vec::new();
+    sched.place(100, &NoInputs, &mut placed);
+    !placed.is_empty()
+}
+
+fn scheduler_with_task(class: &ClassSpec) -> Scheduler {
+    let mut sched = Scheduler::new(1);
+    let class = sched.acquire_class(class.clone());
+    sched.enqueue(
+        TaskKey {
+            master: MasterId(1),
+            task: TaskId(1),
+        },
+        class,
+        QueueEnd::Back,
+        None,
+    );
+    sched
+}
+
+/// Lets a pool start jobs until a worker takes the task, or the pool says why none would. Returns
+/// whether one has, and the number of jobs whose workers stayed idle.
+fn serve(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32) {
+    let (mut pool, mut now) = (Pool::default(), 1_700_000_000_000);
+    let waiting = scheduler_with_task(class).waiting_tasks();
+    for idle_jobs in 0..10 {
+        let plan = pool.plan(now, definition, &waiting);
+        let Some(&number) = plan.submit.first() else {
+            assert!(
+                pool.refusal(now, definition, &waiting[0]).is_some(),
+                "no job and no reason"
+            );
+            return (false, idle_jobs);
+        };
+        assert_eq!(plan.submit.len(), 1, "one task needs one job");
+        let name = definition.job_name(number);
+        let files = JobFiles {
+            name: name.clone(),
+            site: "site".to_owned(),
+            parent: "head:9124".to_owned(),
+            directory: "/d".to_owned(),
+            program: "/muster".to_owned(),
+            identity: "/d/identity".to_owned(),
+            hidden: Vec::new(),
+        };
+        let worker = worker_of(&job_script(definition, &pool.jobs[&number], &files), node);
+        if takes_task(&mut scheduler_with_task(class), &worker) {
+            return (true, idle_jobs);
+        }
+        pool.submitted(number, Ok(number.to_string().into()));
+        let connected = BTreeMap::from([(name.clone(), WorkerUse { slots: 1, tasks: 0 })]);
+        pool.observe(now, definition, &connected);
+        pool.learn(now, definition, &[(name.clone(), worker)]);
+        now += 300_000;
+        pool.observe(now, definition, &BTreeMap::new());
+        let ended = ListedJob {
+            name,
+            id: number.to_string(),
+            cluster: None,
+            state: ListedState::Ended,
+            reason: String::new(),
+        };
+        pool.listed(
+            now,
+            definition,
+            Ok(Listing {
+                jobs: vec![ended],
+                ..Listing::default()
+            }),
+        );
+    }
+    (false, u32::MAX)
+}
+
+#[test]
+fn b1_the_worker_of_a_job_takes_the_task_that_the_job_was_submitted_for() {
+    let mut outcomes = BTreeMap::new();
+    for seed in 0..20_000 {
+        let rng = &mut Rng::new(seed);
+        let (definition, class) = (draw_definition(rng), draw_class(rng));
+        let has_queue = definition.system.hosts().is_none();
+        let node = Node {
+            shape: Resources {
+                cores_milli: *rng.pick(&[1_000, 8_000]),
+                gpus: *rng.pick(&[0, 1, 4]),
+                memory_bytes: *rng.pick(&[500 << 20, 64 << 30]),
+                disk_bytes: 0,
+            },
+            time_limit: rng
+                .pick(&[None, Some(Span::secs(300))])
+                .filter(|_| has_queue),
+        };
+        let (is_served, idle_jobs) = serve(&definition, &class, &node);
+        let is_stated = definition.cores_milli.is_some()
+            && definition.memory_bytes.is_some()
+            && definition.gpus.is_some()
+            && definition.time_limit_ms.is_some();
+        // A limit that nobody has stated is learned from the first worker.
+        assert!(
+            idle_jobs <= u32::from(!is_stated),
+            "seed {seed}: {idle_jobs} idle jobs\n{definition:?}\n{class:?}\n{node:?}"
+        );
+        *outcomes.entry((is_served, idle_jobs)).or_insert(0) += 1;
+    }
+    assert!(
+        outcomes.len() == 4 && outcomes[&(true, 0)] > 4_000,
+        "{outcomes:?}"
+    );
+}

@@ -1,0 +1,202 @@
+//! A pool cancels only its own jobs, and counts each until a list lacks it (B1).
+
+use std::collections::BTreeMap;
+
+use muster_pool::{
+    BatchSystem, Definition, Desired, ListedJob, ListedState, Listing, Pool, WorkerUse,
+};
+use muster_proto::Resources;
+use muster_proto::wire::WaitingTasks;
+
+/// A pool of Slurm for many waiting tasks.
+struct Kept {
+    definition: Definition,
+    pool: Pool,
+    now: u64,
+}
+
+impl Kept {
+    fn new(options: &[&str]) -> Kept {
+        let definition = Definition {
+            options: options.iter().map(|word| (*word).to_owned()).collect(),
+            max_workers: 1,
+            ..Definition::new("p", "0a", BatchSystem::Slurm)
+        };
+        Kept {
+            definition,
+            pool: Pool::default(),
+            now: 1_700_000_000_000,
+        }
+    }
+
+    /// Lets five seconds pass. Returns the jobs to submit, and the commands that cancel jobs.
+    fn step(&mut self) -> (Vec<u64>, Vec<String>) {
+        self.now += 5_000;
+        let tasks = WaitingTasks {
+            resources: Resources::cores(1),
+            count: 99,
+            ..WaitingTasks::default()
+        };
+        let plan = self.pool.plan(self.now, &self.definition, &[tasks]);
+        let jobs = plan
+            .cancel
+            .iter()
+            .map(|number| (self.definition.job_name(*number), &self.pool.jobs[number]));
+        let commands =
+            self.definition
+                .system
+                .cancel(&self.definition, &Vec::from_iter(jobs), false);
+        (
+            plan.submit,
+            commands.iter().map(|line| line.words.join(" ")).collect(),
+        )
+    }
+
+    fn submit(&mut self, printed: &str) -> u64 {
+        let number = self.step().0[0];
+        let id = self.definition.system.job_id(printed);
+        self.pool.submitted(number, id.ok_or_else(String::new));
+        number
+    }
+
+    /// Answers with waiting jobs, each with its cluster, number and name.
+    fn list(&mut self, jobs: &[(Option<&str>, &str, &str)]) {
+        let jobs = jobs.iter().map(|(cluster, id, name)| ListedJob {
+            name: (*name).to_owned(),
+            id: (*id).to_owned(),
+            cluster: cluster.map(str::to_owned),
+            state: ListedState::Waiting,
+            reason: String::new(),
+        });
+        let listing = Listing {
+            jobs: jobs.collect(),
+            ..Listing::default()
+        };
+        self.pool.listed(self.now, &self.definition, Ok(listing));
+    }
+
+    fn remove(&mut self) -> Vec<String> {
+        self.definition.desired = Desired::Removed;
+        self.step().1
+    }
+}
+
+#[test]
+fn b1_a_job_is_cancelled_at_its_own_cluster_and_under_its_name() {
+    let mut kept = Kept::new(&["-M", "other"]);
+    kept.submit("7;other\n");
+    let asked = kept
+        .definition
+        .system
+        .list(&kept.definition, &kept.pool.jobs, 1_000);
+    assert_eq!(
+        Vec::from_iter(asked.iter().map(|it| it.cluster.as_deref())),
+        [Some("other")]
+    );
+    kept.list(&[(None, "7", "thesis")]);
+    assert!(kept.remove().is_empty(), "the local job 7 is another's");
+    kept.list(&[(Some("other"), "7", "muster-p-0a-1")]);
+    assert_eq!(
+        kept.remove(),
+        ["scancel --clusters=other --name=muster-p-0a-1 7"]
+    );
+}
+
+#[test]
+fn b1_a_stored_number_that_has_gone_to_another_job_is_not_cancelled() {
+    let mut kept = Kept::new(&[]);
+    kept.submit("7\n");
+    kept.list(&[(None, "7", "muster-p-0a-1")]);
+    kept.pool.restart();
+    for _ in 0..10 {
+        assert!(kept.remove().is_empty());
+        kept.list(&[(None, "7", "thesis")]);
+    }
+    assert!(kept.pool.is_gone());
+}
+
+#[test]
+fn b1_a_job_counts_under_another_name_and_while_lists_fail() {
+    let mut kept = Kept::new(&[]);
+    kept.submit("7\n");
+    for turn in 0..200 {
+        if turn < 100 {
+            kept.list(&[(None, "7", "renamed-by-the-site")]);
+        } else {
+            kept.pool
+                .listed(kept.now, &kept.definition, Err("no answer".to_owned()));
+        }
+        assert_eq!(kept.step(), (Vec::new(), Vec::new()));
+    }
+    assert_eq!(kept.remove(), ["scancel --name=renamed-by-the-site 7"]);
+}
+
+#[test]
+fn b1_the_back_off_grows_while_accepted_jobs_fail_and_ends_when_a_worker_connects() {
+    let mut kept = Kept::new(&[]);
+    let mut submitted = 0;
+    for _ in 0..720 {
+        for number in kept.step().0 {
+            kept.pool.submitted(number, Ok(number.to_string().into()));
+            submitted += 1;
+        }
+        kept.list(&[]);
+    }
+    assert_eq!(
+        submitted, 6,
+        "three, and one each after 1, 15 and 30 minutes"
+    );
+    kept.now = kept.pool.hold.until_ms;
+    let number = kept.submit("7\n");
+    let worker = (
+        kept.definition.job_name(number),
+        WorkerUse { slots: 1, tasks: 1 },
+    );
+    kept.pool
+        .observe(kept.now, &kept.definition, &BTreeMap::from([worker]));
+    assert_eq!(kept.pool.hold, muster_pool::Hold::default());
+}
+
+#[test]
+fn a_job_of_several_nodes_ends_when_all_its_workers_are_idle() {
+    let mut kept = Kept::new(&[]);
+    (kept.definition.nodes, kept.definition.max_workers) = (Some(2), 2);
+    kept.submit("7\n");
+    kept.list(&[(None, "7", "muster-p-0a-1")]);
+    let mut cancelled_while = |tasks: [u32; 2]| {
+        let worker = |node: usize| {
+            (
+                format!("muster-p-0a-1.{node}"),
+                WorkerUse {
+                    slots: 1,
+                    tasks: tasks[node],
+                },
+            )
+        };
+        Vec::from_iter((0..65).flat_map(|_| {
+            kept.pool
+                .observe(kept.now, &kept.definition, &[0, 1].map(worker).into());
+            kept.step().1
+        }))
+    };
+    assert!(cancelled_while([0, 1]).is_empty());
+    assert_eq!(
+        cancelled_while([0, 0]),
+        ["scancel --name=muster-p-0a-1 --signal=TERM 7"]
+    );
+}
+
+#[test]
+fn options_by_which_jobs_would_escape_the_pool_are_refused() {
+    let check = |options: &[&str]| Kept::new(options).definition.check_options();
+    for options in [
+        &["--array=1-9"][..],
+        &["-a1-9"],
+        &["-N", "4"],
+        &["-M", "all"],
+        &["--wrap", "x"],
+    ] {
+        assert!(check(options).is_err(), "{options:?}");
+    }
+    assert_eq!(check(&["-N1", "--job-name", "mine", "--account=a"]), Ok(()));
+}

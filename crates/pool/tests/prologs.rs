@@ -1,0 +1,143 @@
+//! Scripts with prologs, run by real shells.
+
+use std::fs;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::process::Command;
+
+use muster_pool::{BatchSystem, Definition, Job, JobFiles, JobRequest, job_script, prolog_failure};
+
+/// What a job with a prolog has done.
+#[derive(Debug, PartialEq)]
+struct Ran {
+    /// The values of `LOADED` and of the first directory of `PATH` that its worker has seen.
+    worker: Option<String>,
+    failure: Option<String>,
+}
+
+fn run(prolog: &str, checks_prolog: bool, has_bash: bool) -> Ran {
+    let dir = tempfile::tempdir().expect("a temporary directory works");
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let profile = "PATH=/usr/bin:/bin\nmodule() { [ \"$2\" = gromacs ] && export LOADED=$2; }\n";
+    fs::write(path(".bash_profile"), profile).expect("a temporary directory works");
+    fs::write(
+        path("setup"),
+        "false\nexport LOADED=setup\n[ -f absent ] && . ./absent\n",
+    )
+    .expect("a temporary directory works");
+    fs::write(
+        path("muster"),
+        "#!/bin/sh\nfirst=${PATH%%:*}\necho \"$LOADED ${first##*/}\"\n",
+    )
+    .expect("a temporary directory works");
+    fs::set_permissions(path("muster"), fs::Permissions::from_mode(0o755))
+        .expect("a temporary directory works");
+    fs::write(path("broken"), "[ -f absent ] || return 1\n").expect("a temporary directory works");
+    fs::create_dir(path("inherited")).expect("a temporary directory works");
+    if has_bash {
+        symlink("/bin/bash", path("inherited/bash")).expect("a temporary directory works");
+    }
+    let definition = Definition {
+        prolog: Some(prolog.to_owned()),
+        checks_prolog,
+        ..Definition::new("p", "0a", BatchSystem::Slurm)
+    };
+    let files = JobFiles {
+        name: definition.job_name(1),
+        site: "site".to_owned(),
+        parent: "head:9124".to_owned(),
+        directory: dir.path().display().to_string(),
+        program: path("muster"),
+        identity: path("identity"),
+        hidden: Vec::new(),
+    };
+    let job = Job::new(0, JobRequest::default(), None);
+    fs::write(path("script"), job_script(&definition, &job, &files))
+        .expect("a temporary directory works");
+    let mut command = Command::new("/bin/sh");
+    command.arg("script").current_dir(&dir).env_clear();
+    let output = command
+        .env("HOME", dir.path())
+        .env("PATH", path("inherited"))
+        .output()
+        .expect("a temporary directory works");
+    let printed = String::from_utf8(output.stdout).expect("a temporary directory works");
+    Ran {
+        worker: printed.lines().last().map(str::to_owned),
+        failure: prolog_failure(
+            &String::from_utf8(output.stderr).expect("a temporary directory works"),
+        )
+        .map(str::to_owned),
+    }
+}
+
+#[test]
+fn a_prolog_has_the_functions_of_a_login_shell_and_the_inherited_path() {
+    let ran = run("module load gromacs", true, true);
+    assert_eq!(
+        ran,
+        Ran {
+            worker: Some("gromacs inherited".to_owned()),
+            failure: None
+        }
+    );
+}
+
+#[test]
+fn false_tests_and_handled_failures_do_not_fail_a_job() {
+    for prolog in [
+        "[ -f absent ] && . ./absent",
+        "test -f absent && . ./absent\nexport LOADED=x",
+        "command -v absent && absent",
+        "absent || true",
+        "if module load absent; then :; fi",
+        "true # a comment",
+    ] {
+        for has_bash in [true, false] {
+            let ran = run(prolog, true, has_bash);
+            assert!(
+                ran.worker.is_some() && ran.failure.is_none(),
+                "{prolog}, {has_bash}: {ran:?}"
+            );
+        }
+    }
+    assert_eq!(
+        run(". ./setup", true, true).worker.unwrap(),
+        "setup inherited"
+    );
+}
+
+#[test]
+fn a_command_that_fails_or_is_not_found_fails_the_job_and_is_named() {
+    for (prolog, named) in [
+        ("absent --flag", "`absent --flag` ended with code 127"),
+        ("cd /absent\ntrue", "`cd /absent` ended with code 1"),
+        ("cd /absent && true; true", "`cd /absent` ended with code 1"),
+        (
+            "module load absent; true",
+            "`module load absent` ended with code 1",
+        ),
+        (". ./broken", "`. ./broken` ended with code 1"),
+        (". ./absent", "`. ./absent` ended with code 1"),
+        ("eval \"$(absent shell hook)\"", "ended with code 127"),
+    ] {
+        let ran = run(prolog, true, true);
+        assert_eq!(ran.worker, None, "{prolog}");
+        assert!(
+            ran.failure.as_ref().is_some_and(|it| it.ends_with(named)),
+            "{prolog}: {ran:?}"
+        );
+    }
+    let in_sh = run("module load gromacs; true", true, false);
+    assert!(
+        in_sh.worker.is_none() && in_sh.failure.is_some(),
+        "{in_sh:?}"
+    );
+}
+
+#[test]
+fn a_pool_of_an_earlier_release_only_warns() {
+    for has_bash in [true, false] {
+        let ran = run("absent", false, has_bash);
+        assert!(ran.worker.is_some() && ran.failure.is_some(), "{ran:?}");
+    }
+}

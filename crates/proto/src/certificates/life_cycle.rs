@@ -1,0 +1,233 @@
+//! Decides when a certificate is renewed or replaced (P7). The same rules hold for hosts, daemons,
+//! people, replicas and pools. Times are milliseconds since 1970, by a clock that may jump either way.
+
+use serde::{Deserialize, Serialize};
+
+use super::DAY_MS;
+
+/// The greatest difference of clocks that is accepted. A certificate begins so long before it is issued.
+pub const CLOCK_SLACK_MS: u64 = DAY_MS;
+/// The time before the end of a certificate from which people are warned.
+pub const WARNING_MS: u64 = 7 * DAY_MS;
+
+/// What decides about a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeldCertificate {
+    /// The beginning of its validity.
+    pub begins_ms: u64,
+    /// The end.
+    pub ends_ms: u64,
+    /// How the federation regards it.
+    pub standing: Standing,
+}
+
+/// How a federation regards a certificate, whatever its dates are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// The newest authority has issued it.
+    Current,
+    /// An earlier one has, which is still trusted.
+    Superseded,
+    /// Another host has asked for it. It is trusted until that host is revoked.
+    OfOtherHost,
+    /// It is revoked, or its authority is not trusted any more.
+    Refused,
+}
+
+/// What a certificate needs, in the order of urgency.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Need {
+    /// It is fresh.
+    Nothing,
+    /// It is a day old.
+    Renewal,
+    /// It ends within a week, or with a rotation.
+    UrgentRenewal,
+    /// It works, but this host must ask for a new key.
+    NewKey,
+    /// Its dates do not hold. A renewal is tried, and then a new key.
+    Recovery,
+    /// Peers refuse its key.
+    Replacement,
+}
+
+impl HeldCertificate {
+    /// Returns what it needs now.
+    pub fn need(&self, now_ms: u64) -> Need {
+        let issued_ms = self.begins_ms + CLOCK_SLACK_MS;
+        let fresh_ms = DAY_MS.min(self.ends_ms.saturating_sub(issued_ms) / 3);
+        let is_valid = (self.begins_ms..self.ends_ms).contains(&now_ms);
+        match self.standing {
+            Standing::Refused => Need::Replacement,
+            Standing::OfOtherHost if is_valid => Need::NewKey,
+            Standing::OfOtherHost => Need::Replacement,
+            Standing::Current | Standing::Superseded if !is_valid => Need::Recovery,
+            Standing::Superseded => Need::UrgentRenewal,
+            Standing::Current if now_ms < issued_ms + fresh_ms => Need::Nothing,
+            Standing::Current if now_ms + WARNING_MS < self.ends_ms => Need::Renewal,
+            Standing::Current => Need::UrgentRenewal,
+        }
+    }
+}
+
+impl Need {
+    /// Whether peers accept the certificate.
+    pub fn is_usable(self) -> bool {
+        self < Need::Recovery
+    }
+}
+
+/// The back-off of attempts that have left a need.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempts {
+    /// Those in a row.
+    failures: u32,
+    /// The time of the last.
+    at_ms: u64,
+    /// The number of the list of trusted keys then.
+    trust: u64,
+}
+
+impl Attempts {
+    /// Whether the next attempt is due. A new list of trusted keys, or a clock that was set back, ends the wait.
+    pub fn is_due(&self, now_ms: u64, need: Need, trust: u64) -> bool {
+        let wait_max_ms = match need {
+            Need::Nothing => return false,
+            Need::Renewal | Need::NewKey => ROUTINE_WAIT_MAX_MS,
+            Need::UrgentRenewal | Need::Recovery | Need::Replacement => URGENT_WAIT_MAX_MS,
+        };
+        let wait_ms = wait_max_ms.min(FIRST_WAIT_MS << self.failures.min(16));
+        self.failures == 0
+            || trust != self.trust
+            || !(self.at_ms..self.at_ms.saturating_add(wait_ms)).contains(&now_ms)
+    }
+
+    /// Notes an attempt, and the need that it has left.
+    pub fn note(&mut self, now_ms: u64, left: Need, trust: u64) {
+        let failures = if left == Need::Nothing {
+            0
+        } else {
+            self.failures.saturating_add(1)
+        };
+        *self = Attempts {
+            failures,
+            at_ms: now_ms,
+            trust,
+        };
+    }
+}
+
+/// Half of the wait after the first failure. It doubles with each.
+const FIRST_WAIT_MS: u64 = 1_000;
+const ROUTINE_WAIT_MAX_MS: u64 = 300_000;
+const URGENT_WAIT_MAX_MS: u64 = 30_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::certificates::{CERTIFICATE_LIFE_MS, WORKER_LIFE_MS};
+    use crate::rng::mix;
+
+    const START_MS: u64 = 20_000 * DAY_MS;
+
+    fn issued(now_ms: u64, life_ms: u64) -> HeldCertificate {
+        HeldCertificate {
+            begins_ms: now_ms - CLOCK_SLACK_MS,
+            ends_ms: now_ms + life_ms,
+            standing: Standing::Current,
+        }
+    }
+
+    /// A holder that looks after its certificate.
+    struct Holder {
+        held: HeldCertificate,
+        life_ms: u64,
+        attempts: Attempts,
+        asked: u64,
+    }
+
+    impl Holder {
+        fn new(life_ms: u64) -> Holder {
+            Holder {
+                held: issued(START_MS, life_ms),
+                life_ms,
+                attempts: Attempts::default(),
+                asked: 0,
+            }
+        }
+
+        /// `authority_ms` is the authority's time, if it answers.
+        fn step(&mut self, now_ms: u64, authority_ms: Option<u64>, trust: u64) -> Need {
+            if self.attempts.is_due(now_ms, self.held.need(now_ms), trust) {
+                self.asked += 1;
+                self.held = authority_ms.map_or(self.held, |at_ms| issued(at_ms, self.life_ms));
+                self.attempts.note(now_ms, self.held.need(now_ms), trust);
+            }
+            self.held.need(now_ms)
+        }
+    }
+
+    #[test]
+    fn certificates_stay_usable_for_years_with_outages_of_twenty_days() {
+        for (seed, life_ms) in
+            (0..40).zip([CERTIFICATE_LIFE_MS, WORKER_LIFE_MS].into_iter().cycle())
+        {
+            let mut holder = Holder::new(life_ms);
+            let begins = mix(seed) % (60 * DAY_MS) + DAY_MS;
+            for since in (0..800 * DAY_MS).step_by(3_600_000) {
+                let is_down = since >= begins && (since - begins) % (50 * DAY_MS) < 20 * DAY_MS;
+                let now_ms = START_MS + since;
+                let need = holder.step(now_ms, (!is_down).then_some(now_ms), 0);
+                assert!(need.is_usable(), "seed {seed}, day {}", since / DAY_MS);
+                assert!(
+                    is_down || holder.held.ends_ms - now_ms >= 21 * DAY_MS,
+                    "seed {seed}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_refused_holder_and_one_with_a_wrong_clock_ask_twice_a_minute_at_most() {
+        for authority_ms in [None, Some(START_MS)] {
+            let mut holder = Holder::new(CERTIFICATE_LIFE_MS);
+            for second in 0..3_600 {
+                let need = holder.step(START_MS + 400 * DAY_MS + second * 1_000, authority_ms, 0);
+                assert_eq!(need, Need::Recovery);
+            }
+            assert!((120..130).contains(&holder.asked), "{}", holder.asked);
+        }
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_and_a_rotation_are_followed_at_once() {
+        let mut holder = Holder::new(CERTIFICATE_LIFE_MS);
+        let ahead_ms = START_MS + 365 * DAY_MS;
+        holder.step(ahead_ms, Some(ahead_ms), 0);
+        holder.step(ahead_ms + 2 * DAY_MS, None, 0);
+        assert_eq!(holder.held.need(START_MS), Need::Recovery);
+        assert_eq!(holder.step(START_MS, Some(START_MS), 0), Need::Nothing);
+
+        let now_ms = START_MS + 2 * DAY_MS;
+        assert_eq!(holder.step(now_ms, None, 0), Need::Renewal);
+        holder.held.standing = Standing::Superseded;
+        assert_eq!(holder.step(now_ms, Some(now_ms), 1), Need::Nothing);
+    }
+
+    #[test]
+    fn a_key_that_is_revoked_or_of_another_host_is_replaced() {
+        let need = |standing, now_ms| {
+            HeldCertificate {
+                standing,
+                ..issued(START_MS, DAY_MS)
+            }
+            .need(now_ms)
+        };
+        assert_eq!(need(Standing::Refused, START_MS), Need::Replacement);
+        assert_eq!(need(Standing::OfOtherHost, START_MS), Need::NewKey);
+        assert_eq!(
+            need(Standing::OfOtherHost, START_MS + DAY_MS),
+            Need::Replacement
+        );
+    }
+}

@@ -1,0 +1,189 @@
+//! Decides whether a task fits a worker. Schedulers and pools both use these functions, so a pool
+//! starts no worker that the scheduler would leave idle.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::counted::Counted;
+use crate::task::Template;
+use crate::wire::WaitingTasks;
+use crate::{Resources, Span};
+
+/// A whole GPU, in thousandths.
+pub const WHOLE_GPU: u32 = 1_000;
+
+/// The time that a worker with a time limit keeps for leaving, or a tenth of a shorter limit. Told
+/// to exit, it needs up to ten seconds.
+const LEAVING: Span = Span::secs(20);
+
+/// What a task occupies at a worker.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Request {
+    /// Its cores, GPUs, memory and disk.
+    pub resources: Resources,
+    /// The thousandths of its one GPU that it uses; 0 if it has its GPUs to itself.
+    pub gpu_share_milli: u32,
+    /// Its counted resources.
+    pub counted: Counted,
+}
+
+/// What a worker offers, as far as it decides which tasks the worker takes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerLimits {
+    /// Its resources.
+    pub shape: Resources,
+    /// Its counted resources.
+    pub counted: Counted,
+    /// Its features.
+    pub features: BTreeSet<String>,
+    /// The time that it had for tasks when it connected; none without a limit.
+    pub time: Option<Span>,
+    /// The directories of tasks in place that it does not see, as by [`place_id`].
+    pub unseen_places: BTreeSet<u64>,
+}
+
+/// The reason why a worker does not take a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Misfit {
+    /// It has too few cores.
+    Cores,
+    /// It has too few GPUs.
+    Gpus,
+    /// It has too little memory.
+    Memory,
+    /// It has too little disk.
+    Disk,
+    /// It has too little of a counted resource.
+    Counted,
+    /// It lacks this feature.
+    Feature(String),
+    /// It ends before the task's time limit.
+    Time,
+    /// It does not see the directory in which the task runs.
+    Directory,
+}
+
+impl Request {
+    /// Returns the thousandths of GPUs that it occupies.
+    #[inline]
+    pub fn gpu_milli(&self) -> u64 {
+        u64::from(self.resources.gpus) * u64::from(self.milli_of_each_gpu())
+    }
+
+    /// Returns the thousandths that it occupies of each of its GPUs.
+    #[inline]
+    pub fn milli_of_each_gpu(&self) -> u32 {
+        if self.gpu_share_milli == 0 {
+            WHOLE_GPU
+        } else {
+            self.gpu_share_milli
+        }
+    }
+
+    /// Returns the number of such tasks that a worker runs side by side. No share spans two GPUs.
+    pub fn times_in(&self, shape: &Resources, counted: &Counted) -> u32 {
+        self.times_in_shape(shape)
+            .min(self.counted.times_in(counted))
+    }
+
+    /// Returns the same for a worker that has enough counted resources.
+    pub fn times_in_shape(&self, shape: &Resources) -> u32 {
+        let gpus = shape
+            .gpus
+            .saturating_mul(WHOLE_GPU / self.milli_of_each_gpu());
+        self.resources.times_in(&Resources { gpus, ..*shape })
+    }
+}
+
+impl From<Resources> for Request {
+    fn from(resources: Resources) -> Request {
+        Request {
+            resources,
+            ..Request::default()
+        }
+    }
+}
+
+impl Template {
+    /// Returns what each of its tasks occupies.
+    pub fn request(&self) -> Request {
+        Request {
+            resources: self.resources,
+            gpu_share_milli: self.gpu_share_milli,
+            counted: self.counted.clone(),
+        }
+    }
+}
+
+impl WaitingTasks {
+    /// Returns what each of them occupies.
+    pub fn request(&self) -> Request {
+        Request {
+            resources: self.resources,
+            gpu_share_milli: self.gpu_share_milli,
+            counted: self.counted.clone(),
+        }
+    }
+
+    /// Returns their time limit, if they have one.
+    pub fn time_limit(&self) -> Option<Span> {
+        (!self.is_estimate && self.span > Span::ZERO).then_some(self.span)
+    }
+
+    /// Returns why an idle worker that has been connected for `age` takes none of them.
+    pub fn misfit(&self, worker: &WorkerLimits, age: Span) -> Option<Misfit> {
+        if self.request().times_in(&worker.shape, &worker.counted) == 0 {
+            let lack = self.resources.minus(&worker.shape);
+            let lacks = [
+                (lack.cores_milli > 0, Misfit::Cores),
+                (lack.gpus > 0, Misfit::Gpus),
+                (lack.memory_bytes > 0, Misfit::Memory),
+                (lack.disk_bytes > 0, Misfit::Disk),
+            ];
+            let first = lacks.into_iter().find(|(is_lacking, _)| *is_lacking);
+            return Some(first.map_or(Misfit::Counted, |(_, misfit)| misfit));
+        }
+        let mut features = self.features.split_ascii_whitespace();
+        if let Some(feature) = features.find(|feature| !worker.features.contains(*feature)) {
+            return Some(Misfit::Feature(feature.to_owned()));
+        }
+        let usual = self.is_estimate.then_some(self.span);
+        if worker
+            .time
+            .is_some_and(|whole| outlasts(self.time_limit(), usual, whole - age, whole))
+        {
+            return Some(Misfit::Time);
+        }
+        worker
+            .unseen_places
+            .contains(&self.place)
+            .then_some(Misfit::Directory)
+    }
+}
+
+/// Whether a task would outlast a worker that has `left` of its `whole` time: by its time limit or,
+/// without one, by its usual run time. A task that usually exceeds the whole time is tried, because
+/// it may be a short one.
+pub fn outlasts(limit: Option<Span>, usual: Option<Span>, left: Span, whole: Span) -> bool {
+    match limit {
+        Some(limit) => limit >= left,
+        None => usual.is_some_and(|usual| usual < whole && usual >= left),
+    }
+}
+
+/// Returns the part of a worker's time limit in which it runs tasks.
+pub fn usable_time(limit: Span) -> Span {
+    Span(limit.0 - LEAVING.0.min(limit.0 / 10))
+}
+
+/// Returns the number by which pools tell the directories of tasks in place apart: the FNV-1a hash
+/// of the marker, and 0 for a sandbox.
+pub fn place_id(marker: &str) -> u64 {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+    if marker.is_empty() {
+        0
+    } else {
+        marker.bytes().fold(0xcbf2_9ce4_8422_2325, step)
+    }
+}

@@ -1,0 +1,58 @@
+//! How workers keep tasks away from keys and from Muster's state (P8).
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The means by which a worker limits the files that tasks can reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Protection {
+    /// It has none.
+    None,
+    /// Landlock denies keys and state to the tasks of invited people.
+    Landlock,
+    /// A mount namespace hides them from those tasks.
+    Namespace,
+    /// All tasks reach only their sandbox, the system's directories and named paths.
+    Confined,
+}
+
+/// The number of workers with each protection, in order.
+pub type ProtectionCounts = Vec<(Protection, u32)>;
+
+impl Protection {
+    /// The number of variants.
+    pub const COUNT: usize = 4;
+
+    /// Its name in JSON and in options.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Protection::None => "none",
+            Protection::Landlock => "landlock",
+            Protection::Namespace => "namespace",
+            Protection::Confined => "confined",
+        }
+    }
+
+    /// What workers with it do, for people.
+    pub fn describe(self) -> &'static str {
+        match self {
+            Protection::None => "let all tasks read the keys of their account",
+            Protection::Landlock => {
+                "deny keys to invited people's tasks by Landlock, except in images"
+            }
+            Protection::Namespace => "hide keys from invited people's tasks by a mount namespace",
+            Protection::Confined => "confine all tasks",
+        }
+    }
+
+    /// Adds counts up.
+    pub fn sum<'a>(counts: impl IntoIterator<Item = &'a (Protection, u32)>) -> ProtectionCounts {
+        let mut sums: BTreeMap<Protection, u32> = BTreeMap::new();
+        for (protection, count) in counts {
+            let sum = sums.entry(*protection).or_default();
+            *sum = sum.saturating_add(*count);
+        }
+        sums.into_iter().collect()
+    }
+}

@@ -1,0 +1,146 @@
+//! What a task gains between its submit and its outcome: outputs of others, and a checkpoint.
+
+use super::{Dependency, DependencyKind, InputFile, InputKind, files_weight};
+use crate::{AttemptNo, RelPath, Span, TaskId, tagged_fields};
+
+/// The durable progress of an open task.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TaskProgress {
+    /// Tasks for which it has waited. It waits again if they are retried with it.
+    pub met: Vec<Dependency>,
+    /// Outputs of other tasks. They replace inputs of their names.
+    pub made_inputs: Vec<MadeInput>,
+    /// The snapshot from which its next attempt continues. It replaces inputs of any kind.
+    pub checkpoint: Option<Checkpoint>,
+    /// The number of failed attempts that another has followed.
+    pub failures: u16,
+    /// The last of them.
+    pub last_failure: Option<AttemptNo>,
+    /// The user's task whose lost outputs it computes again.
+    pub recomputes: Option<TaskId>,
+}
+
+tagged_fields!(TaskProgress {
+    fixed: [],
+    required: [made_inputs, checkpoint],
+    ignorable: [met, failures, last_failure, recomputes],
+});
+
+/// A file or directory that another task has made, as an input.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MadeInput {
+    /// The task that made it.
+    pub producer: TaskId,
+    /// Its name there.
+    pub output: RelPath,
+    /// Its name here.
+    pub name: RelPath,
+    /// Its files that were returned by themselves, under their names here.
+    pub files: Vec<InputFile>,
+    /// The producer's archive of small outputs, if that may hold more of it.
+    pub pack: Option<InputFile>,
+}
+
+tagged_fields!(MadeInput {
+    fixed: [producer, output, name, files, pack],
+    required: [],
+    ignorable: [],
+});
+
+/// One snapshot of an interrupted task. It is complete in itself, and replaces the one before.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// The named files, all declared outputs that the task has written, and the inputs that it has changed.
+    pub files: Vec<InputFile>,
+    /// The number of the last of these that a cancelled task does not return.
+    pub withheld: u32,
+    /// The deleted inputs, directories, links, permissions and holes, in the executor's format.
+    pub layout: Option<InputFile>,
+    /// Its standard output so far.
+    pub stdout: Option<InputFile>,
+    /// Its standard error so far.
+    pub stderr: Option<InputFile>,
+    /// The run time of all attempts that led to it. A later snapshot of a task has more.
+    pub run_time: Span,
+    /// The part of the time limit that periodic stops have carried over. The master sets it.
+    pub charged_time: Span,
+    /// The periodic stops in a row that saved nothing. Each doubles the interval.
+    pub empty_stops: u8,
+}
+
+tagged_fields!(Checkpoint {
+    fixed: [files, layout, stdout, stderr, run_time],
+    required: [],
+    ignorable: [withheld, charged_time, empty_stops],
+});
+
+impl TaskProgress {
+    /// Returns all files that it refers to.
+    pub fn files(&self) -> impl Iterator<Item = &InputFile> {
+        let made = self.made_inputs.iter().flat_map(MadeInput::all_files);
+        made.chain(self.checkpoint.iter().flat_map(Checkpoint::all_files))
+    }
+
+    /// An upper bound of its bytes on the wire.
+    pub fn weight(&self) -> usize {
+        let met = self.met.iter().map(Dependency::weight);
+        let made = self.made_inputs.iter().map(MadeInput::weight);
+        met.chain(made)
+            .chain(self.checkpoint.as_ref().map(Checkpoint::weight))
+            .sum::<usize>()
+            + 128
+    }
+}
+
+impl MadeInput {
+    /// Returns its files and its archive.
+    pub fn all_files(&self) -> impl Iterator<Item = &InputFile> {
+        self.files.iter().chain(&self.pack)
+    }
+
+    /// Returns the dependency that it meets.
+    pub fn dependency(&self) -> Dependency {
+        Dependency {
+            first: self.producer,
+            last: self.producer,
+            kind: DependencyKind::of_output(self.output.clone(), self.name.clone()),
+        }
+    }
+
+    /// An upper bound of its bytes on the wire.
+    pub fn weight(&self) -> usize {
+        files_weight(self.all_files(), &[])
+            + self.output.as_str().len()
+            + self.name.as_str().len()
+            + 32
+    }
+}
+
+impl Checkpoint {
+    /// Returns its files, its layout and its streams.
+    pub fn all_files(&self) -> impl Iterator<Item = &InputFile> {
+        self.files
+            .iter()
+            .chain(&self.layout)
+            .chain(&self.stdout)
+            .chain(&self.stderr)
+    }
+
+    /// Adds files in the place of those with their names. A worker of wire version 8 returns only
+    /// what has changed.
+    pub fn merge(&mut self, saved: &[InputFile]) {
+        super::replace_inputs(&mut self.files, saved);
+        self.files
+            .dedup_by(|one, other| one.kind == InputKind::Archive && one == other);
+    }
+
+    /// Returns the run time after which the next attempt is stopped, for this interval.
+    pub fn next_interval(&self, interval: Span) -> Span {
+        Span(interval.0.saturating_mul(1 << self.empty_stops.min(32)))
+    }
+
+    /// An upper bound of its bytes on the wire.
+    pub fn weight(&self) -> usize {
+        files_weight(self.all_files(), &[]) + 96
+    }
+}

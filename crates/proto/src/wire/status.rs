@@ -1,0 +1,236 @@
+//! The status of a master, a foreman or a worker.
+
+use serde::{Deserialize, Serialize};
+use thin_vec::ThinVec;
+
+use crate::digest::Digest;
+use crate::ids::MasterId;
+use crate::limits::BODY_BYTES_MAX;
+use crate::peer::Peer;
+use crate::protection::Protection;
+use crate::tagged_fields;
+use crate::time::Span;
+use crate::wire::pools::PoolSummary;
+
+/// Requests the status.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {}
+
+/// The status of a master or foreman.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StatusReply {
+    /// A master's epoch; 0 at a foreman.
+    pub epoch: u32,
+    /// Resident memory of the process, filled in by its driver.
+    pub rss_bytes: u64,
+    /// The number of tasks in each state.
+    pub tasks: Box<TaskCounts>,
+    /// Attempts lost, by cause, in this epoch.
+    pub losses: Vec<(String, u64)>,
+    /// The open links.
+    pub links: Vec<LinkStatus>,
+    /// Messages about delays, for people; empty if there are none.
+    pub notes: Vec<String>,
+    /// Its file cache; a master has none.
+    pub cache: Box<CacheStatus>,
+    /// The foremen below it, at any depth, that answered in time.
+    pub sites: Vec<SiteStatus>,
+    /// Failed tasks that can be submitted again.
+    pub failed: u64,
+    /// A master's id, which its tasks have in `MUSTER_MASTER`.
+    pub master: MasterId,
+    /// The workers by site and pool, those of foremen included.
+    pub pools: Vec<PoolSummary>,
+    /// The owner of a master's project.
+    pub owner: Option<String>,
+    /// The time until the first certificate of this process, of its host or of a site below expires.
+    pub certificates_left: Option<Span>,
+    /// How the workers at any depth protect keys.
+    pub protection: ThinVec<(Protection, u32)>,
+    /// Those of `notes` that say why no pool starts a worker for tasks that no worker can take.
+    pub pool_notes: ThinVec<String>,
+}
+
+tagged_fields!(StatusReply {
+    fixed: [
+        epoch, rss_bytes, tasks, losses, links, notes, cache, sites, failed, master, pools
+    ],
+    required: [],
+    ignorable: [owner, certificates_left, protection, pool_notes],
+});
+
+impl StatusReply {
+    /// Returns the status of the site of the foreman that sent this.
+    #[must_use]
+    pub fn site(&self, peer: Peer) -> SiteStatus {
+        let sum = |of: fn(&LinkStatus) -> u64| {
+            let below = self.links.iter().filter(|link| link.is_below);
+            below.map(of).fold(0, u64::saturating_add)
+        };
+        SiteStatus {
+            peer,
+            below: sum(|_| 1),
+            slots: sum(|link| link.slots.into()),
+            leased: sum(|link| link.leased.into()),
+            results: self.tasks.undelivered,
+            sent_bytes: sum(|link| link.sent_bytes),
+            received_bytes: sum(|link| link.received_bytes),
+            rss_bytes: self.rss_bytes,
+            cache: CacheStatus::clone(&self.cache),
+        }
+    }
+
+    /// Keeps as many sites and links as one frame has room for, and says so if some are not listed.
+    #[must_use]
+    pub fn cut(mut self) -> StatusReply {
+        let pools = self.pools.iter();
+        let mut bytes: usize = pools
+            .map(|pool| pool.site.len() + pool.name.len() + 64)
+            .sum();
+        bytes += self
+            .pool_notes
+            .iter()
+            .map(|note| 2 * note.len() + 8)
+            .sum::<usize>();
+        let mut weigh = |site: &SiteStatus| {
+            bytes += site.peer.site.len() + site.peer.name.len() + 192;
+            bytes += 64 * site.cache.busiest.len();
+            bytes <= BODY_BYTES_MAX / 2
+        };
+        let listed = self.sites.iter().take_while(|site| weigh(site)).count();
+        let left_out = self.sites.len() - listed;
+        if left_out > 0 {
+            self.sites.truncate(listed);
+            self.notes.push(format!("{left_out} more site(s)"));
+        }
+        let mut weigh = |link: &LinkStatus| {
+            bytes += link.weight();
+            bytes <= BODY_BYTES_MAX
+        };
+        let listed = self.links.iter().take_while(|link| weigh(link)).count();
+        let left_out = self.links.len() - listed;
+        if left_out > 0 {
+            self.links.truncate(listed);
+            self.notes.push(format!("{left_out} more link(s)"));
+        }
+        self
+    }
+}
+
+/// The number of tasks in each state. `submitted = waiting + leased + accounted`; `accounted = delivered + undelivered`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskCounts {
+    /// Accepted since the journal began.
+    pub submitted: u64,
+    /// With no attempt under way.
+    pub waiting: u64,
+    /// With an attempt under way.
+    pub leased: u64,
+    /// With an outcome.
+    pub accounted: u64,
+    /// Outcomes that their user has.
+    pub delivered: u64,
+    /// Outcomes that wait for their user.
+    pub undelivered: u64,
+    /// Attempts begun in this epoch.
+    pub attempts: u64,
+}
+
+/// One link of a process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkStatus {
+    /// The peer.
+    pub peer: Peer,
+    /// Whether it is a child.
+    pub is_below: bool,
+    /// Tasks it can run side by side, one core each.
+    pub slots: u32,
+    /// Attempts leased to it.
+    pub leased: u32,
+    /// Bytes sent on all its connections, filled in by the driver.
+    pub sent_bytes: u64,
+    /// Bytes received on all its connections, filled in by the driver.
+    pub received_bytes: u64,
+    /// Round trip in microseconds, filled in by the driver.
+    pub rtt_us: u64,
+}
+
+impl LinkStatus {
+    /// An upper bound of its bytes on the wire, whatever its driver fills in: three numbers of at most ten bytes,
+    /// two of at most five, the role and two lengths.
+    fn weight(&self) -> usize {
+        self.peer.site.len() + self.peer.name.len() + 64
+    }
+}
+
+/// The contents and the statistics of a file cache since its process started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CacheStatus {
+    /// Files that are here.
+    pub files: u64,
+    /// Their bytes.
+    pub bytes: u64,
+    /// Bytes it may hold beyond what is needed at the moment.
+    pub bytes_max: u64,
+    /// The number of times that a task wanted a file.
+    pub wanted: u64,
+    /// The number of times that the file was here.
+    pub hits: u64,
+    /// The number of times that it was on its way for another task already.
+    pub joined: u64,
+    /// Fetches begun, repeated ones included.
+    pub fetches: u64,
+    /// Bytes of the files that came.
+    pub fetched_bytes: u64,
+    /// Files given up for the limit.
+    pub evicted: u64,
+    /// Their bytes.
+    pub evicted_bytes: u64,
+    /// Files that were found gone or spoiled.
+    pub spoiled: u64,
+    /// Of the files that are here or coming, the [`BUSIEST_MAX`](crate::limits::BUSIEST_MAX) whose wishes come to the most bytes, the busiest first.
+    pub busiest: Vec<FileUse>,
+}
+
+/// The statistics of one file since it came to a cache's index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileUse {
+    /// The digest.
+    pub digest: Digest,
+    /// Its length.
+    pub bytes: u64,
+    /// The number of times that a task wanted it.
+    pub wanted: u32,
+    /// The number of times that it was fetched, tries that failed included.
+    pub fetches: u32,
+}
+
+impl FileUse {
+    /// Returns the bytes that would have been transferred without a cache.
+    pub fn wanted_bytes(&self) -> u64 {
+        self.bytes.saturating_mul(self.wanted.into())
+    }
+}
+
+/// The status of a foreman.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteStatus {
+    /// The peer.
+    pub peer: Peer,
+    /// Children connected to it.
+    pub below: u64,
+    /// Tasks they can run side by side, one core each.
+    pub slots: u64,
+    /// Attempts leased to them.
+    pub leased: u64,
+    /// Results that no parent has acknowledged.
+    pub results: u64,
+    /// Bytes sent to its children on the connections that stand.
+    pub sent_bytes: u64,
+    /// Bytes received from them.
+    pub received_bytes: u64,
+    /// Resident memory of its process.
+    pub rss_bytes: u64,
+    /// Its file cache.
+    pub cache: CacheStatus,
+}

@@ -1,0 +1,428 @@
+//! Frames and their parts, drawn from a seed.
+
+use std::sync::Arc;
+
+use muster_proto::counted::CountedWorker;
+use muster_proto::features::FeaturedWorker;
+use muster_proto::fit::WorkerLimits;
+use muster_proto::limits::WORKERS_PER_SHAPE_MAX;
+use muster_proto::protection::Protection;
+use muster_proto::task::TaskBody;
+use muster_proto::wire::{
+    Assign, Assigned, CacheStatus, CancelTasks, CancelWaiting, Cancelled, Delivered, Demand,
+    DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, FileUse, Frame,
+    FrameKind, HeldAttempt, Hello, Inventory, LinkStatus, Offer, Outcomes, OutputChunk,
+    OutputSource, OutputUnavailable, PoolCapacity, ReadOutput, ReadOutputReply, Reports,
+    RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, SiteStatus, Status, StatusReply,
+    StopTasks, Submit, SubmitRefusal, Submitted, TaskCounts, TimeLeft, WaitingTasks, Watch,
+};
+use muster_proto::{
+    AttemptId, AttemptNo, Epoch, MasterId, Peer, Role, Span, TaskId, TaskKey, TemplateId,
+};
+
+use super::Draw;
+use crate::samples::{frame_about_attempts, samples};
+
+impl Draw {
+    fn link(&mut self) -> LinkStatus {
+        LinkStatus {
+            peer: Peer {
+                role: self.of(&Role::ALL),
+                site: self.name(),
+                name: self.name(),
+            },
+            is_below: self.number().is_multiple_of(2),
+            slots: self.small(),
+            leased: self.small(),
+            sent_bytes: self.number(),
+            received_bytes: self.number(),
+            rtt_us: self.number(),
+        }
+    }
+
+    fn held(&mut self) -> HeldAttempt {
+        let key = TaskKey {
+            master: MasterId(self.number()),
+            task: self.task(),
+        };
+        HeldAttempt {
+            attempt: AttemptId {
+                key,
+                attempt_no: self.attempt_no(),
+            },
+            resources: self.resources(),
+            run_time: Span(self.number()),
+        }
+    }
+
+    fn ranges(&mut self) -> Vec<(TaskId, TaskId)> {
+        self.many(100, |draw| (draw.task(), draw.task()))
+    }
+
+    fn attempts(&mut self) -> Vec<(TaskId, AttemptNo)> {
+        self.many(1_000, |draw| (draw.task(), draw.attempt_no()))
+    }
+
+    fn offer(&mut self) -> Offer {
+        let mut shapes = self.many(256, |draw| {
+            (draw.resources(), draw.small() % WORKERS_PER_SHAPE_MAX + 1)
+        });
+        shapes.sort_unstable();
+        shapes.dedup_by_key(|(shape, _)| *shape);
+        Offer {
+            host: self.text(255),
+            shapes,
+            processor_level: (self.small() % 5) as u8,
+            capabilities: muster_proto::Capabilities::ALL,
+            featured: self.many(4, |draw| FeaturedWorker {
+                features: draw.many(4, Self::name).into_iter().collect(),
+                shape: draw.resources(),
+                counted: draw.counted(),
+            }),
+            sites: self.many(4, Self::name),
+            protection: vec![(Protection::Namespace, self.small())],
+            counted: self.many(4, |draw| {
+                (
+                    CountedWorker {
+                        shape: draw.resources(),
+                        counted: draw.counted(),
+                    },
+                    1,
+                )
+            }),
+        }
+    }
+
+    fn assigned(&mut self) -> Assigned {
+        let template = TemplateId(self.small());
+        Assigned {
+            task: self.task(),
+            attempt_no: self.attempt_no(),
+            template,
+            body: self.body(),
+        }
+    }
+
+    fn submitted(&mut self) -> Submitted {
+        let refusal = self.of(&[
+            SubmitRefusal::NoSpace,
+            SubmitRefusal::Leaving,
+            SubmitRefusal::MissingFile,
+        ]);
+        let taken = (self.task(), self.small());
+        Submitted {
+            sequence: self.number(),
+            result: if self.flag() { Ok(taken) } else { Err(refusal) },
+        }
+    }
+
+    fn peek(&mut self) -> ReadOutput {
+        ReadOutput {
+            ask: self.number(),
+            master: self.flag().then(|| MasterId(self.number())),
+            task: self.task(),
+            source: match self.below(3) {
+                0 => OutputSource::Stdout,
+                1 => OutputSource::Stderr,
+                _ => OutputSource::File(self.path()),
+            },
+            from: self.number(),
+        }
+    }
+
+    fn peeked(&mut self) -> ReadOutputReply {
+        let seen = match self.below(5) {
+            0 => Err(OutputUnavailable::Waiting),
+            1 => Err(OutputUnavailable::Ended),
+            2 => Err(OutputUnavailable::Unknown),
+            3 => Err(OutputUnavailable::NoFile),
+            _ => Ok(OutputChunk {
+                attempt_no: self.attempt_no(),
+                at: self.number(),
+                bytes: self.many(1_000, |draw| draw.below(256) as u8),
+            }),
+        };
+        let ask = self.number();
+        ReadOutputReply { ask, seen }
+    }
+
+    fn status_reply(&mut self) -> StatusReply {
+        let tasks = TaskCounts {
+            submitted: self.number(),
+            waiting: self.number(),
+            leased: self.number(),
+            accounted: self.number(),
+            delivered: self.number(),
+            undelivered: self.number(),
+            attempts: self.number(),
+        };
+        StatusReply {
+            epoch: self.small(),
+            rss_bytes: self.number(),
+            tasks: Box::new(tasks),
+            losses: self.many(7, |draw| (draw.text(20), draw.number())),
+            links: self.many(200, Self::link),
+            notes: self.many(4, |draw| draw.text(200)),
+            pool_notes: self.many(4, Self::name).into(),
+            cache: Box::new(self.cache()),
+            sites: self.many(50, Self::site),
+
+            failed: self.number(),
+            pools: Vec::new(),
+            master: MasterId(self.number()),
+            owner: Some(self.name()),
+            certificates_left: Some(muster_proto::Span(self.number())),
+            protection: [(Protection::Landlock, self.small())].into(),
+        }
+    }
+
+    fn cache(&mut self) -> CacheStatus {
+        CacheStatus {
+            files: self.number(),
+            bytes: self.number(),
+            bytes_max: self.number(),
+            wanted: self.number(),
+            hits: self.number(),
+            joined: self.number(),
+            fetches: self.number(),
+            fetched_bytes: self.number(),
+            evicted: self.number(),
+            evicted_bytes: self.number(),
+            spoiled: self.number(),
+            busiest: self.many(8, Self::file_use),
+        }
+    }
+
+    fn file_use(&mut self) -> FileUse {
+        FileUse {
+            digest: self.digest(),
+            bytes: self.number(),
+            wanted: self.small(),
+            fetches: self.small(),
+        }
+    }
+
+    fn site(&mut self) -> SiteStatus {
+        SiteStatus {
+            peer: self.link().peer,
+            below: self.number(),
+            slots: self.number(),
+            leased: self.number(),
+            results: self.number(),
+            sent_bytes: self.number(),
+            received_bytes: self.number(),
+            rss_bytes: self.number(),
+            cache: self.cache(),
+        }
+    }
+
+    fn hello(&mut self) -> Hello {
+        let oldest = self.small() as u16;
+        let newest = oldest.max(self.small() as u16);
+        let release = self.text(64);
+        Hello {
+            oldest,
+            newest,
+            release,
+        }
+    }
+
+    fn inventory(&mut self) -> Inventory {
+        Inventory {
+            held: self.many(500, Self::held),
+            last: self.flag(),
+            settled: self.flag(),
+        }
+    }
+
+    fn submit(&mut self) -> Submit {
+        Submit {
+            session: self.number(),
+            sequence: self.number(),
+            template: Arc::new(self.template()),
+            tasks: self.many(20, |draw| TaskBody {
+                progress: None,
+                ..draw.body()
+            }),
+            ..Submit::default()
+        }
+    }
+
+    fn assign(&mut self, master: MasterId) -> Assign {
+        Assign {
+            master,
+            epoch: Epoch(self.small()),
+            templates: self.many(4, |draw| {
+                (TemplateId(draw.small()), Arc::new(draw.template()))
+            }),
+            tasks: self.many(20, Self::assigned),
+        }
+    }
+
+    fn explain(&mut self) -> Explain {
+        let subject = match self.number() % 3 {
+            0 => ExplainSubject::Task(self.task()),
+            1 => ExplainSubject::Tasks(self.task(), TaskId(u64::MAX)),
+            _ => ExplainSubject::File(self.digest()),
+        };
+        Explain { subject }
+    }
+
+    fn stay(&mut self, master: MasterId) -> RetainFiles {
+        let custody = [Retention::Kept, Retention::Freed];
+        let files = self.many(500, |draw| (draw.digest(), draw.of(&custody)));
+        RetainFiles { master, files }
+    }
+
+    /// A frame of any kind, within every limit.
+    pub fn frame(&mut self) -> Frame {
+        let kind = self.of(FrameKind::ALL);
+        self.frame_of(kind)
+    }
+
+    fn retry_tasks(&mut self) -> RetryTasks {
+        RetryTasks {
+            tasks: self.many(500, |draw| (draw.task(), draw.some(Self::task))),
+        }
+    }
+
+    fn retried(&mut self) -> Retried {
+        Retried {
+            tasks: self.many(500, |draw| (draw.task(), draw.task())),
+        }
+    }
+
+    fn drains(&mut self, master: MasterId) -> Drains {
+        Drains {
+            master,
+            change: DrainChange::Add,
+            windows: self.many(20, |draw| DrainWindow {
+                name: "node7".to_owned(),
+                begins_ms: draw.number(),
+                ends_ms: draw.number(),
+            }),
+        }
+    }
+
+    fn demand(&mut self) -> Demand {
+        Demand {
+            tasks: self.many(20, |draw| WaitingTasks {
+                resources: draw.resources(),
+                span: Span(draw.number()),
+                count: draw.number(),
+                counted: draw.counted(),
+                is_estimate: draw.flag(),
+                submitter: draw.some(Self::name),
+                place: draw.number(),
+                ..WaitingTasks::default()
+            }),
+            drained: self.many(20, |_| "node7".to_owned()),
+            samples: self.many(4, |draw| {
+                let limits = WorkerLimits {
+                    shape: draw.resources(),
+                    counted: draw.counted(),
+                    time: draw.some(|draw| Span(draw.number())),
+                    ..WorkerLimits::default()
+                };
+                (draw.name(), limits)
+            }),
+        }
+    }
+
+    fn delivered(&mut self) -> Delivered {
+        Delivered {
+            tasks: self.many(1_000, Self::task),
+        }
+    }
+
+    fn explain_reply(&mut self) -> ExplainReply {
+        let lines = self.many(100, |draw| draw.text(200));
+        ExplainReply { lines }
+    }
+
+    fn frame_of(&mut self, kind: FrameKind) -> Frame {
+        let (master, number, workers) = (MasterId(self.number()), self.number(), self.small());
+        match kind {
+            FrameKind::Hello => self.hello().into(),
+            FrameKind::Offer => self.offer().into(),
+            FrameKind::Assign => self.assign(master).into(),
+            FrameKind::Reports => {
+                let reports = self.many(20, Self::report);
+                Reports { master, reports }.into()
+            }
+            FrameKind::Ack
+            | FrameKind::Cancel
+            | FrameKind::Started
+            | FrameKind::Stop
+            | FrameKind::Vacate
+            | FrameKind::Speculate
+            | FrameKind::Recall => frame_about_attempts(kind, master, self.attempts()),
+            FrameKind::Inventory => self.inventory().into(),
+            FrameKind::RetireTemplates => RetireTemplates {
+                master,
+                templates: self.many(500, |draw| TemplateId(draw.small())),
+            }
+            .into(),
+            FrameKind::RetainFiles => self.stay(master).into(),
+            FrameKind::Submit => self.submit().into(),
+            FrameKind::Submitted => self.submitted().into(),
+            FrameKind::Watch
+            | FrameKind::CancelTasks
+            | FrameKind::StopTasks
+            | FrameKind::CancelWaiting => frame_about_ranges(kind, self.ranges()),
+            FrameKind::Outcomes => Outcomes {
+                outcomes: self.many(20, Self::outcome),
+                open: self.number(),
+            }
+            .into(),
+            FrameKind::Delivered => self.delivered().into(),
+            FrameKind::RetryTasks => self.retry_tasks().into(),
+            FrameKind::Retried => self.retried().into(),
+            FrameKind::Drains => self.drains(master).into(),
+            FrameKind::TimeLeft => TimeLeft { span: Span(number) }.into(),
+            FrameKind::PoolCapacity => PoolCapacity { workers }.into(),
+            FrameKind::Demand => self.demand().into(),
+            FrameKind::Cancelled => Cancelled { count: number }.into(),
+            FrameKind::Status => Status {}.into(),
+            FrameKind::StatusReply => self.status_reply().into(),
+            FrameKind::Explain => self.explain().into(),
+            FrameKind::ExplainReply => self.explain_reply().into(),
+            FrameKind::ReadOutput => self.peek().into(),
+            FrameKind::ReadOutputReply => self.peeked().into(),
+            // Their words are drawn by the tests of the catalog.
+            FrameKind::Trust
+            | FrameKind::CopyStarted
+            | FrameKind::RaiseEpoch
+            | FrameKind::DescribeQueue
+            | FrameKind::QueueInfo
+            | FrameKind::QueryStates
+            | FrameKind::TaskStates
+            | FrameKind::QuerySubmit
+            | FrameKind::SubmitInfo
+            | FrameKind::MasterProcess
+            | FrameKind::ProjectInfo
+            | FrameKind::Follow
+            | FrameKind::Pools
+            | FrameKind::FindData
+            | FrameKind::FoundData
+            | FrameKind::CatalogRequest
+            | FrameKind::CatalogCancel
+            | FrameKind::CatalogResponse
+            | FrameKind::ReplicaHello
+            | FrameKind::RaftMessage => self.of(&samples(kind)),
+        }
+    }
+}
+
+/// Returns a frame of a kind that names only tasks.
+fn frame_about_ranges(kind: FrameKind, ranges: Vec<(TaskId, TaskId)>) -> Frame {
+    if kind == FrameKind::CancelTasks {
+        CancelTasks { ranges }.into()
+    } else if kind == FrameKind::StopTasks {
+        StopTasks { ranges }.into()
+    } else if kind == FrameKind::CancelWaiting {
+        CancelWaiting { ranges }.into()
+    } else {
+        Watch { ranges }.into()
+    }
+}

@@ -1,0 +1,182 @@
+//! Frames with the fields of checkpoints, made inputs and corrected retries.
+
+use std::sync::Arc;
+
+use muster_proto::features::FeaturedWorker;
+use muster_proto::outcome::{
+    AttemptEnd, AttemptReport, Failure, Interruption, MixedInput, Outcome, OutcomeKind,
+};
+use muster_proto::task::{
+    Checkpoint, Dependency, DependencyKind, MadeInput, ReturnWhen, TaskBody, TaskProgress, Template,
+};
+use muster_proto::wire::{
+    Assign, Assigned, Frame, HeldAttempt, Inventory, Offer, Outcomes, Reports, Submit,
+};
+use muster_proto::{
+    AttemptId, AttemptNo, Capabilities, Epoch, MasterId, Resources, Span, TaskId, TemplateId,
+};
+
+use crate::samples::{body, path, ran};
+
+const MASTER: MasterId = MasterId(9);
+const ATTEMPT_NO: AttemptNo = AttemptNo {
+    epoch: Epoch(2),
+    n: 300,
+};
+
+/// Returns frames that together have each of these fields.
+pub fn samples() -> Vec<Frame> {
+    let shape = Resources::cores(16);
+    let featured = vec![FeaturedWorker {
+        features: ["matlab".to_owned()].into(),
+        shape,
+        counted: muster_proto::counted::Counted::NONE,
+    }];
+    let offer = Offer {
+        host: "node07".to_owned(),
+        shapes: vec![(shape, 1)],
+        processor_level: 0,
+        capabilities: Capabilities::ALL,
+        featured,
+        sites: Vec::new(),
+        protection: Vec::new(),
+        counted: Vec::new(),
+    };
+    let held = HeldAttempt {
+        attempt: AttemptId::new(MASTER, TaskId(300), ATTEMPT_NO),
+        resources: shape,
+        run_time: Span::secs(3_600),
+    };
+    let inventory = Inventory {
+        held: vec![held],
+        last: true,
+        settled: true,
+    };
+    vec![
+        offer.into(),
+        inventory.into(),
+        amendment().into(),
+        assignment().into(),
+        reports().into(),
+        outcomes().into(),
+    ]
+}
+
+fn template() -> Arc<Template> {
+    let mut outputs = body().outputs.to_vec();
+    outputs
+        .iter_mut()
+        .for_each(|it| it.when = ReturnWhen::Checkpoint);
+    Arc::new(Template {
+        outputs,
+        checkpoint: true,
+        checkpoint_interval: Some(Span::secs(3_600)),
+        ..Template::default()
+    })
+}
+
+fn dependency(kind: DependencyKind) -> Dependency {
+    Dependency {
+        first: TaskId(7),
+        last: TaskId(7),
+        kind,
+    }
+}
+
+fn checkpoint() -> Checkpoint {
+    let file = body().inputs.first().cloned();
+    Checkpoint {
+        files: body().inputs.to_vec(),
+        withheld: 0,
+        layout: file.clone(),
+        stdout: file.clone(),
+        stderr: file,
+        run_time: Span::secs(300),
+        charged_time: Span::secs(60),
+        empty_stops: 2,
+    }
+}
+
+fn amendment() -> Submit {
+    let renamed = dependency(DependencyKind::of_output(path("r"), path("r1")));
+    Submit {
+        template: template(),
+        tasks: vec![TaskBody {
+            dependencies: [renamed].into(),
+            ..body()
+        }],
+        amends: vec![TaskId(300)],
+        ..Submit::default()
+    }
+}
+
+fn assignment() -> Assign {
+    let made = MadeInput {
+        producer: TaskId(7),
+        output: path("r"),
+        name: path("r1"),
+        files: body().inputs.to_vec(),
+        pack: body().inputs.first().cloned(),
+    };
+    let progress = TaskProgress {
+        met: vec![dependency(DependencyKind::Ended)],
+        made_inputs: vec![made],
+        checkpoint: Some(checkpoint()),
+        failures: 3,
+        last_failure: Some(ATTEMPT_NO),
+        recomputes: Some(TaskId(5)),
+    };
+    let task = Assigned {
+        task: TaskId(300),
+        attempt_no: ATTEMPT_NO,
+        template: TemplateId(1),
+        body: TaskBody {
+            progress: Some(Box::new(progress)),
+            ..body()
+        },
+    };
+    Assign {
+        master: MASTER,
+        epoch: Epoch(2),
+        templates: vec![(TemplateId(1), template())],
+        tasks: vec![task],
+    }
+}
+
+fn reports() -> Reports {
+    let reports = [Some(checkpoint()), None].map(|checkpoint| {
+        let mut stopped = ran(Err(Failure::Cancelled));
+        Arc::make_mut(&mut stopped).interruption = Some(Box::new(Interruption { checkpoint }));
+        AttemptReport {
+            task: TaskId(300),
+            attempt_no: ATTEMPT_NO,
+            end: AttemptEnd::Ran(stopped),
+        }
+    });
+    Reports {
+        master: MASTER,
+        reports: reports.into(),
+    }
+}
+
+fn outcomes() -> Outcomes {
+    let failures = [
+        Failure::NoCheckpoint(path("state")),
+        Failure::OutputGone(TaskId(7), path("r")),
+    ];
+    let outcomes = failures.map(|failure| Outcome {
+        task: TaskId(300),
+        kind: OutcomeKind::GivenUp(failure),
+        attempts: 6,
+        site: "campus".into(),
+        output_dir: None,
+        mixed_input: Some(Box::new(MixedInput {
+            producer: TaskId(7),
+            earlier_reader: TaskId(8),
+        })),
+    });
+    Outcomes {
+        outcomes: outcomes.into(),
+        open: 0,
+    }
+}

@@ -1,0 +1,62 @@
+"""Reads the result of a function from the outcome of its task."""
+
+from __future__ import annotations
+
+import os
+from typing import Any
+
+from . import _runner
+from ._calls import WorkerCrashed, error_of
+from ._core import MusterError, Outcome
+from ._interpreter import REFUSAL, wrong_version
+from ._task import sentence
+
+#: What a function has printed, and its pickled result or the path of that.
+Parts = tuple[bytes, "bytes | str"]
+
+
+def answer(outcome: Outcome | MusterError, interpreter: str, parts: Parts | None = None) -> Any:
+    """Returns the result of a function. A file with it is removed.
+
+    :param parts: The result of :func:`split`, if it is known.
+    :raises WorkerCrashed: if its process did not answer.
+    :raises WrongPython: if that was of another version.
+    :raises BaseException: what the function has raised.
+    """
+    if isinstance(outcome, MusterError):
+        raise WorkerCrashed(str(outcome))
+    _, data = parts or split(outcome)
+    if data:
+        kind, value, _ = _runner.loads(data) if isinstance(data, bytes) else _take_file(data)
+        if kind == "version":
+            raise wrong_version(value)
+        if kind == "raised":
+            raise error_of(_runner.loads(value))
+        if outcome.kind == "done":
+            return value
+    last = outcome.stderr.decode(errors="replace").strip().splitlines()[-1:]
+    if outcome.kind in ("not_found", "not_executable") or last == [REFUSAL + "missing"]:
+        raise WorkerCrashed(f"there is no {interpreter} at the worker; name another by Executor(python=...)")
+    if last and last[0].startswith(REFUSAL):
+        raise wrong_version(last[0][len(REFUSAL) :])
+    raise WorkerCrashed(": ".join([f"the call {sentence(outcome) or 'was not answered'}", *last]))
+
+
+def split(outcome: Outcome) -> Parts:
+    """Splits the output of a task into the printed text and the result, which is in a file or follows the text."""
+    printed = outcome.stdout
+    path = {name: path for name, path, _ in outcome.outputs}.get(_runner.ANSWER)
+    if path is not None:
+        return printed, os.fspath(path) if os.path.exists(path) and os.path.getsize(path) else b""
+    if outcome.kind not in ("done", "output_missing") or len(printed) < _runner.LENGTH.size:
+        return printed, b""
+    end = len(printed) - _runner.LENGTH.size
+    begin = end - _runner.LENGTH.unpack(printed[end:])[0]
+    return printed[: begin - len(_runner.ANSWER_MARK)], printed[begin:end]
+
+
+def _take_file(path: str) -> Any:
+    try:
+        return _runner.load_file(path)
+    finally:
+        os.unlink(path)

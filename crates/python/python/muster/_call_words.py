@@ -1,0 +1,180 @@
+"""Converts calls to the arguments and inputs of tasks; :mod:`muster._runner` has the format."""
+
+from __future__ import annotations
+
+import base64
+import functools
+import multiprocessing
+import os
+import pickle
+import threading
+from pathlib import Path
+from typing import Any, Callable, NamedTuple
+
+from . import _runner, _starters
+from ._files import CallFiles
+from ._handles import Handle, mark_as_final
+from ._interpreter import VERSION
+from ._pickler import Dumper
+from ._program import Definition, Definitions, Needs
+from ._references import References
+
+#: The greatest length of a pickle that is sent as an argument; longer ones are files, which a site gets once.
+_WORD_BYTES_MAX = 16 << 10
+#: The greatest length of a function's name in listings.
+_NAME_CHARS_MAX = 200
+
+
+class Prepared(NamedTuple):
+    """A pickled function, for any number of calls."""
+
+    name: str
+    word: str
+    files: list[Any]
+    references: References
+
+
+class Words(NamedTuple):
+    """The task of a call."""
+
+    arguments: list[str]
+    #: Contents or path, name, and kind.
+    files: list[Any]
+    #: Their files must stay until the master has the task.
+    handles: list[Handle]
+
+
+class Packer:
+    """Converts functions and arguments to the arguments of a task.
+
+    :param directory: Where long values are kept as files, so that each is read and sent once.
+    """
+
+    def __init__(self, directory: str) -> None:
+        self._directory = directory
+        self.dumper = Dumper(is_fork=False)
+        self._definitions = Definitions(self.dumper)
+        self._lock = threading.RLock()
+        #: The last argument with definitions, what it was made of, and its files.
+        self._defined: tuple[Needs | None, str, list[Any]] = None, "", []
+        #: Whether the next call compares the contents of large globals.
+        self.is_thorough = True
+
+    def prepare(self, function: Callable[..., Any], role: str = "function") -> Prepared:
+        """Pickles a function.
+
+        :raises Unsendable: if something cannot be pickled.
+        """
+        data, references = self.dumper.dump(function)
+        files: list[Any] = []
+        return Prepared(_name_of(function), _word(data, role, files), files, references)
+
+    def words(
+        self, function: Prepared, args: Any, kwargs: Any, call_context: str, is_many: bool = False, initializer: Prepared | None = None
+    ) -> Words:
+        """Returns the task of a call.
+
+        :param initializer: Called by each process before its first call.
+        :raises Unsendable: if something cannot be pickled.
+        """
+        data, of_arguments = self.dumper.dump_arguments(args, kwargs)
+        references = function.references
+        if initializer is not None or of_arguments.names or of_arguments.codes or of_arguments.handles:
+            references = References()
+            for part in (function.references, of_arguments, *([] if initializer is None else [initializer.references])):
+                references.update(part)
+        with self._lock:
+            needs = self._definitions.resolve(references, self.is_thorough)
+            self.is_thorough = False
+            if self._defined[0] is not needs:
+                more: list[Any] = []
+                entries = [self._entry(definition, more) for definition in needs.definitions]
+                self._defined = needs, self._lasting_word(pickle.dumps(entries), more), more
+            _, defined, files = self._defined
+        handles = [*references.handles, *needs.handles]
+        files = [*files, *function.files, *[(handle._path, handle._name, "data") for handle in handles]]
+        words = [function.name, _runner.UNLISTED, VERSION, defined, call_context, "*" * is_many + function.word]
+        words.append(_word(data, "arguments", files))
+        if initializer is not None:
+            words.append(initializer.word)
+            files += initializer.files
+        return Words(words, files, handles)
+
+    def _entry(self, definition: Definition, files: list[Any]) -> tuple[Any, ...]:
+        """Converts a definition for :meth:`muster._runner.Server.learn`: a long one becomes a file."""
+        told = definition.goes_along, definition.module, definition.name, definition.digest
+        if len(definition.pickled) <= _WORD_BYTES_MAX:
+            return *told, definition.pickled
+        self._store(definition, files)
+        return *told, None
+
+    def _lasting_word(self, pickled: bytes, files: list[Any]) -> str:
+        """Returns a word that differs whenever the pickle does, since a process skips definitions that it has seen."""
+        if len(pickled) <= _WORD_BYTES_MAX:
+            return _base64(pickled)
+        return "<" + self._store(Definition(False, "", "", pickled), files)
+
+    def _store(self, definition: Definition, files: list[Any]) -> str:
+        path, name = os.path.join(self._directory, definition.digest), _runner.HIDDEN + definition.digest
+        if not os.path.exists(path):
+            Path(path + ".new").write_bytes(definition.pickled)
+            mark_as_final(path + ".new")
+            os.rename(path + ".new", path)
+        files.append((path, name, "data"))
+        return name
+
+
+def _word(pickled: bytes, name: str, files: list[Any]) -> str:
+    if len(pickled) <= _WORD_BYTES_MAX:
+        return _base64(pickled)
+    files.append((pickled, _runner.HIDDEN + name, "data"))
+    return "<" + _runner.HIDDEN + name
+
+
+def _name_of(function: Any) -> str:
+    """Returns the name that listings show for a function."""
+    while isinstance(function, functools.partial) and not hasattr(function, "__qualname__"):
+        function = function.func
+    name = getattr(function, "__qualname__", None) or getattr(function, "__name__", None)
+    text = name if isinstance(name, str) else type(function).__qualname__
+    return text[:_NAME_CHARS_MAX] if text.isprintable() and text != _runner.UNLISTED else "function"
+
+
+class CallContext:
+    """Converts the directory and the environment of a call to an argument of its task.
+
+    :param is_here: The calls run on this host, in the program's directory and environment; else in those of their worker.
+    """
+
+    def __init__(self, is_here: bool) -> None:
+        self._is_here = is_here
+        self._before = self._last = _starters.call_context()
+        self._word = ""
+
+    def word(self, files: CallFiles | None = None) -> str:
+        """Returns the argument for the present directory and environment.
+
+        :param files: What the call has of its own, if it runs in a directory of its own.
+        """
+        own = {} if files is None else files.env
+        if not self._is_here:
+            return ELSEWHERE if not own else _base64(pickle.dumps((None, None, {}, own, b"")))
+        now = _starters.call_context()
+        if files is None and now == self._last and self._word:
+            return self._word
+        _, _, variables = _starters.changes(self._before, now)
+        directory, path, _ = now
+        authkey = bytes(multiprocessing.current_process().authkey)
+        told = (directory if files is None else None, [os.path.abspath(place) for place in path], variables, own, authkey)
+        word = _base64(pickle.dumps(told))
+        if files is None:
+            self._last, self._word = now, word
+        return word
+
+
+def _base64(pickled: bytes) -> str:
+    return base64.b64encode(pickled).decode()
+
+
+#: The environment of a call that runs in a directory of its own.
+ELSEWHERE = _base64(pickle.dumps((None, None, {}, {}, b"")))

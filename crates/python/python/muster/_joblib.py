@@ -1,0 +1,109 @@
+"""The back end ``muster`` of joblib; ``docs/python/libraries.md`` describes it."""
+
+from __future__ import annotations
+
+import copy
+import functools
+import os
+import weakref
+from typing import Any, Callable
+
+from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
+
+from ._calls import Future
+from ._executor import Executor, newest_executor
+from ._handles import Handle
+from ._queue import Queue, connect, newest_queue
+
+#: Larger arrays are sent once, and are read-only. joblib's own processes have the same limit.
+_ARRAY_BYTES_MAX = 1 << 20
+
+
+class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
+    """Runs the batches of ``joblib.Parallel`` as calls of an executor.
+
+    :param executor: The executor.
+    :param queue: Instead, the queue of a new executor, or the name of its project.
+    :param options: Options of that new executor.
+    """
+
+    supports_retrieve_callback = True
+    default_n_jobs = -1
+
+    def __init__(
+        self,
+        executor: Executor | None = None,
+        queue: Queue | str | None = None,
+        nesting_level: int | None = None,
+        inner_max_num_threads: int | None = None,
+        **options: Any,
+    ) -> None:
+        super().__init__(nesting_level=nesting_level, inner_max_num_threads=inner_max_num_threads)
+        if executor is not None and (queue is not None or options):
+            raise ValueError("an executor has its queue and its options already")
+        if executor is None and queue is None and not options:
+            executor = newest_executor()
+        if executor is None:
+            if queue is None:
+                queue = newest_queue()
+            if queue is None:
+                queue = os.environ.get("MUSTER_PROJECT") or None
+            executor = Executor(connect(queue) if isinstance(queue, str) else queue, **options)
+        self._executor = executor
+        self._open: weakref.WeakSet[Future[Any]] = weakref.WeakSet()
+        #: The large arrays of the running ``Parallel`` by their identity, with their handles.
+        self._stored: dict[int, tuple[weakref.ref[Any], Handle]] = {}
+
+    def effective_n_jobs(self, n_jobs: int | None) -> int:
+        if n_jobs == 0:
+            raise ValueError("n_jobs == 0 in Parallel has no meaning")
+        if n_jobs is not None and n_jobs > 0:
+            return n_jobs
+        # With 1, joblib would run everything in this process.
+        return max(self._executor._max_workers + 1 + (n_jobs or -1), 2)
+
+    def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
+        self.parallel = parallel
+        return self.effective_n_jobs(n_jobs)
+
+    def submit(self, func: Any, callback: Callable[[Any], object] | None = None) -> Future[Any]:
+        batch = copy.copy(func)
+        batch.items = [
+            (function, tuple(map(self._shared, args)), {name: self._shared(value) for name, value in kwargs.items()})
+            for function, args, kwargs in func.items
+        ]
+        call = functools.partial(batch)
+        # Listings show it.
+        call.__qualname__ = getattr(func.items[0][0], "__qualname__", "joblib")  # type: ignore[attr-defined]
+        future: Future[Any] = self._executor.submit(call)
+        self._open.add(future)
+        if callback is not None:
+            future.add_done_callback(callback)
+        return future
+
+    #: Its name before joblib 1.5.
+    apply_async = submit
+
+    def retrieve_result_callback(self, future: Future[Any]) -> Any:
+        return future.result()
+
+    def stop_call(self) -> None:
+        self._stored.clear()
+
+    def terminate(self) -> None:
+        self.reset_batch_stats()
+
+    def abort_everything(self, ensure_ready: bool = True) -> None:
+        for future in list(self._open):
+            future.kill()
+
+    def _shared(self, value: Any) -> Any:
+        """Returns the handle of a large array, and any other value as it is."""
+        kind = type(value)
+        if (kind.__module__, kind.__name__) != ("numpy", "ndarray") or value.nbytes <= _ARRAY_BYTES_MAX or value.dtype.hasobject:
+            return value
+        number = id(value)
+        known = self._stored.get(number)
+        if known is None or known[0]() is not value:
+            known = self._stored[number] = weakref.ref(value, lambda _: self._stored.pop(number, None)), self._executor.put(value)
+        return known[1]

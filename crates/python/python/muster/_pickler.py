@@ -1,0 +1,143 @@
+"""Pickles values with cloudpickle, and notes the names of the program that they need."""
+
+from __future__ import annotations
+
+import functools
+import io
+import marshal
+import pickle
+import sys
+import types
+from typing import Any, Callable, Container, NamedTuple
+
+import cloudpickle
+
+from . import _runner
+from ._handles import Handle, releases
+from ._references import ATOMS, CODE_TYPES, Key, References, goes_along, key_of, module_of_globals
+from ._unsendable import unsendable
+
+#: The process-wide random generators: the name of each one's class, with its module and its name there.
+_GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
+_NO_REFERENCES = References()
+
+
+class Pickled(NamedTuple):
+    """A pickle, and what it needs."""
+
+    data: bytes
+    references: References
+
+
+class Dumper:
+    """Makes the pickles for the processes of one executor.
+
+    :param is_fork: The processes are forks of this one.
+    """
+
+    def __init__(self, is_fork: bool) -> None:
+        self.is_fork = is_fork
+        #: Classes that were sent by value. They are held, so that instances that come back find them.
+        self.classes: set[type] = set()
+
+    def dump(self, value: Any, buffers: Callable[[pickle.PickleBuffer], object] | None = None) -> Pickled:
+        """Pickles a function or arguments.
+
+        :param buffers: Receives the memory of arrays, which is then not part of the pickle.
+        :raises Unsendable: if something cannot be pickled.
+        """
+        try:
+            return self.dump_plainly(value, (), buffers)
+        except (pickle.PicklingError, TypeError, AttributeError, NotImplementedError, RecursionError) as error:
+            # Other errors are the program's own.
+            raise unsendable(value, error, self.dump_plainly) from error
+
+    def dump_arguments(self, args: Any, kwargs: Any) -> Pickled:
+        """Pickles the arguments of a call, with the errors of :meth:`dump`."""
+        if not kwargs and ATOMS.issuperset(map(type, args)):
+            return Pickled(pickle.dumps((args, kwargs), pickle.HIGHEST_PROTOCOL), _NO_REFERENCES)
+        return self.dump((args, kwargs))
+
+    def dump_plainly(
+        self, value: Any, by_value: Container[Key] = (), buffers: Callable[[pickle.PickleBuffer], object] | None = None
+    ) -> Pickled:
+        """Pickles a value, with the errors of ``pickle``.
+
+        :param by_value: Names that the other process does not have yet.
+        """
+        file = io.BytesIO()
+        pickler = _Pickler(file, self, by_value, buffers)
+        pickler.dump(value)
+        return Pickled(file.getvalue(), pickler.references)
+
+
+class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
+    """Pickles by name what has one in the program, and everything else by value."""
+
+    def __init__(self, file: io.BytesIO, dumper: Dumper, by_value: Container[Key], buffers: Any) -> None:
+        super().__init__(file, pickle.HIGHEST_PROTOCOL, buffers)
+        self._dumper = dumper
+        self._by_value = by_value
+        self._has_buffers = buffers is not None
+        self.references = References()
+
+    def reducer_override(self, value: Any) -> Any:
+        kind = type(value)
+        if issubclass(kind, CODE_TYPES):
+            return self._reduce_code(value)
+        if kind is Handle:
+            self.references.handles[value] = None
+            self.references.update(value._references)
+            return _runner.stored, (value._name, value._path if self._dumper.is_fork else None, releases())
+        if kind is types.CodeType:
+            # With the name of its file, which tracebacks show and cloudpickle leaves out.
+            return marshal.loads, (marshal.dumps(value),)
+        if kind is functools.cached_property:
+            return _runner.cached_attribute, (value.func, value.attrname)
+        if kind.__name__ in _GENERATORS:
+            module, name = _GENERATORS[kind.__name__]
+            if value is getattr(sys.modules.get(module), name, None):
+                return _runner.attribute_of, (module, name)
+        if self._has_buffers and kind.__name__ == "ndarray" and kind.__module__ == "numpy" and not value.flags.forc:
+            # Only contiguous memory can be mapped.
+            return value.copy().__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+        return NotImplemented
+
+    def _reduce_code(self, value: Any) -> Any:
+        key = key_of(value)
+        if key is not None and key not in self._by_value:
+            self.references.add_name(key)
+            return NotImplemented
+        if isinstance(value, type) and value.__module__ not in ("builtins", "types"):
+            self._dumper.classes.add(value)
+        if isinstance(value, functools._lru_cache_wrapper):
+            return _runner.cached, (value.__wrapped__, *value.cache_parameters().values())
+        if isinstance(value, types.FunctionType) and hasattr(value, "registry") and hasattr(value, "dispatch"):
+            return _runner.dispatching, (list(value.registry.items()),)
+        reduced = super().reducer_override(value)
+        has_slots = isinstance(value, type) and "__slots__" in vars(value) and not issubclass(value, tuple)
+        if has_slots and reduced is not NotImplemented:
+            # Without them, its instances would have a dictionary there, and none here. Named tuples bring their own.
+            _, (_, _, _, namespace, *_), *_ = reduced
+            namespace["__slots__"] = vars(value)["__slots__"]
+        return reduced
+
+    def _dynamic_function_reduce(self, function: types.FunctionType) -> Any:
+        """As in cloudpickle, but the function uses the globals of its module in the other process."""
+        make, (code, names, *rest), (state, slots), *more = super()._dynamic_function_reduce(function)
+        module = module_of_globals(function)
+        if module is not None and (self._dumper.is_fork or goes_along(module)):
+            self.references.add_code(function)
+            names = _Reduced(_runner.globals_of, module)
+            slots["__globals__"] = {}
+        return make, (code, names, *rest), (state, slots), *more
+
+
+class _Reduced:
+    """Stands in a pickle for the result of a call in the other process."""
+
+    def __init__(self, function: Callable[..., Any], *args: Any) -> None:
+        self._reduced = function, args
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return self._reduced

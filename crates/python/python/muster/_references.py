@@ -1,0 +1,147 @@
+"""The names of the program to which a pickle refers."""
+
+from __future__ import annotations
+
+import dis
+import enum
+import functools
+import sys
+import sysconfig
+import types
+from typing import TYPE_CHECKING, Any, Iterator
+
+import cloudpickle
+
+if TYPE_CHECKING:
+    from ._handles import Handle
+
+#: A module and a name in it; a dot leads to an attribute of a class.
+Key = tuple[str, str]
+
+#: What pickles refer to by name.
+CODE_TYPES = (type, types.FunctionType, functools._lru_cache_wrapper)
+
+#: Types whose values cannot change, and refer to nothing.
+ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
+
+#: The value of a name that is not defined.
+MISSING: Any = object()
+
+
+class References:
+    """What a pickler has met. The dictionaries are ordered sets."""
+
+    __slots__ = ("names", "codes", "handles")
+
+    def __init__(self) -> None:
+        #: Functions and classes that were pickled by name. They must exist when the pickle is loaded.
+        self.names: dict[Key, None] = {}
+        #: The code of functions that were pickled by value, with the module whose globals it reads when it runs.
+        self.codes: dict[tuple[str, types.CodeType], None] = {}
+        self.handles: dict[Handle, None] = {}
+
+    def add_name(self, key: Key) -> None:
+        """Notes a function or class, unless it is of an installed package."""
+        if is_own(key[0]) or goes_along(key[0]):
+            self.names[key] = None
+
+    def add_code(self, function: types.FunctionType) -> None:
+        """Notes that a function may run."""
+        module = module_of_globals(function)
+        if module is not None and (is_own(module) or goes_along(module)):
+            self.codes[module, function.__code__] = None
+
+    def update(self, other: References) -> None:
+        """Adds what another pickler has met."""
+        self.names.update(other.names)
+        self.codes.update(other.codes)
+        self.handles.update(other.handles)
+
+    def globals_read(self) -> Iterator[Key]:
+        """Yields the globals that the functions use, and the attributes that they may use of the program's modules among these."""
+        for module, code in self.codes:
+            names, attributes = _used_by(code)
+            waiting, seen = [(module, name) for name in names], {module}
+            while waiting:
+                key = waiting.pop()
+                yield key
+                value = value_of(key)
+                if isinstance(value, types.ModuleType) and value.__name__ not in seen and is_own(value.__name__):
+                    seen.add(value.__name__)
+                    waiting += [(value.__name__, name) for name in attributes]
+
+
+def value_of(key: Key) -> Any:
+    """Returns the present value of a name, or :data:`MISSING`."""
+    module, name = key
+    try:
+        names = sys.modules[module].__dict__
+        if "." not in name:
+            return names.get(name, MISSING)
+        owner, _, attribute = name.partition(".")
+        return vars(names[owner]).get(attribute, MISSING)
+    except (KeyError, AttributeError, TypeError):
+        return MISSING
+
+
+def key_of(value: Any) -> Key | None:
+    """Returns the module and the first part of the name under which a function or class is found."""
+    module, name = getattr(value, "__module__", None), getattr(value, "__qualname__", None)
+    if not isinstance(module, str) or not isinstance(name, str) or "<" in name:
+        return None
+    found: Any = sys.modules.get(module)
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return (module, name.partition(".")[0]) if found is value else None
+
+
+def module_of_globals(function: types.FunctionType) -> str | None:
+    """Returns the name of the module whose globals a function uses, if they are those of a module."""
+    module = str(function.__globals__.get("__name__"))
+    return module if getattr(sys.modules.get(module), "__dict__", None) is function.__globals__ else None
+
+
+def data_attributes(owner: type) -> list[str]:
+    """Returns the names of a class's own attributes that are no methods or descriptors."""
+    if issubclass(owner, enum.Enum):
+        return []
+    attributes = list(vars(owner).items())
+    return [name for name, value in attributes if not name.startswith("__") and not callable(value) and not hasattr(value, "__get__")]
+
+
+def goes_along(module: str) -> bool:
+    """Whether the functions and classes of a module are sent, so that processes need not have it."""
+    return module in ("__main__", "__mp_main__") or any(
+        module == name or module.startswith(name + ".") for name in cloudpickle.list_registry_pickle_by_value()
+    )
+
+
+def is_own(name: str) -> bool:
+    """Whether a module is the program's, not one that was installed."""
+    if name == "builtins":
+        return False
+    return _is_own(name, getattr(sys.modules.get(name), "__file__", None))
+
+
+@functools.lru_cache(maxsize=10_000)
+def _is_own(name: str, file: str | None) -> bool:
+    if name.partition(".")[0] in ("muster", "work_queue", "cloudpickle"):
+        return False
+    if name in ("__main__", "__mp_main__"):
+        return True
+    if file is None or "site-packages" in file or "dist-packages" in file:
+        return False
+    return not file.startswith((sysconfig.get_path("stdlib") + "/", sysconfig.get_path("platstdlib") + "/"))
+
+
+@functools.lru_cache(maxsize=10_000)
+def _used_by(code: types.CodeType) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Returns the globals that a code and the functions in it use, and all names that may be attributes."""
+    names = [step.argval for step in dis.get_instructions(code) if step.opname in ("LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL")]
+    attributes = list(code.co_names)
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            inner_names, inner_attributes = _used_by(constant)
+            names += inner_names
+            attributes += inner_attributes
+    return tuple(dict.fromkeys(names)), tuple(dict.fromkeys(attributes))

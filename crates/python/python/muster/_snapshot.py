@@ -1,0 +1,212 @@
+"""Tells whether a global value has changed, by pickling it into a checksum."""
+
+from __future__ import annotations
+
+import copyreg
+import functools
+import mmap
+import operator
+import pickle
+import time
+import types
+import zlib
+from collections import deque
+from typing import Any
+
+from ._handles import Handle
+from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, is_own, key_of
+
+#: A value whose pickle has at most so many bytes is compared at each call.
+SMALL_BYTES_MAX = 16 << 10
+#: Of a larger container with at most so many elements, their identities are compared at each call.
+_ELEMENTS_MAX = 64
+#: Comparing a large value may take this many seconds, and this share of the time since the snapshot.
+_FREE_SECONDS, _TIME_SHARE = 2.0, 0.1
+
+#: The modules of classes whose instances have a state that each process keeps to itself.
+_GENERATOR_MODULES = ("random", "numpy.random")
+
+
+class Snapshot:
+    """The state of a value. The value is held, so that no other gets its address.
+
+    :param key: Its name. A function or class of that name is read by value.
+    :param is_quick: A large value is not read to its end; :meth:`complete` does that.
+    """
+
+    def __init__(self, key: Key, value: Any, is_quick: bool = False) -> None:
+        self.value = value
+        self._key = key
+        self._is_fixed = _is_fixed(value)
+        self._is_changed = False
+        self._taken, self._spent = time.monotonic(), 0.0
+        self._take(SMALL_BYTES_MAX if is_quick else None)
+
+    def complete(self) -> None:
+        """Reads the rest of a large value."""
+        if self._is_cut:
+            self._take(None)
+
+    def is_current(self, value: Any, is_thorough: bool) -> bool:
+        """Whether a name with this value is as it was.
+
+        :param is_thorough: The contents of a large value are compared, too.
+        """
+        if value is not self.value:
+            return False
+        if not self._is_fixed and not self._is_changed:
+            self._is_changed = not self._has_same_contents(is_thorough)
+        return not self._is_changed
+
+    def _has_same_contents(self, is_thorough: bool) -> bool:
+        if self.is_small:
+            return _Scanner(self._key).scan(self.value, SMALL_BYTES_MAX) == self._checksum
+        before, now = self._elements, _elements(self.value)
+        if len(before) != len(now) or not all(map(operator.is_, before, now)):
+            return False
+        begun = time.monotonic()
+        if not is_thorough or self._checksum is None or self._spent > _FREE_SECONDS + _TIME_SHARE * (begun - self._taken):
+            return True
+        checksum = _Scanner(self._key).scan(self.value, None)
+        self._spent += time.monotonic() - begun
+        return checksum == self._checksum
+
+    def _take(self, bytes_max: int | None) -> None:
+        scanner = _Scanner(self._key)
+        self._checksum = (0, 0) if type(self.value) in ATOMS else scanner.scan(self.value, bytes_max)
+        self._is_cut = self._checksum is None and bytes_max is not None
+        self._held = scanner.held
+        #: The functions and classes in the value.
+        self.references = scanner.references
+        self.is_small = self._checksum is not None and self._checksum[0] <= SMALL_BYTES_MAX
+        self._elements = () if self.is_small else _elements(self.value)
+        #: Whether a copy would differ from it, as with memory that processes share.
+        self.has_shared_memory = scanner.has_shared_memory
+
+
+class _Checksum:
+    """A file that keeps the length and the CRC of what is written."""
+
+    def __init__(self) -> None:
+        self.length = self.crc = 0
+        self.bytes_max: int | None = None
+
+    def write(self, data: Any) -> None:
+        view = data.raw() if type(data) is pickle.PickleBuffer else data
+        self.length += len(view)
+        if self.bytes_max is not None and self.length > self.bytes_max:
+            raise OverflowError
+        self.crc = zlib.crc32(view, self.crc)
+
+
+class _Scanner(pickle.Pickler):
+    """Walks a value as ``pickle`` does. What has a name, or cannot be pickled, counts by its identity."""
+
+    def __init__(self, key: Key) -> None:
+        self._file = _Checksum()
+        super().__init__(self._file, pickle.HIGHEST_PROTOCOL, buffer_callback=self._file.write)
+        self._key = key
+        self.references = References()
+        #: The objects that count by their identity.
+        self.held: list[Any] = []
+        self.has_shared_memory = False
+
+    def scan(self, value: Any, bytes_max: int | None) -> tuple[int, int] | None:
+        """Returns the length and the checksum; ``None`` if the value is too long or too deep."""
+        self._file.bytes_max = bytes_max
+        try:
+            self.dump(value)
+        except Exception:
+            return None
+        return self._file.length, self._file.crc
+
+    def reducer_override(self, value: Any) -> Any:
+        if value is id:
+            return NotImplemented
+        try:
+            parts = self._parts(value)
+            if parts is None:
+                reduce = copyreg.dispatch_table.get(type(value))
+                reduced = reduce(value) if reduce else value.__reduce_ex__(pickle.HIGHEST_PROTOCOL)
+                if not isinstance(reduced, str):
+                    return reduced
+                parts = (getattr(value, "__wrapped__", None),)
+        except RecursionError:
+            raise
+        except Exception:
+            parts = ()
+        self.held.append(value)
+        # The parts are the state, so that they may refer to the value. Nothing loads this pickle.
+        return id, (id(value),), parts
+
+    def _parts(self, value: Any) -> tuple[Any, ...] | None:
+        """Returns the parts of a value that ``pickle`` would not read, or must not."""
+        kind = type(value)
+        if issubclass(kind, CODE_TYPES):
+            return self._parts_of_code(value)
+        if kind is Handle:
+            self.references.handles[value] = None
+            return ()
+        if kind in (staticmethod, classmethod):
+            return (value.__func__,)
+        if kind is property:
+            return value.fget, value.fset, value.fdel
+        if kind is functools.cached_property:
+            return (value.func,)
+        if _is_shared_memory(value):
+            self.has_shared_memory = True
+            return ()
+        is_generator = kind.__module__ == _GENERATOR_MODULES[0] or kind.__module__.startswith(_GENERATOR_MODULES[1])
+        return () if is_generator else None
+
+    def _parts_of_code(self, value: Any) -> tuple[Any, ...]:
+        key = key_of(value)
+        if key is not None and key != self._key:
+            self.references.add_name(key)
+            return ()
+        if isinstance(value, type):
+            if not is_own(value.__module__) and key is None and "<locals>" not in value.__qualname__:
+                return ()
+            # The data of a class with a name have names of their own.
+            apart = data_attributes(value) if value.__qualname__ == self._key[1] else ()
+            return type(value), value.__bases__, [part for name, part in vars(value).items() if name not in apart]
+        if not isinstance(value, types.FunctionType):
+            return (value.__wrapped__,)
+        self.references.add_code(value)
+        if hasattr(value, "registry") and hasattr(value, "dispatch"):
+            return (list(value.registry.items()),)
+        return [_contents(cell) for cell in value.__closure__ or ()], value.__defaults__, value.__kwdefaults__, vars(value)
+
+
+def _contents(cell: Any) -> Any:
+    try:
+        return cell.cell_contents
+    except ValueError:
+        return None
+
+
+def _is_fixed(value: Any) -> bool:
+    """Whether the identity of a value is enough to compare it."""
+    kind = type(value)
+    if kind is types.FunctionType:
+        has_state = value.__closure__ or vars(value) or value.__kwdefaults__ or not ATOMS.issuperset(map(type, value.__defaults__ or ()))
+        return not has_state or not is_own(value.__module__ or "builtins") and key_of(value) is not None
+    return kind in ATOMS or value is MISSING or issubclass(kind, (type, types.ModuleType, types.BuiltinFunctionType))
+
+
+def _is_shared_memory(value: Any) -> bool:
+    """Whether a value is a view of memory that a fork may write to."""
+    kind = type(value)
+    if kind.__module__.startswith("torch") and hasattr(kind, "is_shared"):
+        return bool(value.is_shared())
+    while hasattr(type(value), "__array_interface__") or type(value) is memoryview:
+        value = value.obj if type(value) is memoryview else getattr(value, "base", None)
+    return isinstance(value, mmap.mmap) or hasattr(type(value), "_b_needsfree_")
+
+
+def _elements(value: Any) -> tuple[Any, ...]:
+    kind = type(value)
+    if kind in (list, set, deque):
+        return tuple(value) if len(value) <= _ELEMENTS_MAX else ()
+    inner = value if kind is dict else getattr(value, "__dict__", {}) if is_own(kind.__module__) else {}
+    return (*inner, *inner.values()) if len(inner) <= _ELEMENTS_MAX else ()

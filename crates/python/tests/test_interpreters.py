@@ -1,0 +1,87 @@
+"""Workers whose Python is bare, of another version, or missing."""
+
+import contextlib
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import muster
+import pytest
+from conftest import until
+
+#: Runs its program as a Python of another version would.
+OTHER_VERSION = f"""#!/bin/sh
+echo >> "$0.starts"; program=$3; shift 3
+exec {sys.executable} -u -c "import sys; sys.version_info = (3, 2, 0); exec(sys.argv.pop(1))" "$program" "$@"
+"""
+#: Runs without installed packages.
+BARE = f'#!/bin/sh\nexec {sys.executable} -I -S "$@"\n'
+
+
+@pytest.fixture
+def queue():
+    with muster.Queue("p", port=0) as made:
+        yield made
+
+
+@contextlib.contextmanager
+def daemon(*words, **variables):
+    with subprocess.Popen([os.environ["MUSTER_BIN"], *words], env={**os.environ, **variables}, stderr=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
+
+
+def worker(port, name, interpreter):
+    """Runs a worker that finds this script as `the-python`."""
+    Path(name).mkdir()
+    if interpreter is not None:
+        Path(name, "the-python").write_text(interpreter)
+        Path(name, "the-python").chmod(0o755)
+    words = "worker", f"127.0.0.1:{port}", "--cores", "1", "--name", name, "--state-dir", f"{name}-state"
+    return daemon(*words, PATH=f"{Path(name).resolve()}:/usr/bin:/bin")
+
+
+def double(value):
+    return 2 * value
+
+
+@pytest.mark.parametrize("has_foreman", [False, True])
+def test_calls_go_to_the_workers_that_can_run_them(queue, has_foreman):
+    with contextlib.ExitStack() as stack:
+        port = queue.port
+        if has_foreman:
+            stack.enter_context(daemon("foreman", "--site", "s", "--parent", f"127.0.0.1:{port}", "--listen", "127.0.0.1:0", "--port-file", "port"))
+            until("it listens", lambda: Path("port").exists() and Path("port").read_text())
+            port = int(Path("port").read_text())
+        for name, interpreter in {"other": OTHER_VERSION, "none": None, "bare": BARE}.items():
+            stack.enter_context(worker(port, name, interpreter))
+        until("they are connected", lambda: queue.stats().workers == 3)
+        with queue.executor(python="the-python") as executor:
+            assert list(executor.map(lambda value: 2 * value, range(60), timeout=60)) == list(range(0, 120, 2))
+        assert 1 <= Path("other/the-python.starts").read_text().count("\n") < 15
+
+
+def test_the_program_is_told_if_no_worker_can_run_its_calls(queue, capsys):
+    with worker(queue.port, "other", OTHER_VERSION), queue.executor(python="the-python") as executor:
+        for _ in range(2):
+            with pytest.raises(muster.WrongPython, match=r"3\.2"):
+                executor.submit(abs, -1).result(60)
+        with worker(queue.port, "bare", BARE):
+            until("it is connected", lambda: queue.stats().workers == 2)
+            assert executor.submit(abs, -1).result(60) == 1
+        future = executor.submit(abs, -2)
+        until("it is said", lambda: "no worker can run them" in capsys.readouterr().err)
+        with worker(queue.port, "again", BARE):
+            assert future.result(60) == 2
+
+
+def test_listings_show_the_name_of_the_function(queue):
+    with queue.executor() as executor:
+        executor.submit(double, "x" * 500)
+        queue.flush()
+        listed = subprocess.check_output([os.environ["MUSTER_BIN"], "status", "--project", "p", "--tasks"], text=True)
+        executor.kill_workers()
+    assert "double" in listed and len(listed) < 400, listed

@@ -1,0 +1,204 @@
+"""A call sees the program as it is, however its functions are wrapped, in forks and at workers."""
+
+import subprocess
+import sys
+import textwrap
+from pathlib import Path
+
+import pytest
+
+EXECUTORS = {
+    "forks": "executor = muster.Executor(2)",
+    "queue": "queue = muster.Federation.local(sites=0, workers=2); executor = queue.executor()",
+}
+
+
+@pytest.fixture(params=EXECUTORS)
+def run(request):
+    """Runs a script in which `at(function, *args)` is the result of a call."""
+
+    def run_script(script):
+        start = f"import muster\n{EXECUTORS[request.param]}\nat = lambda *call: executor.submit(*call).result(60)\n"
+        Path("script.py").write_text(start + textwrap.dedent(script))
+        ended = subprocess.run([sys.executable, "script.py"], capture_output=True, text=True, timeout=120)
+        assert ended.returncode == 0, ended.stderr
+
+    return run_script
+
+
+def test_wrapped_functions_see_the_present_globals(run):
+    run("""
+        import functools, numpy
+
+        class Wrapper:
+            def __init__(self, function): self.parts = {"deep": [function]}
+            def __call__(self, x): return self.parts["deep"][0](x)
+
+        def cost(x): return x - TARGET
+        vector = numpy.vectorize(cost)
+        @numpy.vectorize
+        def decorated(x): return cost(x)
+        table = [abs] * 100 + [Wrapper(cost)]
+
+        for TARGET in (1, 3):
+            for function in (Wrapper(cost), functools.partial(Wrapper(cost)), vector, decorated, lambda x: vector(x), lambda x: table[100](x)):
+                assert at(function, 5) == 5 - TARGET, function
+            assert at(lambda holder: holder[0](5), [Wrapper(cost)]) == 5 - TARGET
+        """)
+
+
+def test_changes_in_place_are_seen(run):
+    run("""
+        import array, numpy
+
+        class Settings:
+            scale = [1]
+
+        def make(box): return lambda: box[0]
+        box = [0]
+        small, nested, large, closure = array.array("i", [0]), {"a": {"b": [0]}}, numpy.zeros(1_000_000), make(box)
+        def read(): return small[0], nested["a"]["b"][0], large[-1], closure(), Settings.scale[0], getattr(Settings, "late", 0)
+
+        for value in range(3):
+            small[0] = nested["a"]["b"][0] = large[-1] = box[0] = Settings.scale[0] = value
+            if value:
+                Settings.late = value
+            assert at(read) == (value,) * 6, at(read)
+        """)
+
+
+def test_each_process_has_its_own_random_numbers(run):
+    run("""
+        import os, time, numpy
+        from random import random
+        from numpy.random import rand
+
+        numpy.random.seed(1)
+        def draw(_):
+            open(f"seen-{os.getpid()}", "w").close()
+            while sum(name.startswith("seen-") for name in os.listdir()) < 2:
+                time.sleep(0.01)
+            return random(), rand(), numpy.random.normal()
+
+        assert len({number for numbers in executor.map(draw, range(2), timeout=60) for number in numbers}) == 6
+        assert at(lambda given: given.random(), numpy.random.default_rng(5)) == numpy.random.default_rng(5).random()
+        """)
+
+
+def test_classes_may_refer_to_each_other_and_be_defined_again(run):
+    run("""
+        import enum
+        at(abs, 1)
+
+        class Base:
+            registry = {}
+            def kinds(self): return sorted(Base.registry), DEFAULT.size
+        class Sub(Base):
+            def __init__(self, size): self.size = size
+        Base.registry["sub"], DEFAULT = Sub, Sub(3)
+        assert at(lambda: Sub(1).kinds()) == (["sub"], 3) and type(at(Sub, 2)) is Sub
+
+        for number in (1, 2):
+            class Colour(enum.Enum):
+                RED = number
+            assert at(lambda: Colour.RED.value) == number
+        """)
+
+
+def test_only_what_a_call_needs_can_fail_it_and_that_fails_every_time(run):
+    run("""
+        import threading
+        at(abs, 1)
+
+        lock = threading.Lock()
+        def log(): return lock
+        def log_likelihood(x): return x
+        assert at(lambda function: function(2), log_likelihood) == 2
+
+        class Unloadable:
+            def __reduce__(self): return __import__, ("no_such_module",)
+        broken = Unloadable()
+        for _ in range(4):
+            assert "the global lock" in str(executor.submit(log).exception(60))
+            assert "no_such_module" in str(executor.submit(lambda: bool(broken)).exception(60))
+            assert at(log_likelihood, 1) == 1
+        """)
+
+
+def test_a_long_chain_of_functions_is_sent(run):
+    run("""
+        at(abs, 1)
+        for number in range(2_000):
+            exec(f"def f{number}(go=False): return f{number + 1}() if go else {number}")
+        assert at(f0, True) == 1
+        """)
+
+
+def test_an_object_that_was_put_is_loaded_once_and_its_arrays_are_read_only(run):
+    run("""
+        import gc, os, numpy
+
+        class Table:
+            def __init__(self): self.rows, self.columns = numpy.arange(100_000.0), numpy.ones((50, 50))[::2, ::2]
+            def total(self): return self.rows.sum() * FACTOR
+        FACTOR = 2
+        table = Table()
+        handle = executor.put(table)
+        table.rows[:] = 0
+
+        def look(table): return os.getpid(), id(table), table.total(), table.rows.flags.writeable or table.columns.flags.writeable
+        seen = set(executor.map(look, [handle] * 20))
+        assert len(seen) == len({pid for pid, *_ in seen}) and {rest[2:] for rest in seen} == {(9_999_900_000, False)}
+        assert at(lambda nested: nested["a"][0].total(), {"a": [handle]}) == at(lambda: handle.total()) == 9_999_900_000
+        assert at(lambda array: array.flags.writeable, numpy.ones(100_000))
+
+        def mapped(_): return open("/proc/self/maps").read().count("(deleted)")
+        counts = [at(mapped, executor.put(numpy.ones(10_000) * number)) for number in range(30)]
+        assert max(counts) < counts[0] + 10, counts
+
+        future = executor.submit(len, executor.put([1, 2]))
+        gc.collect()
+        assert future.result(60) == 2
+        """)
+
+
+def test_numbers_of_numpy_are_options(run):
+    run("""
+        import numpy
+        two = numpy.int64(2)
+        assert list(executor.map(abs, [-1, -2, -3], chunksize=two, buffersize=two)) == [1, 2, 3]
+        assert muster.Executor(two, retries=two, time_limit=numpy.float32(60)).submit(abs, -1).result() == 1
+        with muster.Federation.local(workers=two, cores=two) as other:
+            assert other.wait_for(other.submit("echo $CORES", cores=two, memory=numpy.int64(1 << 30), priority=two)).stdout == "2\\n"
+        """)
+
+
+def test_joblib_runs_its_batches_as_calls(run):
+    run("""
+        import os, joblib, numpy
+
+        def work(array, at): return os.getpid(), array[at], array.flags.writeable
+        array = numpy.arange(200_000.0)
+        with joblib.parallel_config(backend="muster"):
+            results = joblib.Parallel()(joblib.delayed(work)(array, at) for at in range(50))
+            assert [rest for _, *rest in results] == [[at, False] for at in range(50)] and os.getpid() not in {pid for pid, *_ in results}
+            try:
+                joblib.Parallel()(joblib.delayed(divmod)(1, by) for by in (1, 0, 1))
+            except ZeroDivisionError:
+                assert joblib.Parallel(n_jobs=2)([joblib.delayed(abs)(-1)]) == [1]
+            else:
+                raise AssertionError("the error is lost")
+        """)
+
+
+def test_memory_that_forks_share_stays_shared():
+    script = """
+import multiprocessing, muster, numpy
+shared = numpy.frombuffer(multiprocessing.RawArray("d", 4))
+def fill(at): shared[at] = 1
+with muster.Executor(2) as executor:
+    for at in range(4):
+        executor.submit(fill, at).result()
+print(shared.sum())
+"""
+    assert subprocess.check_output([sys.executable, "-c", script], text=True, timeout=60) == "4.0\n"

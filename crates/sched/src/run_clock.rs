@@ -1,0 +1,22 @@
+//! Measures how far an attempt has come, so that of two attempts the one that is ahead goes on.
+
+use muster_proto::{Span, Time};
+
+/// The run time of an attempt, with that of the checkpoint from which it began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RunClock {
+    before: Span,
+    since: Time,
+}
+
+impl RunClock {
+    /// Returns the clock of an attempt that has the run time `before` now, and runs.
+    pub fn start(now: Time, before: Span) -> RunClock {
+        RunClock { before, since: now }
+    }
+
+    /// Returns the run time. It is never zero, which stands for an attempt that has not started.
+    pub fn read(self, now: Time) -> Span {
+        Span(self.before.0.saturating_add(now.since(self.since).0).max(1))
+    }
+}

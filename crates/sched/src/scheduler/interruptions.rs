@@ -1,0 +1,101 @@
+//! Interrupted tasks: the next attempt prefers the child that has the checkpoint, and avoids one
+//! that was too slow.
+
+use std::collections::BTreeMap;
+
+use muster_proto::{Span, TaskKey};
+
+use super::child_table::ChildRef;
+use super::placement::SlotKind;
+use super::task_table::SchedulingState;
+use super::{ChildId, Scheduler};
+
+/// The child at which a task was interrupted last, until the task is leased again.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Affinity {
+    Prefers(ChildId),
+    Avoids(ChildId),
+}
+
+impl Scheduler {
+    /// Notes that an attempt has ended. It keeps its slot until [`Scheduler::interrupt`].
+    pub fn hold_slot(&mut self, key: TaskKey) {
+        if let Some(task) = self.tasks.find(key)
+            && let SchedulingState::Running { child, .. } = self.tasks.get(task).state
+        {
+            self.unwatch(task);
+            self.tasks.get_mut(task).state = SchedulingState::Leased { child };
+        }
+    }
+
+    /// Removes a leased task that was interrupted after `wall`, and that may come again.
+    pub fn interrupt(&mut self, key: TaskKey, wall: Span) {
+        let Some(child) = self.child_of(key) else {
+            return;
+        };
+        let affinity = if self.is_aborted(key) {
+            self.remove(key);
+            Affinity::Avoids(child)
+        } else {
+            self.complete(key, wall);
+            Affinity::Prefers(child)
+        };
+        self.affinities.insert(key, affinity);
+        if self.affinities.len() > AFFINITIES_MAX {
+            self.affinities.pop_first();
+        }
+    }
+
+    /// Whether the attempt at a leased task was found to be a straggler, and is to be aborted.
+    pub fn is_aborted(&self, key: TaskKey) -> bool {
+        let state = self.tasks.find(key).map(|task| self.tasks.get(task).state);
+        matches!(state, Some(SchedulingState::Straggling { .. }))
+    }
+
+    /// Returns the leases that a child is assumed to run: of each class the earliest.
+    pub fn running_at(&self, child: ChildId) -> Vec<TaskKey> {
+        let Some(child) = self
+            .children
+            .find(child)
+            .map(|number| self.children.get(number))
+        else {
+            return Vec::new();
+        };
+        let mut left: BTreeMap<u32, u32> = BTreeMap::new();
+        let mut running = Vec::new();
+        for task in self
+            .tasks
+            .iter(&child.leases)
+            .map(|task| self.tasks.get(task))
+        {
+            let left = left
+                .entry(task.class)
+                .or_insert_with(|| child.running_count(task.class));
+            running.extend((*left > 0).then_some(task.key));
+            *left = left.saturating_sub(1);
+        }
+        running
+    }
+
+    /// Returns the child that a task avoids since its interruption.
+    pub(super) fn avoided_child(&self, key: TaskKey) -> Option<ChildId> {
+        match self.affinities.get(&key)? {
+            Affinity::Avoids(child) => Some(*child),
+            Affinity::Prefers(_) => None,
+        }
+    }
+
+    /// Returns the child that a waiting task prefers, if that has a free slot.
+    pub(super) fn preferred_child(&mut self, class: u32, task: u32) -> Option<u32> {
+        let Affinity::Prefers(child) = self.affinities.get(&self.tasks.get(task).key)? else {
+            return None;
+        };
+        let number = self.children.find(*child)?;
+        let joined = self.children.get(number).joined;
+        self.has_slot(class, ChildRef { joined, number }, SlotKind::Running)
+            .then_some(number)
+    }
+}
+
+/// Tasks with an affinity. A foreman is not told when such a task goes on at another site.
+const AFFINITIES_MAX: usize = 65_536;

@@ -1,0 +1,173 @@
+//! Limits that the classes of a submit share: the runs at once, and the time between two starts.
+//!
+//! Second tries and speculative runs count as any other run. The interval begins when a child
+//! reports the start, because a leased task may wait for its files or for a slot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::machine::Deadline;
+use muster_proto::{Capabilities, Span, TaskKey, Time};
+
+use super::class::{ClassSpec, LimitGroup};
+use super::{Scheduler, WaitReason};
+
+/// The state of each group that has limits.
+#[derive(Debug, Default)]
+pub(super) struct Limits {
+    groups: BTreeMap<LimitGroup, GroupState>,
+    /// Tasks whose foreman may run them twice. They count twice until their lease ends.
+    permitted: BTreeSet<TaskKey>,
+}
+
+#[derive(Debug, Default)]
+struct GroupState {
+    classes: BTreeSet<u32>,
+    runs: u32,
+    /// The leases whose starts are awaited, with their children. Adoption may add to the first.
+    starting: BTreeMap<u32, u32>,
+    interval: Span,
+    next_start: Time,
+}
+
+impl Limits {
+    /// Adds a new class to its group.
+    pub fn add_class(&mut self, number: u32, spec: &ClassSpec) {
+        if let Some(group) = spec.group {
+            let state = self.groups.entry(group).or_default();
+            state.classes.insert(number);
+            state.interval = spec.start_interval.unwrap_or_default();
+        }
+    }
+
+    /// Removes a class from its group. A group without classes stays until its interval is over,
+    /// because its submit may have tasks of another template.
+    pub fn remove_class(&mut self, now: Time, number: u32, spec: &ClassSpec) {
+        if let Some(state) = self.state_mut(spec) {
+            state.classes.remove(&number);
+            self.groups
+                .retain(|_, it| !it.classes.is_empty() || now < it.next_start);
+        }
+    }
+
+    /// Returns the number of further runs that a class may have.
+    pub fn room(&self, spec: &ClassSpec) -> u32 {
+        let runs = spec.group.map_or(0, |group| self.groups[&group].runs);
+        spec.leased_max
+            .map_or(u32::MAX, |most| most.saturating_sub(runs))
+    }
+
+    /// Stops waiting for starts at a child that cannot report them at present. They may be now.
+    pub fn forget_starts_at(&mut self, now: Time, child: u32) {
+        for state in self.groups.values_mut() {
+            let awaited = state.starting.len();
+            state.starting.retain(|_, at| *at != child);
+            if state.starting.len() < awaited {
+                state.next_start = now + state.interval;
+            }
+        }
+    }
+
+    fn state_mut(&mut self, spec: &ClassSpec) -> Option<&mut GroupState> {
+        self.groups.get_mut(&spec.group?)
+    }
+}
+
+impl Scheduler {
+    /// Counts a speculative run of a task that a foreman has. Returns whether the limits permit it.
+    /// The foreman reports its start, also if it cannot use the permit.
+    pub fn permit_speculation(&mut self, key: TaskKey) -> bool {
+        let Some(task) = self.tasks.find(key) else {
+            return false;
+        };
+        let class = self.tasks.get(task).class;
+        if self.limits.permitted.contains(&key) || self.limit_of(class).is_some() {
+            return false;
+        }
+        if let Some(child) = self.tasks.get(task).state.child()
+            && self.classes.get(class).spec.group.is_some()
+        {
+            self.count_run(task, child);
+            self.limits.permitted.insert(key);
+        }
+        true
+    }
+
+    /// Returns the limit that keeps the next task of a class from starting.
+    pub(super) fn limit_of(&self, class: u32) -> Option<WaitReason> {
+        let spec = &self.classes.get(class).spec;
+        self.limit_of_group(spec)
+            .or_else(|| self.project.limit_of(&spec.of_project))
+    }
+
+    /// Returns the same, as far as the limits of its submit say.
+    pub(super) fn limit_of_group(&self, spec: &ClassSpec) -> Option<WaitReason> {
+        let state = &self.limits.groups[&spec.group?];
+        if let Some(most) = spec.leased_max.filter(|most| state.runs >= *most) {
+            return Some(WaitReason::AtLimit { most });
+        }
+        (!state.starting.is_empty() || self.now < state.next_start).then_some(WaitReason::Paced)
+    }
+
+    /// Counts a new lease.
+    pub(super) fn count_run(&mut self, task: u32, child: u32) {
+        let spec = &self.classes.get(self.tasks.get(task).class).spec;
+        let Some(state) = self.limits.state_mut(spec) else {
+            return;
+        };
+        state.runs += 1;
+        if let Some(interval) = spec.start_interval {
+            state.next_start = self.now + interval;
+            let reports = self
+                .children
+                .get(child)
+                .capabilities
+                .contains(Capabilities::START_REPORTS);
+            state.starting.extend(reports.then_some((task, child)));
+        }
+    }
+
+    /// Begins the interval of a group whose awaited task has started.
+    pub(super) fn count_start(&mut self, now: Time, task: u32) {
+        let spec = &self.classes.get(self.tasks.get(task).class).spec;
+        if let Some(state) = self.limits.state_mut(spec)
+            && state.starting.remove(&task).is_some()
+        {
+            state.next_start = now + state.interval;
+        }
+    }
+
+    /// Counts the end of a lease. The report of a short run may overtake that of its start.
+    pub(super) fn count_end(&mut self, task: u32) {
+        let known = self.tasks.get(task);
+        let (key, spec) = (known.key, &self.classes.get(known.class).spec);
+        if spec.group.is_none() {
+            return;
+        }
+        let runs = 1 + u32::from(self.limits.permitted.remove(&key));
+        if let Some(state) = self.limits.state_mut(spec) {
+            state.runs -= runs;
+        }
+        self.count_start(self.now, task);
+    }
+
+    /// Begins the interval of every group, as if one of its tasks started now.
+    pub fn begin_intervals(&mut self, now: Time) {
+        for state in self.limits.groups.values_mut() {
+            state.next_start = state.next_start.max(now + state.interval);
+        }
+    }
+
+    /// Returns the time at which the next waiting task of a paced group may start.
+    pub(super) fn pacing_deadline(&self) -> Option<Deadline> {
+        let has_tasks = |class: &u32| self.classes.get(*class).queue.length > 0;
+        let paced = self.limits.groups.values().filter(|state| {
+            state.starting.is_empty()
+                && self.now < state.next_start
+                && state.classes.iter().any(has_tasks)
+        });
+        Some(Deadline {
+            at: paced.map(|state| state.next_start).min()?,
+            why: "the next task of a submit may start",
+        })
+    }
+}

@@ -1,0 +1,76 @@
+//! Sums of cores, GPUs, memory and disk.
+
+use muster_proto::fit::Request;
+
+/// A sum of resources over shapes or leases; saturates.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct ResourceSum {
+    pub cores_milli: u64,
+    gpus_milli: u64,
+    memory_bytes: u64,
+    disk_bytes: u64,
+}
+
+impl ResourceSum {
+    pub fn add(&mut self, request: &Request, times: u32) {
+        let amount = &request.resources;
+        let times = u64::from(times);
+        let more = |sum: &mut u64, each: u64| *sum = sum.saturating_add(each.saturating_mul(times));
+        more(&mut self.cores_milli, amount.cores_milli.into());
+        more(&mut self.gpus_milli, request.gpu_milli());
+        more(&mut self.memory_bytes, amount.memory_bytes);
+        more(&mut self.disk_bytes, amount.disk_bytes);
+    }
+
+    pub fn subtract(&mut self, request: &Request) {
+        let amount = &request.resources;
+        self.cores_milli -= u64::from(amount.cores_milli);
+        self.gpus_milli -= request.gpu_milli();
+        self.memory_bytes -= amount.memory_bytes;
+        self.disk_bytes -= amount.disk_bytes;
+    }
+
+    /// Adds another sum.
+    pub fn add_sum(&mut self, other: &ResourceSum) {
+        let more = |sum: &mut u64, other: u64| *sum = sum.saturating_add(other);
+        more(&mut self.cores_milli, other.cores_milli);
+        more(&mut self.gpus_milli, other.gpus_milli);
+        more(&mut self.memory_bytes, other.memory_bytes);
+        more(&mut self.disk_bytes, other.disk_bytes);
+    }
+
+    /// Subtracts another sum.
+    pub fn subtract_sum(&mut self, other: &ResourceSum) {
+        let less = |sum: &mut u64, other: u64| *sum = sum.saturating_sub(other);
+        less(&mut self.cores_milli, other.cores_milli);
+        less(&mut self.gpus_milli, other.gpus_milli);
+        less(&mut self.memory_bytes, other.memory_bytes);
+        less(&mut self.disk_bytes, other.disk_bytes);
+    }
+
+    /// The part of `total` that it is, in 2^-20, of the resource of which it is the greatest.
+    pub fn greatest_part(&self, total: &ResourceSum) -> u64 {
+        let part = |used: u64, total: u64| match total {
+            0 => 0,
+            total => {
+                u64::try_from((u128::from(used) << 20) / u128::from(total)).unwrap_or(u64::MAX)
+            }
+        };
+        let parts = [
+            part(self.cores_milli, total.cores_milli),
+            part(self.gpus_milli, total.gpus_milli),
+            part(self.memory_bytes, total.memory_bytes),
+            part(self.disk_bytes, total.disk_bytes),
+        ];
+        parts.into_iter().fold(0, u64::max)
+    }
+
+    /// Whether `request` fits into `total` on top of `self`, which is within `total`.
+    pub fn leaves_room_for(&self, total: &ResourceSum, request: &Request) -> bool {
+        let amount = &request.resources;
+        u64::from(amount.cores_milli) <= total.cores_milli - self.cores_milli
+            && request.gpu_milli() <= total.gpus_milli - self.gpus_milli
+            && amount.memory_bytes <= total.memory_bytes - self.memory_bytes
+            && amount.disk_bytes <= total.disk_bytes - self.disk_bytes
+    }
+}

@@ -1,0 +1,24 @@
+//! Decides how long the tasks of a disconnected site stay there (F5).
+
+use std::collections::BTreeMap;
+
+use muster_proto::Span;
+use muster_proto::limits::{FOREMAN_GRACE, FOREMAN_GRACE_MAX};
+
+/// The grace times that an operator has set.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SiteGrace {
+    /// That of all sites without their own.
+    pub all: Option<Span>,
+    /// Those of single sites.
+    pub sites: BTreeMap<String, Span>,
+}
+
+impl SiteGrace {
+    /// Returns the grace time of a task at `site` that would lose the run time `at_stake`. By
+    /// default it is that time, so the wait at most doubles the loss.
+    pub fn of(&self, site: &str, at_stake: Span) -> Span {
+        let set = self.sites.get(site).copied().or(self.all);
+        set.unwrap_or_else(|| at_stake.clamp(FOREMAN_GRACE, FOREMAN_GRACE_MAX))
+    }
+}

@@ -1,0 +1,88 @@
+//! What the workers of the latest jobs of pools have offered. Pools learn from it what their batch
+//! system gives by default.
+
+use std::collections::VecDeque;
+
+use muster_proto::fit::WorkerLimits;
+use muster_proto::limits::WORKER_SAMPLES_MAX;
+use muster_proto::wire::{Offer, job_of_worker, pool_of_worker};
+use muster_proto::{LinkId, Role};
+
+use crate::{ChildId, ChildRegistry, Scheduler};
+
+/// One worker of each job, oldest first. They stay when their workers have left.
+#[derive(Debug, Default)]
+pub(crate) struct WorkerSamples(VecDeque<Sample>);
+
+#[derive(Debug)]
+struct Sample {
+    job: String,
+    worker: ChildId,
+    limits: WorkerLimits,
+}
+
+impl WorkerSamples {
+    /// Keeps the offer of the child at `link`, if that is the first worker of a pool's job.
+    pub fn add(
+        &mut self,
+        link: LinkId,
+        offer: &Offer,
+        children: &ChildRegistry,
+        sched: &Scheduler,
+    ) {
+        let child = children
+            .child_at(link)
+            .and_then(|child| Some((child, children.peer_of(child)?)));
+        let (Some((worker, peer)), Some((shape, _))) = (child, offer.shapes.first()) else {
+            return;
+        };
+        let job = job_of_worker(&peer.name);
+        if peer.role != Role::Worker
+            || pool_of_worker(job).is_none()
+            || self.0.iter().any(|known| known.job == job)
+        {
+            return;
+        }
+        let features = offer.featured.iter().flat_map(|it| &it.features);
+        let mut limits = WorkerLimits {
+            shape: *shape,
+            counted: offer
+                .counted
+                .first()
+                .map(|(it, _)| it.counted.clone())
+                .unwrap_or_default(),
+            features: features.cloned().collect(),
+            ..WorkerLimits::default()
+        };
+        if limits
+            .features
+            .iter()
+            .map(|name| name.len() + 3)
+            .sum::<usize>()
+            > FEATURES_BYTES_MAX
+        {
+            return;
+        }
+        sched.complete_limits(worker, &mut limits);
+        if self.0.len() == WORKER_SAMPLES_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(Sample {
+            job: job.to_owned(),
+            worker,
+            limits,
+        });
+    }
+
+    /// Returns each job with the limits of its worker.
+    pub fn collect(&mut self, sched: &Scheduler) -> Vec<(String, WorkerLimits)> {
+        let complete = |sample: &mut Sample| {
+            sched.complete_limits(sample.worker, &mut sample.limits);
+            (sample.job.clone(), sample.limits.clone())
+        };
+        self.0.iter_mut().map(complete).collect()
+    }
+}
+
+/// Bytes of the features of one worker, so that all samples fit into a frame beside the tasks.
+const FEATURES_BYTES_MAX: usize = 4 << 10;

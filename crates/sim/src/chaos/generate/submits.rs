@@ -1,0 +1,435 @@
+//! Draws submits. Templates and bodies name every field, so a new field does not compile until it
+//! is drawn.
+
+use std::sync::Arc;
+
+use muster_proto::allocation::AllocationMode;
+use muster_proto::counted::Counted;
+use muster_proto::rng::Rng;
+use muster_proto::submit::{OutputDir, Signature, SubmitKey};
+use muster_proto::task::{
+    Algorithm, Argv, Command, Dependency, DependencyKind, FileAttributes, FileRef, InPlace,
+    InputFile, InputKind, OutputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, TaskBody,
+    Template,
+};
+use muster_proto::{Capabilities, RelPath, Resources, Span, TaskId};
+
+use super::{LICENCE, TopologyBuilder};
+use crate::chaos_task::{
+    CARD, ChaosTask, DIRECTORY, OnSignal, PACK, Quirk, SEATS, SITE_DATA, STATE, digest_from_seed,
+    path, site_data,
+};
+use crate::user::UserAction;
+
+/// What a user's next submit may refer to.
+pub(super) struct SubmitContext {
+    /// The shape of a worker that has every feature.
+    pub largest: Resources,
+    pub tasks_max: u64,
+    /// A file that a site has ready.
+    pub site_data: Option<RelPath>,
+    pub earlier: Vec<EarlierSubmit>,
+}
+
+/// A submit for whose tasks later ones may wait.
+pub(super) struct EarlierSubmit {
+    /// Its first and last task, counted among those of its user.
+    first: u64,
+    last: u64,
+    /// What a success returns.
+    outputs: Vec<RelPath>,
+}
+
+impl TopologyBuilder {
+    pub(super) fn draw_submit(&mut self, rng: &mut Rng, context: &mut SubmitContext) -> UserAction {
+        let slow = *rng.pick(&[
+            4_000, 20_000, 500_000, 4_000_000, 4_000_000, 20_000_000, 90_000_000, 90_000_000,
+        ]);
+        let template = draw_template(rng, context, (self.tasks_made, slow));
+        let count = rng.between(
+            1,
+            if slow > 20_000_000 {
+                context.tasks_max.div_ceil(6)
+            } else {
+                context.tasks_max
+            },
+        );
+        let failure_permille = *rng.pick(&[0, 0, 0, 100, 500]);
+        let waiting_permille = *rng.pick(&[0, 200, 900, 900]);
+        let mut tasks = Vec::new();
+        for _ in 0..count {
+            self.tasks_made += 1;
+            let run_time_us = rng.between(slow / 10, slow + slow / 2);
+            let mut task = draw_program(rng, &template, self.tasks_made, run_time_us);
+            task.failure_permille = failure_permille;
+            self.total_work += work_max(&template, &task);
+            self.longest_run = self.longest_run.max(Span(run_time_us));
+            let waits = !context.earlier.is_empty() && rng.permille(waiting_permille);
+            let dependencies = if waits {
+                draw_dependencies(rng, &template, &context.earlier)
+            } else {
+                Vec::new()
+            };
+            tasks.push(draw_body(rng, &template, &task, dependencies));
+        }
+        let first = context.earlier.last().map_or(1, |it| it.last + 1);
+        let is_returned = |it: &&OutputFile| {
+            template.in_place.is_none()
+                && matches!(it.when, ReturnWhen::Always | ReturnWhen::Success)
+        };
+        let outputs = template
+            .outputs
+            .iter()
+            .filter(is_returned)
+            .map(|it| it.name.clone())
+            .collect();
+        context.earlier.push(EarlierSubmit {
+            first,
+            last: first + count - 1,
+            outputs,
+        });
+        UserAction::Submit(Arc::new(template), tasks)
+    }
+}
+
+/// Draws the template of a submit whose tasks take about `slow` microseconds. It leaves out what
+/// clients refuse together with a run in place.
+fn draw_template(rng: &mut Rng, context: &SubmitContext, (number, slow): (u64, u64)) -> Template {
+    let is_in_place = rng.permille(200);
+    let is_batch_job = is_in_place && rng.permille(500);
+    let checkpoint = is_batch_job || rng.permille(450);
+    let in_sandbox = |rng: &mut Rng, permille| !is_in_place && rng.permille(permille);
+    let argv = Argv::new(&["play"]).unwrap_or_default();
+    let data = context.site_data.as_ref();
+    let (inputs, mut outputs) = if is_in_place {
+        (Vec::new(), Vec::new())
+    } else {
+        (draw_common_inputs(rng, data), draw_outputs(rng))
+    };
+    if checkpoint && !is_batch_job {
+        outputs.push(output(
+            STATE,
+            ReturnWhen::Checkpoint,
+            OutputLocation::Master,
+        ));
+    }
+    let resources = draw_request(rng, context.largest);
+    let counted = draw_counted(rng);
+    Template {
+        command: if in_sandbox(rng, 200) {
+            Command::Call(argv)
+        } else if rng.permille(100) {
+            Command::Noop
+        } else {
+            Command::Exec(argv)
+        },
+        environment: vec![("SUBMIT".to_owned(), number.to_string())],
+        inputs,
+        outputs,
+        resources,
+        gpu_share_milli: if resources.gpus == 1 {
+            *rng.pick(&[0, 250, 400, 700])
+        } else {
+            0
+        },
+        policy: draw_policy(rng, slow),
+        // In a shared category, tasks much slower than the rest would be aborted each time.
+        category: format!("c{number}"),
+        grace: rng
+            .permille(500)
+            .then(|| Span::millis(*rng.pick(&[0, 200, 2_000, 30_000]))),
+        streams: Vec::from_iter(rng.permille(100).then(|| "/dev/null".to_owned())),
+        in_place: is_in_place.then(|| shared_directory(number)),
+        running_max: rng.permille(250).then(|| rng.between(1, 5) as u32),
+        start_interval: rng
+            .permille(200)
+            .then(|| Span::millis(*rng.pick(&[16, 400, 2_000]))),
+        checkpoint,
+        checkpoint_interval: (checkpoint && !is_batch_job && rng.permille(400))
+            .then(|| Span(slow / rng.between(2, 5))),
+        software: in_sandbox(rng, 250).then(|| draw_software(rng)),
+        features: Vec::from_iter(rng.permille(250).then(|| LICENCE.to_owned())),
+        allocation: if in_sandbox(rng, 400) {
+            rng.pick(&AllocationMode::ALL).0
+        } else {
+            AllocationMode::Fixed
+        },
+        speculation: counted.is_empty() && in_sandbox(rng, 600),
+        counted,
+        keep_failed: rng.permille(100).then_some(Span::secs(60)),
+        // The master sets these two, whatever a user sends.
+        submitter: rng.permille(100).then(|| "somebody".to_owned()),
+        body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
+        batch_job: is_batch_job.then(|| "{}".to_owned()),
+        output_dir: draw_output_dir(rng),
+        submit: rng
+            .permille(700)
+            .then(|| SubmitKey(u128::from(number).to_le_bytes())),
+    }
+}
+
+fn shared_directory(inode: u64) -> InPlace {
+    InPlace {
+        directory: "/data/work".to_owned(),
+        inode,
+        marker: "/data/marker".to_owned(),
+        umask: 0o22,
+        limits: Vec::new(),
+    }
+}
+
+fn draw_policy(rng: &mut Rng, slow: u64) -> Policy {
+    Policy {
+        priority: rng.between(0, 4) as i32 - 2,
+        retries: rng.between(0, 3) as u16,
+        wall_max: rng.permille(250).then_some(Span(slow)),
+        fast_abort_percent: rng.permille(450).then(|| *rng.pick(&[150, 400])),
+        algorithm: rng.pick(&Algorithm::ALL).0,
+        preferred: vec![format!("site{}", rng.below(3))],
+    }
+}
+
+fn draw_body(
+    rng: &mut Rng,
+    template: &Template,
+    task: &ChaosTask,
+    dependencies: Vec<Dependency>,
+) -> TaskBody {
+    let has_sandbox = template.in_place.is_none();
+    TaskBody {
+        argv: task.to_argv().unwrap_or_default(),
+        // Own files replace common ones, and outputs of other tasks replace both.
+        inputs: if has_sandbox {
+            let prefix = *rng.pick(&["b", "b", "t", "o"]);
+            draw_inputs(rng, prefix).into()
+        } else {
+            Vec::new().into()
+        },
+        outputs: (has_sandbox && rng.permille(100))
+            .then(|| output("own", ReturnWhen::Always, OutputLocation::Master))
+            .into_iter()
+            .collect(),
+        dependencies: dependencies.into(),
+        software: (has_sandbox && rng.permille(20)).then(|| draw_software(rng)),
+        output_dir: draw_output_dir(rng),
+        // A master refuses a submit that has any.
+        progress: None,
+    }
+}
+
+fn draw_program(rng: &mut Rng, template: &Template, task_uid: u64, run_time_us: u64) -> ChaosTask {
+    let is_batch_job = template.batch_job.is_some();
+    let steps = if template.checkpoint && !is_batch_job {
+        rng.between(1, 6)
+    } else {
+        1
+    };
+    let stall_permille = match rng.below(25) {
+        0 if template.checkpoint && !is_batch_job => 1_000,
+        1..4 if template.checkpoint => 300,
+        _ => 0,
+    };
+    let quirk = match rng.below(16) {
+        0 => Quirk::NeedsCorrection,
+        1 | 2 => Quirk::NeedsLateProcessor,
+        _ => Quirk::None,
+    };
+    ChaosTask {
+        task_uid,
+        run_time_us,
+        failure_permille: 0,
+        memory_bytes: match rng.below(20) {
+            0 => 3 << 29,
+            1 => 3 << 30,
+            _ => 400 << 20,
+        },
+        steps,
+        steps_per_run: if rng.permille(300) {
+            rng.between(2, 3)
+        } else {
+            steps
+        },
+        stall_permille,
+        on_signal: if rng.permille(500) {
+            OnSignal::Saves
+        } else {
+            *rng.pick(&OnSignal::ALL)
+        },
+        quirk,
+        has_other_bytes: rng.permille(700),
+    }
+}
+
+/// Returns an upper bound of the time that a task takes without faults, with two calls of `retry`.
+fn work_max(template: &Template, task: &ChaosTask) -> Span {
+    let tries = 3 * (2 + u64::from(template.policy.retries));
+    let pause = template.start_interval.unwrap_or_default() + Span::secs(2);
+    Span(tries * (2 * task.run_time_us + task.steps * pause.0))
+}
+
+fn draw_dependencies(
+    rng: &mut Rng,
+    template: &Template,
+    earlier: &[EarlierSubmit],
+) -> Vec<Dependency> {
+    let mut dependencies: Vec<Dependency> = Vec::new();
+    for n in 0..rng.between(1, 2) {
+        let submit = rng.pick(earlier);
+        // Several tasks read the same outputs.
+        let first = rng.between(submit.first, submit.last.min(submit.first + 7));
+        let mut last = first;
+        let kind = if !submit.outputs.is_empty() && template.in_place.is_none() && rng.permille(800)
+        {
+            let at_site = submit
+                .outputs
+                .iter()
+                .find(|it| it.as_str() == SITE_OUTPUT)
+                .filter(|_| rng.permille(800));
+            let mut output = at_site.unwrap_or_else(|| rng.pick(&submit.outputs)).clone();
+            if output.as_str() == PACK {
+                output = path(&format!("{PACK}/7"));
+            }
+            let name = if n > 0 || rng.permille(300) {
+                path(&format!("made{n}"))
+            } else {
+                output.clone()
+            };
+            DependencyKind::of_output(output, name)
+        } else {
+            last = submit.last.min(first + rng.below(3));
+            rng.pick(&[
+                DependencyKind::Ended,
+                DependencyKind::Ended,
+                DependencyKind::Succeeded,
+                DependencyKind::Failed,
+            ])
+            .clone()
+        };
+        dependencies.push(Dependency {
+            first: TaskId(first),
+            last: TaskId(last),
+            kind,
+        });
+    }
+    dependencies
+}
+
+/// Draws a request that fits `largest`.
+fn draw_request(rng: &mut Rng, largest: Resources) -> Resources {
+    Resources {
+        cores_milli: *rng.pick(&[500, 1_000, largest.cores_milli]),
+        gpus: largest.gpus.min(*rng.pick(&[0, 0, 1, 1, 2])),
+        memory_bytes: *rng.pick(&[0, 1 << 30, largest.memory_bytes]),
+        disk_bytes: *rng.pick(&[0, 1 << 30]),
+    }
+}
+
+/// Draws counted resources of workers and of the project.
+fn draw_counted(rng: &mut Rng) -> Counted {
+    let mut draw = |name| {
+        (
+            name,
+            if rng.permille(150) {
+                rng.between(1, 2) as u32
+            } else {
+                0
+            },
+        )
+    };
+    Counted::from_iter([draw(CARD), draw(SEATS.0)])
+}
+
+fn draw_common_inputs(rng: &mut Rng, data: Option<&RelPath>) -> Vec<InputFile> {
+    let mut inputs = draw_inputs(rng, "t");
+    inputs.extend(data.map(|at| InputFile {
+        name: path(SITE_DATA),
+        file: site_data(at),
+        kind: InputKind::Data,
+    }));
+    inputs
+}
+
+/// Draws inputs from a small set of files, so that tasks share some.
+fn draw_inputs(rng: &mut Rng, prefix: &str) -> Vec<InputFile> {
+    let attributes = FileAttributes {
+        mode: 0o640,
+        modified_ns: 1,
+    };
+    let kinds = [
+        InputKind::Data,
+        InputKind::Program,
+        InputKind::Archive,
+        InputKind::File(attributes),
+    ];
+    let count = *rng.pick(&[0, 0, 0, 1, 2]);
+    (0..count)
+        .map(|n| InputFile {
+            name: path(&format!("{prefix}{n}")),
+            file: draw_file(rng),
+            kind: *rng.pick(&kinds),
+        })
+        .collect()
+}
+
+fn draw_software(rng: &mut Rng) -> Box<InputFile> {
+    Box::new(InputFile {
+        name: path("software"),
+        file: draw_file(rng),
+        kind: InputKind::Data,
+    })
+}
+
+fn draw_file(rng: &mut Rng) -> FileRef {
+    let seed = rng.below(12);
+    FileRef {
+        digest: digest_from_seed(seed),
+        bytes: 1_000 + seed * 10_000,
+    }
+}
+
+fn draw_outputs(rng: &mut Rng) -> Vec<OutputFile> {
+    let kinds = [
+        ("o0", ReturnWhen::Always, OutputLocation::Master, 300),
+        (SITE_OUTPUT, ReturnWhen::Success, OutputLocation::Site, 700),
+        (DIRECTORY, ReturnWhen::Success, OutputLocation::Master, 200),
+        (PACK, ReturnWhen::Always, OutputLocation::Master, 200),
+        ("log", ReturnWhen::Failure, OutputLocation::Master, 100),
+    ];
+    let mut outputs = Vec::new();
+    for (name, when, location, permille) in kinds {
+        if rng.permille(permille) {
+            let need = *rng.pick(&[
+                OutputNeed::Required,
+                OutputNeed::Optional,
+                OutputNeed::Present,
+            ]);
+            outputs.push(OutputFile {
+                need,
+                ..output(name, when, location)
+            });
+        }
+    }
+    outputs
+}
+
+fn output(name: &str, when: ReturnWhen, location: OutputLocation) -> OutputFile {
+    OutputFile {
+        name: path(name),
+        need: OutputNeed::Optional,
+        when,
+        location,
+    }
+}
+
+fn draw_output_dir(rng: &mut Rng) -> Option<Arc<OutputDir>> {
+    rng.permille(100).then(|| {
+        Arc::new(OutputDir {
+            base: "/home".to_owned(),
+            path: format!("out{}", rng.below(100)),
+            signature: Signature([0; 16]),
+        })
+    })
+}
+
+/// The output that stays at its site.
+const SITE_OUTPUT: &str = "o1";

@@ -1,0 +1,140 @@
+//! Draws the users of a world and their scripts.
+
+use muster_proto::certificates::PEOPLE;
+use muster_proto::rng::Rng;
+use muster_proto::wire::{DrainChange, DrainWindow, Drains, FindData};
+use muster_proto::{MasterId, Role, Span, Time};
+
+use super::TopologyBuilder;
+use super::submits::SubmitContext;
+use crate::actor::ActorId;
+use crate::chaos::Profile;
+use crate::chaos_task::path;
+use crate::role_machine::RoleConfig;
+use crate::user::{Script, UserAction};
+
+impl TopologyBuilder {
+    /// Adds the owner of each master, and for some an invited submitter.
+    pub(super) fn add_users(&mut self, rng: &mut Rng, profile: &Profile) {
+        for master in self.masters.clone() {
+            self.add_user(rng, profile, master, Role::User);
+            if rng.permille(500) {
+                self.add_user(rng, profile, master, Role::Submitter);
+            }
+        }
+    }
+
+    fn add_user(&mut self, rng: &mut Rng, profile: &Profile, master: ActorId, role: Role) {
+        let mut actions = self.draw_submits(rng, profile, master);
+        for _ in 0..*rng.pick(&[0, 1, 2]) {
+            let divisor = rng.between(3, 9);
+            let remainder = rng.below(divisor);
+            actions.push((
+                Time(rng.below(180_000_000)),
+                UserAction::Cancel { divisor, remainder },
+            ));
+        }
+        for _ in 0..*rng.pick(&[0, 1, 2]) {
+            let at = Time(rng.between(30_000_000, 200_000_000));
+            actions.push((at, UserAction::Retry));
+            let cancel = UserAction::Cancel {
+                divisor: 4,
+                remainder: rng.below(4),
+            };
+            actions.extend(
+                rng.permille(200)
+                    .then(|| (at + Span(rng.below(10_000_000)), cancel)),
+            );
+        }
+        if role == Role::User {
+            for _ in 0..*rng.pick(&[0, 1, 2]) {
+                let at = Time(rng.below(90_000_000));
+                actions.push((at, UserAction::Drain(self.draw_drain(rng, at))));
+            }
+        }
+        actions.sort_by_key(|(at, _)| *at);
+        let script = Script {
+            session: rng.next(),
+            actions,
+            status_interval: Span::secs(rng.between(5, 60)),
+            fetches_site_outputs: rng.permille(200),
+        };
+        let latency_us = rng.between(500, 50_000);
+        let user = self.add_actor(role, RoleConfig::User(script), vec![master], latency_us);
+        if role == Role::Submitter {
+            self.actors[user.0].peer.site = PEOPLE.to_owned();
+            self.actors_by_role
+                .submitters
+                .insert(user, self.actors[user.0].peer.name.clone());
+        }
+    }
+
+    /// Draws a user's submits. Later ones wait for earlier ones, which may be delivered by then.
+    fn draw_submits(
+        &mut self,
+        rng: &mut Rng,
+        profile: &Profile,
+        master: ActorId,
+    ) -> Vec<(Time, UserAction)> {
+        let children = || self.actors.iter().filter(|it| it.parents.contains(&master));
+        let worker = children().find(|it| it.peer.role == Role::Worker);
+        let foremen = children().filter(|it| it.peer.role == Role::Foreman);
+        let sites: Vec<String> = foremen.map(|it| it.peer.site.clone()).collect();
+        let mut context = SubmitContext {
+            largest: worker.map(|it| it.shape).unwrap_or_default(),
+            tasks_max: profile.tasks_max,
+            site_data: None,
+            earlier: Vec::new(),
+        };
+        let (mut actions, mut at) = (Vec::new(), Time(0));
+        for ask in 0..rng.between(1, profile.submits_max) {
+            at = at + Span(rng.below(50_000_000));
+            context.site_data = (!sites.is_empty() && rng.permille(300))
+                .then(|| path(&format!("db/{}", rng.below(3))));
+            if let Some(path) = context.site_data.clone() {
+                actions.push((
+                    at,
+                    UserAction::FindData(FindData {
+                        ask,
+                        master: None,
+                        site: rng.pick(&sites).clone(),
+                        path,
+                    }),
+                ));
+            }
+            actions.push((at, self.draw_submit(rng, &mut context)));
+        }
+        actions
+    }
+
+    /// Draws a window for a host or a site, or the end of all windows.
+    fn draw_drain(&self, rng: &mut Rng, at: Time) -> Drains {
+        let master = MasterId(0);
+        if rng.permille(200) {
+            return Drains {
+                master,
+                change: DrainChange::Remove,
+                windows: Vec::new(),
+            };
+        }
+        let (worker, _) = rng.pick(&self.actors_by_role.workers);
+        let peer = &self.actors[worker.0].peer;
+        let name = if rng.permille(500) {
+            &peer.name
+        } else {
+            &peer.site
+        }
+        .clone();
+        let begins_ms = at.0 / 1_000 + rng.below(20_000);
+        let ends_ms = begins_ms + rng.below(60_000);
+        Drains {
+            master,
+            change: DrainChange::Add,
+            windows: vec![DrainWindow {
+                name,
+                begins_ms,
+                ends_ms,
+            }],
+        }
+    }
+}

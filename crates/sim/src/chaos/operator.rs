@@ -1,0 +1,254 @@
+//! The operator of a world: sends SIGTERM, changes the rules of sites, compacts journals, and
+//! restores masters.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use muster_foreman::{ServedProjects, SiteRules, SiteState};
+use muster_master::DurableState;
+use muster_proto::limits::TAKE_OVER_EPOCHS;
+use muster_proto::rng::Rng;
+use muster_proto::served_people::{OWNER, ServedPeople};
+use muster_proto::{Epoch, Role, Span, Time};
+
+use super::ChaosWorld;
+use crate::actor::{ActorId, LocalInput, OperatorAction};
+use crate::disk::Backup;
+use crate::role_machine::fold;
+use crate::role_machine::{RoleConfig, RoleMachine};
+
+/// Acts at random while faults are injected.
+#[derive(Debug)]
+pub struct Operator {
+    rng: Rng,
+    mean_interval: Span,
+    next_action_at: Time,
+    /// Processes that have got SIGTERM, with their incarnation and the time of their SIGKILL.
+    leaving: BTreeMap<ActorId, (u32, Time)>,
+    next_poll_at: Time,
+    /// Sites with rules, and the time at which these are lifted.
+    restricted: BTreeMap<ActorId, Time>,
+    backups: BTreeMap<ActorId, Backup>,
+}
+
+/// The time between two looks at leaving processes and restricted sites.
+const POLL_INTERVAL: Span = Span::millis(250);
+/// The time that a process has after SIGTERM, besides the grace time of tasks that save.
+const LEAVING_TIME_MAX: Span = Span::secs(10);
+/// The restores of one master.
+const RESTORES_MAX: u64 = 2;
+
+impl Operator {
+    /// Creates the operator of a world. One in five does nothing.
+    pub fn new(mut rng: Rng) -> Operator {
+        let mean_interval = Span::secs(*rng.pick(&[3, 6, 10, 20, 1 << 30]));
+        Operator {
+            next_action_at: Time(rng.below(2 * mean_interval.0)),
+            rng,
+            mean_interval,
+            leaving: BTreeMap::new(),
+            next_poll_at: Time(0),
+            restricted: BTreeMap::new(),
+            backups: BTreeMap::new(),
+        }
+    }
+
+    /// Returns when it has to be called next.
+    pub fn next_at(&self) -> Time {
+        if self.leaving.is_empty() && self.restricted.is_empty() {
+            self.next_action_at
+        } else {
+            self.next_action_at.min(self.next_poll_at)
+        }
+    }
+
+    /// Does what is due.
+    pub fn act(&mut self, world: &mut ChaosWorld) {
+        let now = world.now();
+        self.next_poll_at = now + POLL_INTERVAL;
+        self.end_leaving(world, now);
+        self.lift_rules(world, now);
+        if now < self.next_action_at {
+            return;
+        }
+        self.next_action_at = now + Span(self.rng.between(1, 2 * self.mean_interval.0));
+        let role = *self.rng.pick(&[
+            Role::Master,
+            Role::Master,
+            Role::Foreman,
+            Role::Foreman,
+            Role::Worker,
+            Role::Worker,
+        ]);
+        let is_candidate = |actor: &ActorId| {
+            world.is_running(*actor)
+                && world.identity(*actor).role == role
+                && !self.leaving.contains_key(actor)
+        };
+        let candidates: Vec<ActorId> = world.actors().filter(is_candidate).collect();
+        if candidates.is_empty() {
+            return;
+        }
+        let actor = *self.rng.pick(&candidates);
+        match (role, self.rng.below(10)) {
+            (Role::Master, 0..3) | (Role::Foreman, 0) => compact(world, actor),
+            // A master that starts on an empty journal is another one.
+            (Role::Master, 3..5) if !world.journal(actor).durable_records().is_empty() => {
+                world.announce(actor, &OperatorAction::BackUp);
+                self.backups.insert(actor, world.back_up(actor));
+            }
+            (Role::Master, 5..7) => self.restore(world, actor),
+            (Role::Foreman, 1..8) => self.restrict(world, actor),
+            (_, _) => self.terminate(world, actor),
+        }
+    }
+
+    /// Ends all actions: leaving processes get SIGKILL, and all sites are open.
+    pub fn finish(&mut self, world: &mut ChaosWorld) {
+        self.end_leaving(world, Time(u64::MAX));
+        self.lift_rules(world, Time(u64::MAX));
+    }
+
+    fn terminate(&mut self, world: &mut ChaosWorld, actor: ActorId) {
+        let saving = if let Some(RoleMachine::Worker(worker)) = world.state_machine(actor) {
+            worker.saving_time()
+        } else {
+            Span::ZERO
+        };
+        self.leaving.insert(
+            actor,
+            (
+                world.incarnation(actor),
+                world.now() + LEAVING_TIME_MAX + saving,
+            ),
+        );
+        world.announce(actor, &OperatorAction::Terminate);
+        world.drain_process(actor);
+    }
+
+    /// Ends the processes that have drained or whose time is over, and starts them again later.
+    fn end_leaving(&mut self, world: &mut ChaosWorld, now: Time) {
+        self.leaving.retain(|actor, (incarnation, kill_at)| {
+            let Some(machine) = world
+                .state_machine(*actor)
+                .filter(|_| world.incarnation(*actor) == *incarnation)
+            else {
+                return false;
+            };
+            let is_over =
+                *kill_at <= now || machine.is_drained() && !world.has_unsynced_records(*actor);
+            if is_over {
+                world.kill_process(*actor, Some(Span::millis(self.rng.between(10, 20_000))));
+            }
+            !is_over
+        });
+    }
+
+    /// Starts a master again in another directory: on its last backup, or else on a complete copy.
+    fn restore(&mut self, world: &mut ChaosWorld, master: ActorId) {
+        let last_epoch = fold::<DurableState>(world.journal(master).durable_records()).epoch;
+        let RoleConfig::Master { settings, seed, .. } = world.role_config_mut(master) else {
+            return;
+        };
+        if settings.location >= RESTORES_MAX {
+            return;
+        }
+        let backup = self.backups.get(&master).cloned();
+        // The catalog knows the epoch of an earlier take-over.
+        let mut known = Epoch(2 * TAKE_OVER_EPOCHS * settings.location as u32);
+        if let Some(earlier) = settings.take_over {
+            known = known.max(earlier).max(last_epoch);
+        }
+        let takes_over = backup.is_some() || settings.take_over.is_some() || self.rng.permille(500);
+        (settings.take_over, *seed) = (takes_over.then_some(known), self.rng.next());
+        settings.location += 1;
+        world.kill_process(master, Some(Span::millis(self.rng.between(10, 20_000))));
+        let Some(backup) = backup else {
+            return world.announce(master, &OperatorAction::Move);
+        };
+        world.restore(master, backup);
+        world.announce(master, &OperatorAction::Restore);
+        for user in world.actors() {
+            if world.identity(user).role.is_person() && world.parents(user) == [master] {
+                world.tell(user, LocalInput::MasterRestored);
+            }
+        }
+    }
+
+    fn restrict(&mut self, world: &mut ChaosWorld, foreman: ActorId) {
+        let rng = &mut self.rng;
+        let owner = || vec![OWNER.to_owned()];
+        let people = [
+            ServedPeople {
+                served: owner(),
+                banned: Vec::new(),
+            },
+            ServedPeople {
+                served: Vec::new(),
+                banned: owner(),
+            },
+        ];
+        let rules = SiteRules {
+            state: *rng.pick(&[
+                SiteState::Open,
+                SiteState::Closed,
+                SiteState::Stopped,
+                SiteState::Stopped,
+            ]),
+            cores_milli_max: rng.permille(300).then(|| 1_000 * rng.between(1, 6)),
+            links_max: rng.permille(200).then(|| rng.between(1, 3) as u32),
+            people: if rng.permille(300) {
+                rng.pick(&people).clone()
+            } else {
+                ServedPeople::default()
+            },
+            projects: rng.permille(300).then(|| {
+                let banned = format!("master{}", rng.below(2));
+                ServedProjects {
+                    text: format!("not {banned}"),
+                    allows: Arc::new(move |name| name != banned),
+                }
+            }),
+            weights: [("master0".to_owned(), *rng.pick(&[250, 1_000, 4_000]))].into(),
+            note: rng.permille(500).then(|| "maintenance".to_owned()),
+        };
+        self.restricted.insert(
+            foreman,
+            world.now() + Span::millis(rng.between(100, 40_000)),
+        );
+        set_rules(world, foreman, rules);
+    }
+
+    fn lift_rules(&mut self, world: &mut ChaosWorld, now: Time) {
+        self.restricted.retain(|foreman, until| {
+            // A paused process reads no rules.
+            let is_paused = world.state_machine(*foreman).is_some() && !world.is_running(*foreman);
+            let is_due = *until <= now && !is_paused;
+            if is_due {
+                set_rules(world, *foreman, SiteRules::default());
+            }
+            !is_due
+        });
+    }
+}
+
+/// Gives a foreman rules, which also hold after its restart.
+fn set_rules(world: &mut ChaosWorld, foreman: ActorId, new: SiteRules) {
+    if let RoleConfig::Foreman { rules, .. } = world.role_config_mut(foreman) {
+        rules.clone_from(&new);
+    }
+    world.announce(foreman, &OperatorAction::SetRules(new.clone()));
+    world.tell(foreman, LocalInput::Rules(Box::new(new)));
+}
+
+/// Compacts the durable part of a journal, while its process appends to it.
+fn compact(world: &mut ChaosWorld, actor: ActorId) {
+    let durable = world.journal(actor).durable_records();
+    if let Some(records) = world
+        .state_machine(actor)
+        .and_then(|it| it.compact(durable))
+        && world.compact_journal(actor, records)
+    {
+        world.announce(actor, &OperatorAction::Compact);
+    }
+}

@@ -1,0 +1,251 @@
+//! What a chaos task writes. Each step appends to every output and to standard output.
+//!
+//! The contents of a file are a hash chain over the steps, the command and the inputs. A digest
+//! holds the end of the chain and the number of steps. So a run continues from the digests of a
+//! checkpoint, and whatever the checkpoint lacks changes the result.
+
+use muster_proto::outcome::{CapturedStream, ReturnedFile};
+use muster_proto::rng::mix;
+use muster_proto::task::{
+    Argv, Checkpoint, FileRef, InputFile, InputKind, OutputFile, OutputLocation, ReturnWhen,
+    Template,
+};
+use muster_proto::{Digest, RelPath, Span};
+
+use crate::actor::RunSpec;
+
+/// The file in which a task saves its state.
+pub const STATE: &str = "state";
+/// An output that is a directory of two files.
+pub const DIRECTORY: &str = "dir";
+/// An output that is a directory of so many files that they are returned in an archive.
+pub const PACK: &str = "many";
+/// The input that a user adds for a retry.
+pub const CORRECTION: &str = "correction";
+/// The input that a site reads from its data directories.
+pub const SITE_DATA: &str = "data";
+
+/// All that determines what a program writes.
+#[derive(Debug)]
+pub struct Invocation<'a> {
+    /// The command.
+    pub argv: &'a Argv,
+    /// The environment and the settings.
+    pub template: &'a Template,
+    /// The inputs and the software, by their names.
+    pub files: Vec<(RelPath, FileRef)>,
+    /// The declared outputs.
+    pub outputs: Vec<OutputFile>,
+}
+
+impl Invocation<'_> {
+    /// Returns what a run finds in its sandbox.
+    pub(super) fn of(run: &RunSpec) -> Invocation<'_> {
+        let packed = run.made_inputs.iter().filter(|it| it.files.is_empty());
+        let packed = packed.filter_map(|it| Some((it.name.clone(), it.pack.as_ref()?.file)));
+        let files = run
+            .inputs
+            .iter()
+            .chain(&run.software)
+            .map(|it| (it.name.clone(), it.file));
+        Invocation {
+            argv: &run.argv,
+            template: &run.template,
+            files: files.chain(packed).collect(),
+            outputs: run.outputs.clone(),
+        }
+    }
+}
+
+/// The files of a task after some steps.
+#[derive(Debug)]
+pub struct Written {
+    /// The number of these steps.
+    pub steps: u64,
+    /// The hash of the command, the environment and the inputs.
+    source: u64,
+    /// Whether it has deleted an input, which its first step does.
+    has_deleted: bool,
+    files: Vec<(ReturnedFile, ReturnWhen)>,
+    stdout: u64,
+}
+
+impl Written {
+    /// Returns the files of an uninterrupted run: the reference for all runs with these inputs.
+    pub fn uninterrupted(run: &Invocation<'_>, steps: u64) -> Written {
+        let mut written = Written::restored(run, &Checkpoint::default());
+        written.advance_to(steps);
+        written
+    }
+
+    /// Returns the files that a run finds after a checkpoint is restored.
+    pub(super) fn restored(run: &Invocation<'_>, checkpoint: &Checkpoint) -> Written {
+        let mut files: Vec<_> = run.outputs.iter().flat_map(files_of).collect();
+        for (file, _) in &mut files {
+            let name = file.to_input().map(|input| input.name);
+            let saved = checkpoint
+                .files
+                .iter()
+                .find(|it| Some(&it.name) == name.as_ref());
+            file.file = saved.map_or(file.file, |saved| saved.file);
+        }
+        let (stdout, printed_steps) = checkpoint
+            .stdout
+            .as_ref()
+            .map_or((0, 0), |it| decode(it.file));
+        // In place, the state stays in the user's directory, and goes with the streams.
+        let is_in_place = run.template.in_place.is_some();
+        if is_in_place {
+            files.clear();
+        }
+        let state = files.iter().find(|(file, _)| file.name.as_str() == STATE);
+        let steps = state.map_or(printed_steps, |(state, _)| decode(state.file).1);
+        Written {
+            steps,
+            source: hash_source(run),
+            has_deleted: checkpoint.layout.is_some(),
+            files,
+            stdout,
+        }
+    }
+
+    /// Does the steps up to this one.
+    pub(super) fn advance_to(&mut self, steps: u64) {
+        while self.steps < steps {
+            self.steps += 1;
+            let line = mix(self.source ^ mix(2 * self.steps + u64::from(self.has_deleted)));
+            for (file, _) in &mut self.files {
+                let before = hash(decode(file.file).0, file.name.as_str().as_bytes());
+                file.file = encode(mix(before ^ line), self.steps);
+            }
+            self.stdout = mix(self.stdout ^ line);
+            self.has_deleted = true;
+        }
+    }
+
+    /// Gives the site outputs bytes that depend on `salt`.
+    pub(super) fn vary_site_outputs(&mut self, salt: u64) {
+        for (file, _) in &mut self.files {
+            if file.location == OutputLocation::Site {
+                file.file = encode(mix(decode(file.file).0 ^ salt), self.steps);
+            }
+        }
+    }
+
+    /// Returns the outputs of a success.
+    pub fn outputs_of_success(&self) -> Vec<ReturnedFile> {
+        self.outputs(|when| matches!(when, ReturnWhen::Always | ReturnWhen::Success))
+    }
+
+    /// Returns the outputs of any other end.
+    pub(super) fn outputs_of_failure(&self) -> Vec<ReturnedFile> {
+        self.outputs(|when| when != ReturnWhen::Success)
+    }
+
+    /// Returns the standard output.
+    pub fn stdout(&self) -> CapturedStream {
+        CapturedStream {
+            bytes: 8,
+            tail: self.stdout.to_le_bytes().to_vec(),
+            file: None,
+        }
+    }
+
+    /// Returns the snapshot of these files, after so much run time.
+    pub(super) fn snapshot(&self, run_time: Span) -> Checkpoint {
+        let part = |name, value| InputFile {
+            name: path(name),
+            file: encode(value, self.steps),
+            kind: InputKind::Data,
+        };
+        let files = self.files.iter().filter_map(|(file, _)| file.to_input());
+        Checkpoint {
+            files: files.collect(),
+            withheld: 0,
+            layout: self.has_deleted.then(|| part("deletions", self.source)),
+            stdout: Some(part("stdout", self.stdout)),
+            stderr: None,
+            run_time,
+            charged_time: Span::ZERO,
+            empty_stops: 0,
+        }
+    }
+
+    fn outputs(&self, is_returned: impl Fn(ReturnWhen) -> bool) -> Vec<ReturnedFile> {
+        let files = self
+            .files
+            .iter()
+            .filter(|(_, when)| self.steps > 0 && is_returned(*when));
+        files.map(|(file, _)| file.clone()).collect()
+    }
+}
+
+/// Returns the contents that every site has at a path of its data directories.
+pub fn site_data(path: &RelPath) -> FileRef {
+    encode(hash(0, path.as_str().as_bytes()), 0)
+}
+
+/// Returns a plain name as a path.
+///
+/// # Panics
+/// It is no relative path.
+pub fn path(name: &str) -> RelPath {
+    RelPath::new(name).expect("the simulator's names are paths")
+}
+
+/// Returns the empty files that a declaration stands for.
+fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
+    let file = |name, location| {
+        let file = ReturnedFile {
+            name,
+            file: encode(0, 0),
+            executable: false,
+            location,
+        };
+        (file, output.when)
+    };
+    match output.name.as_str() {
+        DIRECTORY => ["a", "b"]
+            .map(|name| file(path(&format!("{DIRECTORY}/{name}")), output.location))
+            .into(),
+        PACK => vec![file(output.name.clone(), OutputLocation::Packed)],
+        _ => vec![file(output.name.clone(), output.location)],
+    }
+}
+
+/// Hashes all that a program reads. The order of its inputs has no effect.
+fn hash_source(run: &Invocation<'_>) -> u64 {
+    let files = run
+        .files
+        .iter()
+        .map(|(name, file)| hash(decode(*file).0, name.as_str().as_bytes()));
+    let variables = run
+        .template
+        .environment
+        .iter()
+        .map(|(name, value)| hash(hash(0, name.as_bytes()), value.as_bytes()));
+    files
+        .chain(variables)
+        .fold(hash(0, run.argv.as_str().as_bytes()), u64::wrapping_add)
+}
+
+fn hash(seed: u64, bytes: &[u8]) -> u64 {
+    bytes
+        .iter()
+        .fold(seed, |sum, byte| mix(sum ^ u64::from(*byte)))
+}
+
+fn encode(value: u64, steps: u64) -> FileRef {
+    let mut digest = [0; 32];
+    digest[..8].copy_from_slice(&value.to_le_bytes());
+    digest[8..16].copy_from_slice(&steps.to_le_bytes());
+    FileRef {
+        digest: Digest(digest),
+        bytes: 1_000 + value % 20_000,
+    }
+}
+
+fn decode(file: FileRef) -> (u64, u64) {
+    let (words, _) = file.digest.0.as_chunks();
+    (u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1]))
+}

@@ -1,0 +1,169 @@
+//! The end of a run of a chaos task, by the rules of the real task runner.
+//!
+//! A run that was told to exit never counts as done. It leaves a snapshot only if it has changed
+//! its state and did not need SIGKILL.
+
+use muster_proto::Span;
+use muster_proto::outcome::{
+    CapturedStream, Failure, Interruption, Resource, ResourceUsage, RunResult,
+};
+use muster_proto::rng::{Rng, mix};
+use muster_proto::task::{Checkpoint, GO_ON};
+
+use super::{CORRECTION, ChaosTask, Invocation, LATE_PROCESSOR, OnSignal, Quirk, Written};
+use crate::actor::RunSpec;
+
+/// When and how a program ends.
+struct Exit {
+    wall: Span,
+    /// The steps that its files hold then.
+    steps: u64,
+    result: Result<(), Failure>,
+}
+
+/// Returns the result of a run, with its run time. The worker adds its name.
+pub(crate) fn run_result(run: &RunSpec) -> RunResult {
+    let task = ChaosTask::from_argv(&run.argv);
+    let none = Checkpoint::default();
+    let previous = run.checkpoint.as_deref().unwrap_or(&none);
+    let mut written = Written::restored(&Invocation::of(run), previous);
+    let first = written.steps;
+    let attempt = run.attempt;
+    let numbers = [
+        attempt.key.task.0,
+        attempt.attempt_no.epoch.0.into(),
+        attempt.attempt_no.n.into(),
+    ];
+    let mut rng = Rng::new(
+        numbers
+            .into_iter()
+            .fold(task.task_uid, |sum, n| mix(sum ^ mix(n))),
+    );
+    let slowness = if rng.below(STRAGGLER_ONE_IN) == 0 {
+        10
+    } else {
+        1
+    };
+    let step = Span((task.run_time_us * slowness / task.steps).max(1));
+    let natural = natural_exit(run, &task, (first, step), &mut rng);
+    let exit = match first_signal(run).filter(|(at, _)| *at < natural.wall) {
+        Some(signal) => exit_after_signal(run, task.on_signal, (first, step), signal, &natural),
+        None => natural,
+    };
+    written.advance_to(exit.steps);
+    if exit.result.is_ok() && task.has_other_bytes {
+        written.vary_site_outputs(rng.next());
+    }
+    let is_interrupted = matches!(
+        exit.result,
+        Err(Failure::Cancelled | Failure::TimeLimit | Failure::Exit(GO_ON))
+    );
+    let checkpoint = || {
+        if run.template.batch_job.is_some() {
+            // A batch job names no files, and begins anew.
+            Some(Checkpoint::default())
+        } else {
+            (exit.steps > first).then(|| written.snapshot(previous.run_time + exit.wall))
+        }
+    };
+    RunResult {
+        interruption: (is_interrupted && run.checkpoint.is_some()).then(|| {
+            Box::new(Interruption {
+                checkpoint: checkpoint(),
+            })
+        }),
+        worker: String::new(),
+        measured: ResourceUsage {
+            wall: exit.wall,
+            cpu: exit.wall,
+            rss_bytes_max: task.memory_bytes,
+            ..ResourceUsage::default()
+        },
+        stdout: written.stdout(),
+        stderr: CapturedStream::default(),
+        outputs: if exit.result.is_ok() {
+            written.outputs_of_success()
+        } else {
+            written.outputs_of_failure()
+        },
+        result: exit.result,
+        site: None,
+    }
+}
+
+/// Returns the exit of a program that begins after `first` steps and gets no signal.
+fn natural_exit(
+    run: &RunSpec,
+    task: &ChaosTask,
+    (first, step): (u64, Span),
+    rng: &mut Rng,
+) -> Exit {
+    let early = |failure| Exit {
+        wall: step,
+        steps: first,
+        result: Err(failure),
+    };
+    let limit = run.resources.memory_bytes;
+    if task.quirk == Quirk::NeedsLateProcessor && run.processor_level < LATE_PROCESSOR {
+        return early(Failure::Signal(SIGILL));
+    }
+    if (1..task.memory_bytes).contains(&limit) {
+        return early(Failure::Exhausted {
+            resource: Resource::Memory,
+            measured: task.memory_bytes,
+            limit,
+        });
+    }
+    if task.quirk == Quirk::NeedsCorrection
+        && run.inputs.iter().all(|it| it.name.as_str() != CORRECTION)
+    {
+        return early(Failure::Exit(2));
+    }
+    if rng.permille(task.stall_permille) {
+        return early(Failure::Exit(GO_ON));
+    }
+    let steps = task.steps.min(first + task.steps_per_run);
+    let result = if steps < task.steps {
+        Err(Failure::Exit(GO_ON))
+    } else if rng.permille(task.failure_permille) {
+        Err(Failure::Exit(1))
+    } else {
+        Ok(())
+    };
+    Exit {
+        wall: Span((steps.saturating_sub(first) * step.0).max(1)),
+        steps,
+        result,
+    }
+}
+
+/// Returns the run time at which a program is told to exit, and the result that it has then.
+fn first_signal(run: &RunSpec) -> Option<(Span, Failure)> {
+    let limit = run.time_limit.map(|at| (at, Failure::TimeLimit));
+    let stop = run.stop_after.map(|at| (at, Failure::Cancelled));
+    limit.into_iter().chain(stop).min_by_key(|(at, _)| *at)
+}
+
+fn exit_after_signal(
+    run: &RunSpec,
+    on_signal: OnSignal,
+    (first, step): (u64, Span),
+    (at, failure): (Span, Failure),
+    natural: &Exit,
+) -> Exit {
+    let (wall, steps) = match on_signal {
+        OnSignal::Exits => (at + Span(1), first),
+        OnSignal::Saves => (at + Span(run.grace.0 / 4 + 1), first + at.0 / step.0),
+        OnSignal::Ignores if natural.wall <= at + run.grace => (natural.wall, natural.steps),
+        OnSignal::Ignores => (at + run.grace, first),
+    };
+    Exit {
+        wall: wall.min(natural.wall),
+        steps: steps.min(natural.steps),
+        result: Err(failure),
+    }
+}
+
+/// One run in this many is a straggler.
+const STRAGGLER_ONE_IN: u64 = 30;
+const SIGILL: i32 = 4;

@@ -1,0 +1,275 @@
+//! The features of tasks and the actions of operators, and which of them chaos tests have reached.
+
+use std::fmt;
+
+/// Lists the features once: their enum and their array.
+macro_rules! features {
+($($(#[$doc:meta])* $name:ident,)*) => {
+/// Something that can happen to a task. It is reached when it has taken effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature { $($(#[$doc])* $name,)* }
+
+impl Feature {
+/// Every feature.
+pub const ALL: &'static [Feature] = &[$(Feature::$name,)*];
+}
+};
+}
+
+features! {
+    /// A run continues from a snapshot.
+    Checkpoint,
+    /// A run is stopped by its interval, and saves.
+    PeriodicStop,
+    /// A run exits with 85 and has saved nothing.
+    BackOff,
+    /// A run reaches its time limit.
+    TimeLimit,
+    /// A failed attempt is charged to the retries.
+    Retries,
+    /// A run has more memory than one that has lacked it.
+    SecondTry,
+    /// A run has a later processor than one that has got SIGILL.
+    LaterProcessor,
+    /// A first try has what others of its category have used.
+    Allocation,
+    /// A run needs a feature that some worker lacks.
+    WorkerFeature,
+    /// A run occupies a counted resource of its worker.
+    WorkerResource,
+    /// A run occupies a counted resource of its project.
+    ProjectResource,
+    /// A run has a part of a GPU.
+    GpuShare,
+    /// A run has software.
+    Software,
+    /// A run is a call of a server.
+    Server,
+    /// A run is in the user's directory.
+    InPlace,
+    /// A run is a batch job.
+    BatchJob,
+    /// A run is of an invited person.
+    Invited,
+    /// A run has waited for the end of other tasks.
+    After,
+    /// A run reads an output of another task.
+    InputFrom,
+    /// The task gets an output that was delivered before.
+    CachedOutput,
+    /// An output of the task stays at a foreman's site.
+    SiteOutput,
+    /// A run reads data of a site.
+    SiteData,
+    /// The task runs again, because its output was lost.
+    Recomputation,
+    /// A run reads an output that was computed again with other bytes.
+    ChangedInput,
+    /// A run takes the last place that `-j` allows.
+    JobLimit,
+    /// A run has `--delay`, and starts within twice that time after another.
+    Delay,
+    /// An attempt runs twice at once.
+    Speculation,
+    /// A run is aborted as a straggler.
+    FastAbort,
+    /// A run starts before an earlier task of a lower priority.
+    Priority,
+    /// The task ends by a cancellation.
+    Cancel,
+    /// The task runs again by `retry`.
+    Retry,
+    /// It does so with corrected inputs.
+    Correction,
+    /// The task is leased while another child of its master is drained.
+    Drain,
+    /// A run is ended by `site stop --now`.
+    SiteStop,
+    /// A site returns the task because of its other rules.
+    SiteRules,
+    /// The worker of a run gets SIGTERM.
+    LeavingWorker,
+    /// A run is below two foremen.
+    NestedForeman,
+    /// A restarted master takes the result of an earlier epoch.
+    Adoption,
+    /// A master that starts on a compacted journal has the task from there.
+    Compaction,
+    /// The task is open in an older copy from which its master is restored.
+    Restore,
+    /// A run that was given up goes on, and the one that has replaced it is cancelled.
+    Overtaking,
+}
+
+/// A set of features.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FeatureSet(u64);
+
+impl FeatureSet {
+    /// Adds a feature.
+    pub fn insert(&mut self, feature: Feature) {
+        self.0 |= 1 << feature as u32;
+    }
+
+    /// Returns whether it has a feature.
+    pub fn contains(self, feature: Feature) -> bool {
+        self.0 >> feature as u32 & 1 == 1
+    }
+}
+
+/// The pairs of features that were reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Coverage {
+    /// For each feature, those that took effect on the same task.
+    tasks: [FeatureSet; Feature::ALL.len()],
+    /// For each feature, those that took effect in the same world.
+    worlds: [FeatureSet; Feature::ALL.len()],
+}
+
+/// Where two features have to meet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// In one world.
+    World,
+    /// On one task, its retries and its recomputations.
+    Task,
+}
+
+/// Two features; twice the same stands for that one alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pair(pub Feature, pub Feature);
+
+impl Default for Coverage {
+    fn default() -> Self {
+        let none = [FeatureSet::default(); Feature::ALL.len()];
+        Coverage {
+            tasks: none,
+            worlds: none,
+        }
+    }
+}
+
+impl Coverage {
+    /// Returns the coverage of a world whose tasks had these features.
+    pub fn of_world(tasks: impl Iterator<Item = FeatureSet>) -> Coverage {
+        let (mut coverage, mut world) = (Coverage::default(), FeatureSet::default());
+        for task in tasks {
+            add_pairs(&mut coverage.tasks, task);
+            world.0 |= task.0;
+        }
+        add_pairs(&mut coverage.worlds, world);
+        coverage
+    }
+
+    /// Adds what other worlds have reached.
+    pub fn merge(&mut self, other: &Coverage) {
+        let own = self.tasks.iter_mut().chain(&mut self.worlds);
+        for (own, other) in own.zip(other.tasks.iter().chain(&other.worlds)) {
+            own.0 |= other.0;
+        }
+    }
+
+    /// Returns the features and the allowed pairs that were not reached.
+    pub fn missing(&self, scope: Scope) -> Vec<Pair> {
+        let is_allowed = |pair: &Pair| scope == Scope::World || pair.exclusion().is_none();
+        Pair::all()
+            .filter(is_allowed)
+            .filter(|pair| !self.contains(scope, *pair))
+            .collect()
+    }
+
+    /// Returns whether a pair was reached.
+    pub fn contains(&self, scope: Scope, Pair(one, other): Pair) -> bool {
+        let reached = match scope {
+            Scope::World => &self.worlds,
+            Scope::Task => &self.tasks,
+        };
+        reached[one as usize].contains(other)
+    }
+}
+
+fn add_pairs(reached: &mut [FeatureSet], set: FeatureSet) {
+    for feature in Feature::ALL.iter().filter(|it| set.contains(**it)) {
+        reached[*feature as usize].0 |= set.0;
+    }
+}
+
+impl Pair {
+    /// Returns every feature and every pair.
+    pub fn all() -> impl Iterator<Item = Pair> {
+        Feature::ALL.iter().flat_map(|one| {
+            Feature::ALL[*one as usize..]
+                .iter()
+                .map(|other| Pair(*one, *other))
+        })
+    }
+
+    /// Returns the reason why no task can have both features, if that is so.
+    pub fn exclusion(self) -> Option<&'static str> {
+        let excludes =
+            |it: &&Exclusion, one, other| it.these.contains(&one) && it.those.contains(&other);
+        EXCLUSIONS
+            .iter()
+            .find(|it| excludes(it, self.0, self.1) || excludes(it, self.1, self.0))
+            .map(|it| it.reason)
+    }
+}
+
+impl fmt::Display for Pair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Pair(one, other) = self;
+        if one == other {
+            write!(f, "{one:?}")
+        } else {
+            write!(f, "{one:?}+{other:?}")
+        }
+    }
+}
+
+/// No task has one of `these` together with one of `those`.
+struct Exclusion {
+    these: &'static [Feature],
+    those: &'static [Feature],
+    reason: &'static str,
+}
+
+const EXCLUSIONS: &[Exclusion] = &[
+    Exclusion {
+        these: &[Feature::InPlace, Feature::BatchJob],
+        those: &[
+            Feature::Allocation,
+            Feature::Speculation,
+            Feature::Software,
+            Feature::Server,
+        ],
+        reason: "clients refuse these for a run in place",
+    },
+    Exclusion {
+        these: &[Feature::InPlace, Feature::BatchJob],
+        those: &[
+            Feature::InputFrom,
+            Feature::CachedOutput,
+            Feature::ChangedInput,
+            Feature::SiteOutput,
+            Feature::SiteData,
+            Feature::Recomputation,
+            Feature::Correction,
+        ],
+        reason: "a run in place has no files that travel",
+    },
+    Exclusion {
+        these: &[Feature::BatchJob],
+        those: &[Feature::Checkpoint, Feature::PeriodicStop],
+        reason: "a batch job saves nothing, and begins anew",
+    },
+    Exclusion {
+        these: &[Feature::Speculation],
+        those: &[Feature::FastAbort],
+        reason: "a straggler is either aborted or run twice",
+    },
+    Exclusion {
+        these: &[Feature::Speculation],
+        those: &[Feature::WorkerResource, Feature::ProjectResource],
+        reason: "clients refuse --speculate with --resource",
+    },
+];

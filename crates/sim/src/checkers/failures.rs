@@ -1,0 +1,223 @@
+//! Checks that each task that does not succeed has a true reason.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
+use muster_proto::task::{DependencyKind, GO_ON, OutputLocation};
+use muster_proto::wire::{CancelTasks, CancelWaiting, Frame, StopTasks};
+use muster_proto::{RelPath, TaskId, TaskKey};
+
+use crate::actor::{ActorId, Observation};
+use crate::chaos_task::SITE_DATA;
+use crate::checkers::task_book::{Origin, TaskEntry};
+use crate::checkers::{ActorsByRole, Facts, Findings, TaskBook};
+
+/// The requests and faults that may keep tasks from succeeding.
+#[derive(Debug, Default)]
+pub struct FailureChecker {
+    cancelled: BTreeSet<TaskKey>,
+    /// Processes that were killed.
+    kills: u32,
+    /// The tasks that a parent has given to a child, and that are not reported.
+    leased: BTreeMap<(ActorId, ActorId), BTreeSet<TaskKey>>,
+    /// The links that were lost while each task was leased over them. If the lease was on its way, the
+    /// worker returns without it, and its parent cannot tell that from a restart.
+    lost_links: BTreeMap<TaskKey, u32>,
+}
+
+impl FailureChecker {
+    /// Returns whether a user has asked to cancel a task.
+    pub fn is_cancelled(&self, key: TaskKey) -> bool {
+        self.cancelled.contains(&key)
+    }
+
+    pub(super) fn observe(&mut self, actors: &ActorsByRole, observation: &Observation<'_>) {
+        match observation {
+            Observation::ProcessKilled { .. } => self.kills += 1,
+            Observation::FrameSent {
+                from,
+                to,
+                frame: Frame::Assign(assign),
+                ..
+            } => {
+                let keys = assign.tasks.iter().map(|it| TaskKey {
+                    master: assign.master,
+                    task: it.task,
+                });
+                self.leased.entry((*from, *to)).or_default().extend(keys);
+            }
+            Observation::FrameReceived {
+                from,
+                to,
+                frame: Frame::Reports(reports),
+                ..
+            } => {
+                let leased = self.leased.entry((*to, *from)).or_default();
+                for report in &reports.reports {
+                    leased.remove(&TaskKey {
+                        master: reports.master,
+                        task: report.task,
+                    });
+                }
+            }
+            Observation::LinkDown { actor, peer } => {
+                for key in self.leased.remove(&(*actor, *peer)).unwrap_or_default() {
+                    *self.lost_links.entry(key).or_default() += 1;
+                }
+            }
+            Observation::FrameSent {
+                to,
+                frame:
+                    Frame::CancelTasks(CancelTasks { ranges })
+                    | Frame::StopTasks(StopTasks { ranges })
+                    | Frame::CancelWaiting(CancelWaiting { ranges }),
+                ..
+            } => {
+                let tasks = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
+                self.cancelled
+                    .extend(tasks.filter_map(|task| actors.task_key(*to, TaskId(task))));
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn check(
+        &self,
+        facts: Facts<'_>,
+        key: TaskKey,
+        outcome: &Outcome,
+        findings: &mut Findings<'_>,
+    ) {
+        let failure = match &outcome.kind {
+            OutcomeKind::Ran { ran, .. } => ran.result.as_ref().err(),
+            OutcomeKind::GivenUp(failure) => Some(failure),
+            OutcomeKind::Cancelled => Some(&Failure::Cancelled),
+        };
+        let (Some(failure), Some(entry)) = (failure, facts.book.get(key)) else {
+            return;
+        };
+        let has_no_retry =
+            entry.failures.len() == usize::from(entry.description.template.policy.retries);
+        let is_true = match failure {
+            Failure::Cancelled => self.is_cancelled(key),
+            Failure::LostTooOften => {
+                outcome
+                    .attempts
+                    .min(self.kills + self.lost_links.get(&key).unwrap_or(&0))
+                    >= KILLS_MIN
+            }
+            Failure::Dependency(other) => is_prevented(facts.book, key, entry, *other),
+            Failure::OutputGone(producer, output) => {
+                is_dropped(
+                    facts.book,
+                    TaskKey {
+                        task: *producer,
+                        ..key
+                    },
+                    output,
+                ) || is_lost(facts.book, key, *producer)
+            }
+            Failure::InputMissing(name) if name.as_str() == SITE_DATA => {
+                facts.book.is_restored(key.master)
+            }
+            Failure::InputMissing(_) => entry
+                .description
+                .body
+                .dependencies
+                .iter()
+                .any(|it| it.output().is_some() && is_lost(facts.book, key, it.last)),
+            Failure::NoCheckpoint(_) => {
+                facts
+                    .runs
+                    .results(key)
+                    .filter(|it| {
+                        it.result == Err(Failure::Exit(GO_ON)) && it.checkpoint().is_none()
+                    })
+                    .count()
+                    >= STALLS_MIN
+            }
+            Failure::Exhausted { limit, .. } => {
+                has_no_retry && *limit >= second_try_min(facts.actors, entry)
+            }
+            Failure::Exit(GO_ON) => false,
+            Failure::Exit(_) | Failure::Signal(_) | Failure::TimeLimit => has_no_retry,
+            _ => false,
+        };
+        if !is_true {
+            findings.add(
+                "failures",
+                format!(
+                    "{key} ends with {failure:?} after {} attempts, without a reason",
+                    outcome.attempts
+                ),
+                vec![key],
+            );
+        }
+    }
+}
+
+/// Returns whether the end of `other` keeps a dependency of a task from being met.
+fn is_prevented(book: &TaskBook, key: TaskKey, entry: &TaskEntry, other: TaskId) -> bool {
+    let Some((other, is_done)) = book
+        .get(TaskKey { task: other, ..key })
+        .and_then(|it| Some((it.uid(), it.is_done()?)))
+    else {
+        return false;
+    };
+    entry.description.body.dependencies.iter().any(|it| {
+        let mut tasks = (it.first.0..=it.last.0).filter_map(|task| {
+            book.get(TaskKey {
+                task: TaskId(task),
+                ..key
+            })
+        });
+        tasks.any(|task| task.uid() == other)
+            && it.kind != DependencyKind::Ended
+            && is_done == (it.kind == DependencyKind::Failed)
+    })
+}
+
+/// Returns whether an output has left the master's cache, or has stayed at a site only until its
+/// first readers had ended.
+fn is_dropped(book: &TaskBook, producer: TaskKey, output: &RelPath) -> bool {
+    let Some(TaskEntry {
+        outcome:
+            Some((
+                Outcome {
+                    kind: OutcomeKind::Ran { ran, .. },
+                    ..
+                },
+                _,
+            )),
+        is_evicted,
+        is_delivered,
+        ..
+    }) = book.get(producer)
+    else {
+        return false;
+    };
+    let mut at_site = ran
+        .outputs
+        .iter()
+        .filter(|it| it.name == *output && it.location == OutputLocation::Site);
+    *is_evicted || *is_delivered && at_site.any(|it| book.made_inputs.contains(&it.file.digest))
+}
+
+/// Returns whether the outputs of `producer` could not be computed again.
+fn is_lost(book: &TaskBook, key: TaskKey, producer: TaskId) -> bool {
+    book.family(key.master, producer)
+        .any(|it| it.origin == Origin::Recomputation && it.is_done() == Some(false))
+}
+
+/// Returns the memory that a task gets at least before it fails for lack of it: twice its request,
+/// as far as every worker has that.
+fn second_try_min(actors: &ActorsByRole, entry: &TaskEntry) -> u64 {
+    let asked = Some(entry.description.template.resources.memory_bytes).filter(|it| *it > 0);
+    let workers = actors.workers.iter().map(|(_, shape)| shape.memory_bytes);
+    workers.chain(asked.map(|it| 2 * it)).min().unwrap_or(0)
+}
+
+/// Ends of workers after which a master takes a task for their cause.
+const KILLS_MIN: u32 = 4;
+/// Exits with code 85 and without progress, after which a task fails.
+const STALLS_MIN: usize = 6;

@@ -1,0 +1,437 @@
+//! Finds out which features take effect on each task.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_foreman::SiteState;
+use muster_master::MasterEvent;
+use muster_proto::outcome::{AttemptEnd, Failure, Loss, Outcome, OutcomeKind, RunResult};
+use muster_proto::task::{Command, GO_ON, OutputLocation};
+use muster_proto::wire::{Cancel, Frame, Reports, Vacate};
+use muster_proto::{AttemptId, Epoch, MasterId, Span, TaskKey, Time};
+
+use crate::actor::{ActorId, Observation, OperatorAction, RunSpec};
+use crate::chaos_task::SITE_DATA;
+use crate::checkers::coverage::{Coverage, Feature, FeatureSet};
+use crate::checkers::task_book::{Origin, TaskEntry};
+use crate::checkers::{Facts, RuleChecker};
+
+/// The features that have taken effect in one world.
+#[derive(Debug, Default)]
+pub struct FeatureTracker {
+    /// By the number in the task's arguments.
+    tasks: BTreeMap<u64, FeatureSet>,
+    started: BTreeSet<TaskKey>,
+    /// The last start of each submit with `--delay`, by its category.
+    last_starts: BTreeMap<String, Time>,
+    epochs: BTreeMap<MasterId, Epoch>,
+    /// The tasks that were open when each master's journal was compacted.
+    compacted: BTreeMap<ActorId, Vec<TaskKey>>,
+    /// Attempts that a parent has vacated.
+    vacated: BTreeSet<AttemptId>,
+}
+
+impl FeatureTracker {
+    /// Returns the pairs of features that were reached.
+    pub fn coverage(&self) -> Coverage {
+        Coverage::of_world(self.tasks.values().copied())
+    }
+
+    pub(super) fn record(&mut self, facts: Facts<'_>, master: MasterId, event: &MasterEvent) {
+        let key = |task| TaskKey { master, task };
+        match event {
+            MasterEvent::Opened(opened) => {
+                self.epochs.insert(master, opened.epoch);
+            }
+            MasterEvent::AttemptFailed(task, _) => self.add(facts, key(*task), Feature::Retries),
+            MasterEvent::Received(task, made) => {
+                let is_delivered = |producer| {
+                    facts
+                        .book
+                        .get(key(producer))
+                        .is_some_and(|it| it.is_delivered)
+                };
+                if made.iter().any(|it| is_delivered(it.producer)) {
+                    self.add(facts, key(*task), Feature::CachedOutput);
+                }
+            }
+            MasterEvent::Accounted(outcomes) => outcomes
+                .iter()
+                .for_each(|it| self.accounted(facts, key(it.task), it)),
+            _ => {}
+        }
+    }
+
+    pub(super) fn observe(
+        &mut self,
+        now: Time,
+        (facts, rules): (Facts<'_>, &RuleChecker),
+        observation: &Observation<'_>,
+    ) {
+        match *observation {
+            Observation::RunStarted { actor, run } => self.run_started(now, facts, actor, run),
+            Observation::RunEnded {
+                actor,
+                attempt,
+                result,
+            } => self.run_ended(facts, (actor, attempt), result),
+            Observation::FrameSent {
+                from,
+                to,
+                frame,
+                queued_at,
+                ..
+            } => match frame {
+                Frame::Assign(assign)
+                    if facts.actors.children(from).any(|child| {
+                        child != to && rules.is_drained(facts.actors, (from, child), queued_at)
+                    }) =>
+                {
+                    for task in &assign.tasks {
+                        self.add(
+                            facts,
+                            TaskKey {
+                                master: assign.master,
+                                task: task.task,
+                            },
+                            Feature::Drain,
+                        );
+                    }
+                }
+                Frame::Cancel(Cancel { master, attempts })
+                | Frame::Vacate(Vacate { master, attempts }) => {
+                    for (task, attempt_no) in attempts {
+                        self.run_revoked(
+                            (facts, rules),
+                            from,
+                            frame,
+                            AttemptId::new(*master, *task, *attempt_no),
+                        );
+                    }
+                }
+                Frame::Reports(reports) => self.losses_reported((facts, rules), from, reports),
+                _ => {}
+            },
+            Observation::Operated { actor, action } => self.operated(facts, actor, action),
+            Observation::ProcessStarted { actor, .. } => {
+                for key in self.compacted.remove(&actor).unwrap_or_default() {
+                    if facts.book.get(key).is_some_and(|it| it.outcome.is_none()) {
+                        self.add(facts, key, Feature::Compaction);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn operated(&mut self, facts: Facts<'_>, actor: ActorId, action: &OperatorAction) {
+        let tasks = facts
+            .actors
+            .queue_of(actor)
+            .into_iter()
+            .flat_map(|it| facts.book.tasks_of(it));
+        let open = tasks
+            .filter(|(_, it)| it.outcome.is_none())
+            .map(|(key, _)| key);
+        match action {
+            OperatorAction::Terminate => {
+                for (_, run) in facts.runs.running().filter(|(worker, _)| *worker == actor) {
+                    self.add(facts, run.attempt.key, Feature::LeavingWorker);
+                }
+            }
+            OperatorAction::Compact => {
+                self.compacted.insert(actor, open.collect());
+            }
+            OperatorAction::Restore => {
+                self.compacted.remove(&actor);
+                open.for_each(|key| self.add(facts, key, Feature::Restore));
+            }
+            _ => {}
+        }
+    }
+
+    fn run_started(&mut self, now: Time, facts: Facts<'_>, worker: ActorId, run: &RunSpec) {
+        let (key, template) = (run.attempt.key, &run.template);
+        let Some(entry) = facts.book.get(key) else {
+            return;
+        };
+        self.started.insert(key);
+        let alike = || {
+            facts
+                .runs
+                .running()
+                .filter(|(_, it)| it.template.category == template.category)
+        };
+        let is_paced = template.start_interval.is_some_and(|interval| {
+            self.last_starts
+                .insert(template.category.clone(), now)
+                .is_some_and(|last| now < last + interval + interval)
+        });
+        let mut earlier = facts
+            .book
+            .tasks_of(key.master)
+            .take_while(|(other, _)| *other < key);
+        let passes = earlier.any(|(other, it)| {
+            it.outcome.is_none()
+                && it.description.template.policy.priority < template.policy.priority
+                && it.description.body.dependencies.is_empty()
+                && !self.started.contains(&other)
+        });
+        let parent = facts.actors.parents[worker.0][0];
+        let situation = [
+            (
+                Feature::JobLimit,
+                template
+                    .running_max
+                    .is_some_and(|most| alike().count() + 1 == most as usize),
+            ),
+            (Feature::Delay, is_paced),
+            (Feature::WorkerResource, !template.counted.is_empty()),
+            (
+                Feature::ProjectResource,
+                entry
+                    .description
+                    .template
+                    .counted
+                    .get(crate::chaos_task::SEATS.0)
+                    > 0,
+            ),
+            (Feature::GpuShare, template.gpu_share_milli > 0),
+            (Feature::Priority, passes),
+            (
+                Feature::Speculation,
+                template.speculation && facts.runs.runs_of(run.attempt).next().is_some(),
+            ),
+            (
+                Feature::NestedForeman,
+                facts.actors.parents[parent.0]
+                    .iter()
+                    .any(|it| facts.actors.foremen.contains(it)),
+            ),
+        ];
+        let features = situation
+            .into_iter()
+            .chain(of_settings(facts, entry, run))
+            .chain(of_history(facts, entry, run));
+        for (feature, _) in features.filter(|(_, has_effect)| *has_effect) {
+            self.add(facts, key, feature);
+        }
+    }
+
+    fn run_ended(
+        &mut self,
+        facts: Facts<'_>,
+        (worker, attempt): (ActorId, AttemptId),
+        ran: &RunResult,
+    ) {
+        let run = facts.runs.runs_of(attempt).find(|(at, _)| *at == worker);
+        let is_due = run
+            .and_then(|(_, run)| run.stop_after)
+            .is_some_and(|it| it <= ran.measured.wall);
+        let feature = match ran.result {
+            Err(Failure::TimeLimit) => Feature::TimeLimit,
+            Err(Failure::Exit(GO_ON)) if ran.checkpoint().is_none() => Feature::BackOff,
+            Err(Failure::Exit(GO_ON))
+                if ran.checkpoint().is_some_and(|it| it.run_time == Span::ZERO) =>
+            {
+                Feature::BackOff
+            }
+            Err(Failure::Cancelled) if is_due && ran.checkpoint().is_some() => {
+                Feature::PeriodicStop
+            }
+            Ok(())
+                if ran.staying().next().is_some()
+                    && facts
+                        .actors
+                        .foremen
+                        .contains(&facts.actors.parents[worker.0][0]) =>
+            {
+                Feature::SiteOutput
+            }
+            _ => return,
+        };
+        self.add(facts, attempt.key, feature);
+    }
+
+    /// Finds the reason why a parent cancels or vacates a running attempt.
+    fn run_revoked(
+        &mut self,
+        (facts, rules): (Facts<'_>, &RuleChecker),
+        parent: ActorId,
+        frame: &Frame,
+        attempt: AttemptId,
+    ) {
+        let Some((_, run)) = facts.runs.runs_of(attempt).next() else {
+            return;
+        };
+        let is_vacated = matches!(frame, Frame::Vacate(_));
+        let is_first = !is_vacated || self.vacated.insert(attempt);
+        let site = rules.rules_of(parent);
+        let is_older = |(_, other): (ActorId, &RunSpec)| {
+            other.attempt.key == attempt.key
+                && other.attempt.attempt_no < attempt.attempt_no
+                && other.started < run.started
+        };
+        let feature = if site.is_some_and(|it| it.state == SiteState::Stopped) {
+            Feature::SiteStop
+        } else if is_vacated && is_first && site.is_none() {
+            Feature::FastAbort
+        } else if !is_vacated
+            && facts.runs.running().any(is_older)
+            && facts
+                .book
+                .get(attempt.key)
+                .is_some_and(|it| it.outcome.is_none())
+        {
+            Feature::Overtaking
+        } else {
+            return;
+        };
+        self.add(facts, attempt.key, feature);
+    }
+
+    fn losses_reported(
+        &mut self,
+        (facts, rules): (Facts<'_>, &RuleChecker),
+        child: ActorId,
+        reports: &Reports,
+    ) {
+        let site = rules
+            .rules_of(child)
+            .filter(|it| it.state != SiteState::Stopped);
+        for report in &reports.reports {
+            let feature = match report.end {
+                AttemptEnd::Lost(Loss::FastAbort) => Feature::FastAbort,
+                AttemptEnd::Lost(Loss::Evicted | Loss::NotServed) if site.is_some() => {
+                    Feature::SiteRules
+                }
+                _ => continue,
+            };
+            self.add(
+                facts,
+                TaskKey {
+                    master: reports.master,
+                    task: report.task,
+                },
+                feature,
+            );
+        }
+    }
+
+    fn accounted(&mut self, facts: Facts<'_>, key: TaskKey, outcome: &Outcome) {
+        if outcome.is_cancelled() {
+            self.add(facts, key, Feature::Cancel);
+        }
+        if let OutcomeKind::Ran { attempt_no, .. } = outcome.kind
+            && attempt_no.epoch < self.epochs[&key.master]
+        {
+            self.add(facts, key, Feature::Adoption);
+        }
+    }
+
+    fn add(&mut self, facts: Facts<'_>, key: TaskKey, feature: Feature) {
+        if let Some(entry) = facts.book.get(key) {
+            self.tasks.entry(entry.uid()).or_default().insert(feature);
+        }
+    }
+}
+
+/// Returns the features that a run has by its submit.
+fn of_settings(facts: Facts<'_>, entry: &TaskEntry, run: &RunSpec) -> [(Feature, bool); 9] {
+    let (template, body) = (&entry.description.template, &entry.description.body);
+    let is_rare = |feature| {
+        facts
+            .actors
+            .features
+            .values()
+            .any(|has| !has.contains(feature))
+    };
+    [
+        (
+            Feature::WorkerFeature,
+            template.features.iter().any(is_rare),
+        ),
+        (Feature::Software, run.software.is_some()),
+        (
+            Feature::Server,
+            matches!(template.command, Command::Call(_)),
+        ),
+        (Feature::InPlace, template.in_place.is_some()),
+        (Feature::BatchJob, template.batch_job.is_some()),
+        (Feature::Invited, run.template.submitter.is_some()),
+        (
+            Feature::After,
+            body.dependencies.iter().any(|it| it.output().is_none()),
+        ),
+        (Feature::InputFrom, !run.made_inputs.is_empty()),
+        (
+            Feature::SiteData,
+            run.inputs.iter().any(|it| it.name.as_str() == SITE_DATA),
+        ),
+    ]
+}
+
+/// Returns the features that a run has by what has happened before.
+fn of_history(facts: Facts<'_>, entry: &TaskEntry, run: &RunSpec) -> [(Feature, bool); 8] {
+    let key = run.attempt.key;
+    let failures = || {
+        facts
+            .runs
+            .results(key)
+            .filter_map(|it| it.result.as_ref().err())
+    };
+    let lacked = failures()
+        .filter_map(|it| {
+            if let Failure::Exhausted { limit, .. } = it {
+                Some(*limit)
+            } else {
+                None
+            }
+        })
+        .min();
+    let is_changed = run.made_inputs.iter().any(|made| {
+        let outcome = facts
+            .book
+            .get(TaskKey {
+                task: made.producer,
+                ..key
+            })
+            .and_then(|it| it.outcome.as_ref());
+        let Some((
+            Outcome {
+                kind: OutcomeKind::Ran { ran, .. },
+                ..
+            },
+            _,
+        )) = outcome
+        else {
+            return false;
+        };
+        let first = ran
+            .outputs
+            .iter()
+            .find(|it| it.location == OutputLocation::Site && it.name == made.output);
+        first.is_some_and(|first| made.files.iter().all(|it| it.file != first.file))
+    });
+    [
+        (Feature::Checkpoint, run.saved_time() > Span::ZERO),
+        (
+            Feature::SecondTry,
+            lacked.is_some_and(|limit| limit < run.resources.memory_bytes),
+        ),
+        (
+            Feature::Allocation,
+            lacked.is_none() && run.resources != entry.description.template.resources,
+        ),
+        (
+            Feature::LaterProcessor,
+            run.template.features.len() > entry.description.template.features.len(),
+        ),
+        (
+            Feature::Recomputation,
+            entry.origin == Origin::Recomputation,
+        ),
+        (Feature::ChangedInput, is_changed),
+        (Feature::Retry, entry.origin == Origin::Retry),
+        (Feature::Correction, entry.is_corrected),
+    ]
+}

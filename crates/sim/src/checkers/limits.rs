@@ -1,0 +1,308 @@
+//! Checks that `-j` and `--delay` govern the starts of a submit, those of second tries and
+//! speculative runs included, and that runs occupy no more than the counted resources of their project.
+//!
+//! A master cannot govern a run behind a lost link, or one that it has cancelled. So a run counts
+//! while each parent above it knows of it.
+
+use std::collections::BTreeMap;
+
+use muster_proto::wire::Frame;
+use muster_proto::{AttemptId, MasterId, Span, Time};
+
+use crate::actor::{ActorId, Observation, RunSpec};
+use crate::chaos_task::SEATS;
+use crate::checkers::task_book::Origin;
+use crate::checkers::{Facts, Findings};
+
+/// The leases that parents know of, and the last start of each submit.
+#[derive(Debug, Default)]
+pub struct LimitChecker {
+    /// By the child that holds them.
+    leases: BTreeMap<(ActorId, AttemptId), Lease>,
+    /// By master and category, which each submit has of its own.
+    last_starts: BTreeMap<(MasterId, String), (AttemptId, Time)>,
+    suspects: Vec<Suspect>,
+}
+
+/// Runs that break a limit, unless the cancellation of one was waiting for the journal.
+#[derive(Debug)]
+struct Suspect {
+    at: Time,
+    attempts: Vec<AttemptId>,
+    description: String,
+}
+
+/// The time within which such a cancellation is sent: longer than any fsync.
+const CANCEL_SENT_WITHIN: Span = Span::secs(30);
+
+#[derive(Clone, Copy, Debug)]
+struct Lease {
+    parent: ActorId,
+    since: Time,
+    /// Whether the parent has learned of it from an inventory.
+    is_listed: bool,
+}
+
+impl LimitChecker {
+    pub(super) fn observe(
+        &mut self,
+        facts: Facts<'_>,
+        observation: &Observation<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        if let Some(suspect) = self
+            .suspects
+            .first()
+            .filter(|it| it.at + CANCEL_SENT_WITHIN < findings.now)
+        {
+            findings.add(
+                "limits",
+                suspect.description.clone(),
+                suspect.attempts.iter().map(|it| it.key).collect(),
+            );
+            self.suspects.clear();
+        }
+        match *observation {
+            Observation::FrameSent {
+                from,
+                to,
+                frame,
+                queued_at,
+                ..
+            } => self.frame_sent(facts, (from, to), frame, queued_at),
+            Observation::FrameReceived {
+                from, to, frame, ..
+            } => self.frame_received(findings.now, (from, to), frame),
+            Observation::LinkDown { actor, peer } => {
+                self.forget_leases(|parent, child| (parent, child) == (actor, peer))
+            }
+            Observation::ProcessKilled { actor } => {
+                self.forget_leases(|parent, child| parent == actor || child == actor);
+                // The time of the last start is not in the journal.
+                self.last_starts
+                    .retain(|(master, _), _| facts.actors.queue_of(actor) != Some(*master));
+            }
+            Observation::RunKilled {
+                actor,
+                attempt,
+                loss: Some(_),
+            } => {
+                // The worker may try again when its disk has room. It has reported the start already.
+                self.leases.remove(&(actor, attempt));
+            }
+            Observation::RunStarted { actor, run } => {
+                if let Some(lease) = self
+                    .lease_above(facts, actor, run.attempt)
+                    .filter(|it| !it.is_listed)
+                {
+                    self.check_count(findings.now, facts, run, lease.since);
+                    self.check_seats(findings.now, facts, run, lease.since);
+                    self.check_interval(findings.now, run);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn frame_sent(
+        &mut self,
+        facts: Facts<'_>,
+        (parent, child): (ActorId, ActorId),
+        frame: &Frame,
+        since: Time,
+    ) {
+        match frame {
+            Frame::Assign(assign) => {
+                for task in &assign.tasks {
+                    let attempt = AttemptId::new(assign.master, task.task, task.attempt_no);
+                    let template = facts
+                        .book
+                        .get(attempt.key)
+                        // Only the key of its submit ties a recomputation to the limits. Older clients send none.
+                        .filter(|it| {
+                            it.origin != Origin::Recomputation
+                                || it.description.template.submit.is_some()
+                        })
+                        .map(|it| &it.description.template);
+                    if template.is_some_and(|it| {
+                        it.running_max.is_some()
+                            || it.start_interval.is_some()
+                            || it.counted.get(SEATS.0) > 0
+                    }) {
+                        self.leases.insert(
+                            (child, attempt),
+                            Lease {
+                                parent,
+                                since,
+                                is_listed: false,
+                            },
+                        );
+                    }
+                }
+            }
+            Frame::Cancel(cancel) => {
+                for (task, attempt_no) in &cancel.attempts {
+                    let attempt = AttemptId::new(cancel.master, *task, *attempt_no);
+                    self.leases.remove(&(child, attempt));
+                    self.suspects
+                        .retain(|it| it.at < since || !it.attempts.contains(&attempt));
+                    // It may have started while its cancellation waited for the journal.
+                    self.last_starts
+                        .retain(|_, (last, at)| *last != attempt || *at < since);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn frame_received(&mut self, since: Time, (child, parent): (ActorId, ActorId), frame: &Frame) {
+        match frame {
+            Frame::Reports(reports) => {
+                for report in &reports.reports {
+                    self.leases.remove(&(
+                        child,
+                        AttemptId::new(reports.master, report.task, report.attempt_no),
+                    ));
+                }
+            }
+            Frame::Inventory(inventory) => {
+                for held in &inventory.held {
+                    self.leases.insert(
+                        (child, held.attempt),
+                        Lease {
+                            parent,
+                            since,
+                            is_listed: true,
+                        },
+                    );
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Forgets the leases over lost links. A cancellation that waited there is never sent.
+    fn forget_leases(&mut self, is_lost: impl Fn(ActorId, ActorId) -> bool) {
+        self.leases.retain(|(child, attempt), lease| {
+            let is_lost = is_lost(lease.parent, *child);
+            self.suspects
+                .retain(|it| !is_lost || !it.attempts.contains(attempt));
+            !is_lost
+        });
+    }
+
+    /// Returns the master's lease of a run, if each parent above the worker knows of it.
+    fn lease_above(
+        &self,
+        facts: Facts<'_>,
+        mut child: ActorId,
+        attempt: AttemptId,
+    ) -> Option<Lease> {
+        let mut is_listed = false;
+        loop {
+            let lease = self.leases.get(&(child, attempt))?;
+            is_listed |= lease.is_listed;
+            if facts.actors.queue_of(lease.parent).is_some() {
+                return Some(Lease {
+                    is_listed,
+                    ..*lease
+                });
+            }
+            child = lease.parent;
+        }
+    }
+
+    /// Returns the runs of a kind that their master knew of when it made a lease at `leased_at`.
+    fn known_runs(
+        &self,
+        facts: Facts<'_>,
+        leased_at: Time,
+        is_of_kind: impl Fn(&RunSpec) -> bool,
+    ) -> Vec<AttemptId> {
+        let mut known: Vec<AttemptId> = Vec::new();
+        for (worker, run) in facts.runs.running().filter(|(_, it)| is_of_kind(it)) {
+            // A run that returns may exceed the limit. An inventory lists an attempt once, even if it runs twice.
+            let counts =
+                |it: Lease| !it.is_listed || it.since < leased_at && !known.contains(&run.attempt);
+            if self
+                .lease_above(facts, worker, run.attempt)
+                .is_some_and(counts)
+            {
+                known.push(run.attempt);
+            }
+        }
+        known
+    }
+
+    fn check_seats(&mut self, at: Time, facts: Facts<'_>, run: &RunSpec, leased_at: Time) {
+        let seats = |attempt: AttemptId| {
+            facts
+                .book
+                .get(attempt.key)
+                .map_or(0, |it| it.description.template.counted.get(SEATS.0))
+        };
+        if seats(run.attempt) == 0 {
+            return;
+        }
+        let mut attempts = self.known_runs(facts, leased_at, |it| {
+            it.attempt.key.master == run.attempt.key.master && seats(it.attempt) > 0
+        });
+        attempts.push(run.attempt);
+        let used: u32 = attempts.iter().copied().map(seats).sum();
+        if used > SEATS.1 {
+            let description = format!(
+                "with {}, runs occupy {used} of {} seats",
+                run.attempt, SEATS.1
+            );
+            self.suspects.push(Suspect {
+                at,
+                attempts,
+                description,
+            });
+        }
+    }
+
+    fn check_count(&mut self, at: Time, facts: Facts<'_>, run: &RunSpec, leased_at: Time) {
+        let Some(most) = run.template.running_max else {
+            return;
+        };
+        let mut others = self.known_runs(facts, leased_at, |it| {
+            it.template.category == run.template.category
+        });
+        if others.len() >= most as usize {
+            let what = format!(
+                "{} starts beside {} others, and -j is {most}",
+                run.attempt,
+                others.len()
+            );
+            others.push(run.attempt);
+            self.suspects.push(Suspect {
+                at,
+                attempts: others,
+                description: what,
+            });
+        }
+    }
+
+    fn check_interval(&mut self, now: Time, run: &RunSpec) {
+        let Some(interval) = run.template.start_interval else {
+            return;
+        };
+        let attempt = run.attempt;
+        let submit = (attempt.key.master, run.template.category.clone());
+        // The master's clock may be a tenth fast.
+        if let Some((other, at)) = self.last_starts.insert(submit, (attempt, now))
+            && now.since(at) < Span(interval.0 * 10 / 11)
+        {
+            let what = format!(
+                "{attempt} starts {} after {other}, and --delay is {interval}",
+                now.since(at)
+            );
+            self.suspects.push(Suspect {
+                at: now,
+                attempts: vec![attempt, other],
+                description: what,
+            });
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Checks that no work is thrown away: a task continues from the snapshot that its master has
+//! acknowledged, and a run that returns is not cancelled for one that is behind it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::outcome::{AttemptEnd, AttemptReport};
+use muster_proto::wire::{Frame, HeldAttempt};
+use muster_proto::{AttemptId, AttemptNo, MasterId, Span, TaskKey, Time};
+
+use crate::actor::{ActorId, Observation, OperatorAction, RunSpec};
+use crate::checkers::{Facts, FailureChecker, Findings};
+
+/// How far each task has come, as its master can know it.
+#[derive(Debug, Default)]
+pub struct ProgressChecker {
+    tasks: BTreeMap<TaskKey, Progress>,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// Each attempt's run time at some time.
+    clocks: BTreeMap<AttemptNo, (Span, Time)>,
+    /// The times at which the master has leased attempts.
+    leased_at: BTreeMap<AttemptNo, Time>,
+    /// Attempts that the master has cancelled.
+    cancelled: BTreeSet<AttemptNo>,
+    /// The times at which snapshots have reached the master, and their run times.
+    reported: BTreeMap<AttemptNo, (Time, Span)>,
+    /// The last of them that it has acknowledged.
+    saved: Option<(AttemptNo, Time, Span)>,
+    /// Whether any result has reached the master.
+    has_result: bool,
+    /// An attempt that was listed ahead of all others: its child, and the time of that inventory.
+    leader: Option<(AttemptNo, ActorId, Time)>,
+}
+
+impl ProgressChecker {
+    pub(super) fn observe(
+        &mut self,
+        (facts, failures): (Facts<'_>, &FailureChecker),
+        observation: &Observation<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        let now = findings.now;
+        match *observation {
+            Observation::FrameSent {
+                from,
+                to,
+                frame,
+                queued_at,
+                ..
+            } if facts.actors.queue_of(from).is_some() => {
+                for attempt in self.master_sent(to, frame, queued_at) {
+                    if !failures.is_cancelled(attempt.key) && is_unchanged(facts, attempt) {
+                        findings.add(
+                            "progress",
+                            format!("{attempt} is cancelled, and has run longest"),
+                            vec![attempt.key],
+                        );
+                    }
+                }
+            }
+            Observation::FrameReceived {
+                from, to, frame, ..
+            } => match (frame, facts.actors.queue_of(to)) {
+                (Frame::Reports(reports), Some(master)) => reports
+                    .reports
+                    .iter()
+                    .for_each(|it| self.reported(now, master, it)),
+                (Frame::Inventory(inventory), Some(_)) => inventory
+                    .held
+                    .iter()
+                    .for_each(|it| self.listed(now, from, it)),
+                _ => {}
+            },
+            Observation::RunStarted { run, .. } => self.check_start(facts, run, findings),
+            Observation::Operated {
+                actor,
+                action: OperatorAction::Restore,
+            } => self
+                .tasks
+                .retain(|key, _| facts.actors.queue_of(actor) != Some(key.master)),
+            _ => {}
+        }
+    }
+
+    /// Returns the leading attempts that a master cancels in reply to an inventory.
+    fn master_sent(&mut self, child: ActorId, frame: &Frame, queued_at: Time) -> Vec<AttemptId> {
+        let mut leaders = Vec::new();
+        match frame {
+            Frame::Assign(assign) => {
+                for task in &assign.tasks {
+                    let progress = self.of(assign.master, task.task);
+                    progress
+                        .clocks
+                        .entry(task.attempt_no)
+                        .or_insert((task.body.saved_time(), queued_at));
+                    progress
+                        .leased_at
+                        .entry(task.attempt_no)
+                        .or_insert(queued_at);
+                }
+            }
+            Frame::Ack(ack) => {
+                for (task, attempt_no) in &ack.attempts {
+                    let progress = self.of(ack.master, *task);
+                    if let Some((at, run_time)) = progress.reported.remove(attempt_no) {
+                        progress.saved = Some((*attempt_no, at, run_time));
+                    }
+                }
+            }
+            Frame::Cancel(cancel) => {
+                for (task, attempt_no) in &cancel.attempts {
+                    let progress = self.of(cancel.master, *task);
+                    if progress.cancelled.insert(*attempt_no)
+                        && !progress.has_result
+                        && progress.leader == Some((*attempt_no, child, queued_at))
+                    {
+                        leaders.push(AttemptId::new(cancel.master, *task, *attempt_no));
+                    }
+                }
+            }
+            _ => {}
+        }
+        leaders
+    }
+
+    fn reported(&mut self, now: Time, master: MasterId, report: &AttemptReport) {
+        let AttemptEnd::Ran(ran) = &report.end else {
+            return;
+        };
+        let progress = self.of(master, report.task);
+        progress.has_result = true;
+        if let Some(saved) = ran.checkpoint().filter(|_| ran.is_interrupted()) {
+            progress
+                .reported
+                .insert(report.attempt_no, (now, saved.run_time));
+        }
+    }
+
+    fn listed(&mut self, now: Time, child: ActorId, held: &HeldAttempt) {
+        let AttemptId { key, attempt_no } = held.attempt;
+        let progress = self.of(key.master, key.task);
+        // The master's clock may be a tenth fast.
+        let is_behind = |(run_time, at): &(Span, Time)| {
+            *run_time + Span(now.since(*at).0 * 12 / 10) < held.run_time
+        };
+        let mut others = progress
+            .clocks
+            .iter()
+            .filter(|(other, _)| **other != attempt_no)
+            .peekable();
+        // A speculative run has the number of its original.
+        let has_other_run = progress
+            .leader
+            .is_some_and(|(leader, at, _)| leader == attempt_no && at != child);
+        if !has_other_run && others.peek().is_some() && others.all(|(_, clock)| is_behind(clock)) {
+            progress.leader = Some((attempt_no, child, now));
+        }
+        let clock = progress
+            .clocks
+            .entry(attempt_no)
+            .or_insert((held.run_time, now));
+        if clock.0 + now.since(clock.1) < held.run_time {
+            *clock = (held.run_time, now);
+        }
+    }
+
+    /// Checks that the attempt after an interrupted one has its snapshot.
+    fn check_start(&self, facts: Facts<'_>, run: &RunSpec, findings: &mut Findings<'_>) {
+        let AttemptId { key, attempt_no } = run.attempt;
+        let Some((progress, (saver, at, run_time))) =
+            self.tasks.get(&key).and_then(|it| Some((it, it.saved?)))
+        else {
+            return;
+        };
+        let is_next = progress
+            .leased_at
+            .range(..attempt_no)
+            .next_back()
+            .is_some_and(|(before, _)| *before == saver)
+            && progress
+                .leased_at
+                .get(&attempt_no)
+                .is_some_and(|leased| at <= *leased);
+        // An attempt between them may have been leased over a link that was lost.
+        let is_next = is_next && (saver.epoch != attempt_no.epoch || saver.n + 1 == attempt_no.n);
+        let is_kept = !progress.cancelled.contains(&saver) && is_unchanged(facts, run.attempt);
+        if is_next && is_kept && run.saved_time() < run_time {
+            findings.add(
+                "progress",
+                format!(
+                    "{} begins after {}, and {saver} has saved {run_time}",
+                    run.attempt,
+                    run.saved_time()
+                ),
+                vec![key],
+            );
+        }
+    }
+
+    fn of(&mut self, master: MasterId, task: muster_proto::TaskId) -> &mut Progress {
+        self.tasks.entry(TaskKey { master, task }).or_default()
+    }
+}
+
+/// Returns whether a task is open, and all its attempts had the same inputs and history.
+fn is_unchanged(facts: Facts<'_>, attempt: AttemptId) -> bool {
+    let (book, master) = (facts.book, attempt.key.master);
+    let is_open = book
+        .get(attempt.key)
+        .is_some_and(|it| it.outcome.is_none() && !it.has_new_inputs);
+    is_open
+        && !book.is_restored(master)
+        && !(book.is_moved(master)
+            && book
+                .get(attempt.key)
+                .is_some_and(|it| !it.description.body.dependencies.is_empty()))
+}

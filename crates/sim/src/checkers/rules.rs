@@ -1,0 +1,176 @@
+//! Checks that parents obey their operators: drains, the rules of sites, and SIGTERM.
+
+use std::collections::BTreeMap;
+
+use muster_foreman::{SiteRules, SiteState};
+use muster_master::MasterEvent;
+use muster_proto::task::Template;
+use muster_proto::wire::{Assign, DrainWindow, Frame};
+use muster_proto::{TaskKey, Time};
+
+use crate::actor::{ActorId, Observation, OperatorAction};
+use crate::checkers::{ActorsByRole, Facts, Findings};
+
+/// What operators have ordered, each with the time since which it holds.
+#[derive(Debug, Default)]
+pub struct RuleChecker {
+    rules: BTreeMap<ActorId, (SiteRules, Time)>,
+    drains: BTreeMap<ActorId, (Vec<DrainWindow>, Time)>,
+    leaving: BTreeMap<ActorId, Time>,
+    /// The drains that each master has after a restart.
+    durable_drains: BTreeMap<ActorId, Vec<DrainWindow>>,
+}
+
+impl RuleChecker {
+    /// Returns the rules of a site, unless it has none.
+    pub fn rules_of(&self, foreman: ActorId) -> Option<&SiteRules> {
+        self.rules
+            .get(&foreman)
+            .map(|(rules, _)| rules)
+            .filter(|it| **it != SiteRules::default())
+    }
+
+    /// Returns whether a drain keeps the tasks of `master` away from `child` at a time.
+    pub fn is_drained(
+        &self,
+        actors: &ActorsByRole,
+        (master, child): (ActorId, ActorId),
+        at: Time,
+    ) -> bool {
+        let Some((windows, _)) = self.drains.get(&master).filter(|(_, since)| *since < at) else {
+            return false;
+        };
+        let (peer, ms) = (
+            &actors.peers[child.0],
+            actors.clocks[master.0].reading_at(at).0 / 1_000,
+        );
+        windows.iter().any(|it| {
+            [&peer.name, &peer.site].contains(&&it.name) && (it.begins_ms..it.ends_ms).contains(&ms)
+        })
+    }
+
+    pub(super) fn record(&mut self, master: ActorId, event: &MasterEvent) {
+        if let MasterEvent::Drained(windows) = event {
+            self.durable_drains.insert(master, windows.clone());
+        }
+    }
+
+    pub(super) fn observe(
+        &mut self,
+        facts: Facts<'_>,
+        observation: &Observation<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        let now = findings.now;
+        match *observation {
+            Observation::Operated { actor, action } => match action {
+                OperatorAction::SetRules(rules) => {
+                    self.rules.insert(actor, (rules.clone(), now));
+                }
+                OperatorAction::Terminate => {
+                    self.leaving.insert(actor, now);
+                }
+                OperatorAction::Restore => {
+                    self.durable_drains.remove(&actor);
+                }
+                _ => {}
+            },
+            Observation::ProcessKilled { actor } => {
+                self.leaving.remove(&actor);
+            }
+            Observation::ProcessStarted { actor, .. } if facts.actors.queue_of(actor).is_some() => {
+                self.drains.insert(
+                    actor,
+                    (
+                        self.durable_drains.get(&actor).cloned().unwrap_or_default(),
+                        now,
+                    ),
+                );
+            }
+            Observation::FrameReceived {
+                to,
+                frame: Frame::Drains(change),
+                ..
+            } => {
+                if let Some((windows, since)) = self.drains.get_mut(&to) {
+                    change.apply_to(windows);
+                    *since = now;
+                }
+            }
+            Observation::FrameSent {
+                from,
+                to,
+                frame: Frame::Assign(assign),
+                queued_at,
+                ..
+            } => {
+                if let Some(why) = self.find_breach(facts, (from, to), assign, queued_at) {
+                    let tasks = assign.tasks.iter().map(|it| TaskKey {
+                        master: assign.master,
+                        task: it.task,
+                    });
+                    findings.add(
+                        "rules",
+                        format!("{} gives {} a task, although {why}", from.0, to.0),
+                        tasks.collect(),
+                    );
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn find_breach(
+        &self,
+        facts: Facts<'_>,
+        (parent, child): (ActorId, ActorId),
+        assign: &Assign,
+        at: Time,
+    ) -> Option<&'static str> {
+        let rules = self
+            .rules
+            .get(&parent)
+            .filter(|(_, since)| *since < at)
+            .map(|(rules, _)| rules);
+        let mut tasks = assign.tasks.iter().filter_map(|it| {
+            facts.book.get(TaskKey {
+                master: assign.master,
+                task: it.task,
+            })
+        });
+        let is_refused = tasks.any(|task| {
+            rules.is_some_and(|rules| {
+                !rules.people.allow(&Template {
+                    submitter: task.description.submitter.clone(),
+                    ..Template::default()
+                })
+            })
+        });
+        let mut masters = facts.actors.masters.iter();
+        let master = masters.find(|(_, queue)| *queue == assign.master);
+        let project = master.map(|(actor, _)| &facts.actors.peers[actor.0].name);
+        let served = rules.and_then(|rules| rules.projects.as_ref());
+        let is_banned = served
+            .zip(project)
+            .is_some_and(|(served, name)| !(served.allows)(name));
+        let breaches = [
+            (is_banned, "its site does not serve the project"),
+            (
+                self.leaving.get(&parent).is_some_and(|since| *since < at),
+                "it is leaving",
+            ),
+            (
+                rules.is_some_and(|it| it.state != SiteState::Open),
+                "its site is not open",
+            ),
+            (is_refused, "its site does not serve the submitter"),
+            (
+                self.is_drained(facts.actors, (parent, child), at),
+                "that is drained",
+            ),
+        ];
+        breaches
+            .into_iter()
+            .find_map(|(is_broken, why)| is_broken.then_some(why))
+    }
+}

@@ -1,0 +1,75 @@
+//! The record of all runs: those under way, and the results of those that have ended.
+
+use std::collections::BTreeMap;
+
+use muster_proto::outcome::RunResult;
+use muster_proto::{AttemptId, AttemptNo, TaskKey};
+
+use crate::actor::{ActorId, Observation, RunSpec};
+
+/// All runs of a world.
+#[derive(Debug, Default)]
+pub struct RunLog {
+    running: BTreeMap<(AttemptId, ActorId), RunSpec>,
+    /// An attempt at a slow task may run twice.
+    ended: BTreeMap<TaskKey, Vec<(AttemptNo, RunResult)>>,
+    /// The number of runs that have started.
+    pub started: u64,
+}
+
+impl RunLog {
+    /// Returns the runs under way, each with its worker.
+    pub fn running(&self) -> impl Iterator<Item = (ActorId, &RunSpec)> {
+        self.running.iter().map(|((_, worker), run)| (*worker, run))
+    }
+
+    /// Returns those of one attempt.
+    pub fn runs_of(&self, attempt: AttemptId) -> impl Iterator<Item = (ActorId, &RunSpec)> {
+        let runs = self
+            .running
+            .range((attempt, ActorId(0))..=(attempt, ActorId(usize::MAX)));
+        runs.map(|((_, worker), run)| (*worker, run))
+    }
+
+    /// Returns the results of a task's runs, in the order of their ends.
+    pub fn results(&self, key: TaskKey) -> impl Iterator<Item = &RunResult> {
+        self.ended
+            .get(&key)
+            .into_iter()
+            .flatten()
+            .map(|(_, ran)| ran)
+    }
+
+    /// Returns those of one attempt.
+    pub fn results_of(&self, attempt: AttemptId) -> impl Iterator<Item = &RunResult> {
+        let ended = self.ended.get(&attempt.key).into_iter().flatten();
+        ended
+            .filter(move |(no, _)| *no == attempt.attempt_no)
+            .map(|(_, ran)| ran)
+    }
+
+    pub(super) fn observe(&mut self, observation: &Observation<'_>) {
+        match observation {
+            Observation::RunStarted { actor, run } => {
+                self.started += 1;
+                self.running
+                    .insert((run.attempt, *actor), RunSpec::clone(run));
+            }
+            Observation::RunEnded {
+                actor,
+                attempt,
+                result,
+            } => {
+                self.running.remove(&(*attempt, *actor));
+                self.ended
+                    .entry(attempt.key)
+                    .or_default()
+                    .push((attempt.attempt_no, RunResult::clone(result)));
+            }
+            Observation::RunKilled { actor, attempt, .. } => {
+                self.running.remove(&(*attempt, *actor));
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,324 @@
+//! The book of all tasks: what users have sent, and what masters have made durable of it.
+//!
+//! Commands and inputs come from the users' frames, so the other checkers do not take a master's
+//! word for them. A restore from an older copy turns the book of that master back too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use muster_master::{MasterEvent, RECOMPUTE_SESSION, Submitted};
+use muster_proto::outcome::Outcome;
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::wire::{Frame, Submit};
+use muster_proto::{AttemptNo, Digest, MasterId, TaskId, TaskKey, Time};
+
+use crate::actor::{Observation, OperatorAction};
+use crate::chaos_task::ChaosTask;
+use crate::checkers::{ActorsByRole, Findings};
+
+/// All tasks of all masters.
+#[derive(Debug, Default)]
+pub struct TaskBook {
+    /// What users have submitted, by the number in the task's arguments.
+    submitted: BTreeMap<u64, Arc<Description>>,
+    /// What they have sent for a retry.
+    corrected: BTreeMap<u64, Arc<Description>>,
+    queues: BTreeMap<MasterId, Queue>,
+    backups: BTreeMap<MasterId, Queue>,
+    /// Masters that were restored from an older copy.
+    restored: BTreeSet<MasterId>,
+    /// Masters that were started on a complete copy.
+    moved: BTreeSet<MasterId>,
+    /// Outputs that became inputs.
+    pub made_inputs: BTreeSet<Digest>,
+}
+
+/// A task as its user has sent it.
+#[derive(Debug)]
+pub struct Description {
+    pub template: Arc<Template>,
+    pub body: TaskBody,
+    pub program: ChaosTask,
+    /// Its user, if that is an invited person.
+    pub submitter: Option<String>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Queue {
+    tasks: BTreeMap<TaskId, TaskEntry>,
+    /// Each submitted task with its retries and recomputations, by the number in their arguments.
+    families: BTreeMap<u64, Vec<TaskId>>,
+}
+
+/// A task of a master.
+#[derive(Clone, Debug)]
+pub struct TaskEntry {
+    pub description: Arc<Description>,
+    pub origin: Origin,
+    pub is_corrected: bool,
+    /// Its outcome, and the time at which that became durable.
+    pub outcome: Option<(Outcome, Time)>,
+    /// The attempts that were charged to its retries.
+    pub failures: Vec<AttemptNo>,
+    /// Whether its inputs were replaced by recomputed ones.
+    pub has_new_inputs: bool,
+    /// Whether its dependencies were met.
+    is_ready: bool,
+    pub is_delivered: bool,
+    /// Whether its outputs have left the master's cache.
+    pub is_evicted: bool,
+    is_retried: bool,
+}
+
+/// The reason why a task exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    Submit,
+    Retry,
+    Recomputation,
+}
+
+impl TaskEntry {
+    /// Returns the number in its arguments.
+    pub fn uid(&self) -> u64 {
+        self.description.program.task_uid
+    }
+
+    /// Returns whether it has succeeded; none while it is open.
+    pub fn is_done(&self) -> Option<bool> {
+        self.outcome.as_ref().map(|(outcome, _)| outcome.is_done())
+    }
+}
+
+impl TaskBook {
+    /// Returns a task whose record is durable.
+    pub fn get(&self, key: TaskKey) -> Option<&TaskEntry> {
+        self.queues.get(&key.master)?.tasks.get(&key.task)
+    }
+
+    /// Returns all tasks of a master.
+    pub fn tasks_of(&self, master: MasterId) -> impl Iterator<Item = (TaskKey, &TaskEntry)> {
+        let tasks = self
+            .queues
+            .get(&master)
+            .into_iter()
+            .flat_map(|queue| &queue.tasks);
+        tasks.map(move |(task, entry)| {
+            (
+                TaskKey {
+                    master,
+                    task: *task,
+                },
+                entry,
+            )
+        })
+    }
+
+    /// Returns a task with its retries and recomputations, oldest first.
+    pub fn family(&self, master: MasterId, task: TaskId) -> impl Iterator<Item = &TaskEntry> {
+        self.queues.get(&master).into_iter().flat_map(move |queue| {
+            let family = queue
+                .tasks
+                .get(&task)
+                .and_then(|it| queue.families.get(&it.uid()));
+            family.into_iter().flatten().map(|task| &queue.tasks[task])
+        })
+    }
+
+    /// Returns what a user has submitted under this number, and its correction if there is one.
+    pub fn descriptions(&self, uid: u64) -> impl Iterator<Item = &Description> {
+        [&self.submitted, &self.corrected]
+            .into_iter()
+            .filter_map(move |it| it.get(&uid).map(Arc::as_ref))
+    }
+
+    /// Returns whether a master has lost a part of its history.
+    pub fn is_restored(&self, master: MasterId) -> bool {
+        self.restored.contains(&master)
+    }
+
+    /// Returns whether a master was started on a complete copy.
+    pub fn is_moved(&self, master: MasterId) -> bool {
+        self.moved.contains(&master)
+    }
+
+    pub(super) fn observe(&mut self, actors: &ActorsByRole, observation: &Observation<'_>) {
+        match observation {
+            Observation::FrameSent {
+                from,
+                frame: Frame::Submit(submit),
+                ..
+            } => self.describe(submit, actors.submitters.get(from)),
+            Observation::Operated { actor, action } => match (actors.queue_of(*actor), action) {
+                (Some(master), OperatorAction::BackUp) => {
+                    self.backups
+                        .insert(master, self.queues.entry(master).or_default().clone());
+                }
+                (Some(master), OperatorAction::Move) => {
+                    self.moved.insert(master);
+                }
+                (Some(master), OperatorAction::Restore) => {
+                    self.queues.insert(master, self.backups[&master].clone());
+                    self.restored.insert(master);
+                }
+                _ => {}
+            },
+            _ => {}
+        }
+    }
+
+    pub(super) fn record(
+        &mut self,
+        master: MasterId,
+        event: &MasterEvent,
+        findings: &mut Findings<'_>,
+    ) {
+        let now = findings.now;
+        let queue = self.queues.entry(master).or_default();
+        let mut complain = |task, what: &str| {
+            let key = TaskKey { master, task };
+            findings.add("ledger", format!("{key} {what}"), vec![key]);
+        };
+        match event {
+            MasterEvent::Submitted(submitted) => queue.submit(submitted, &self.submitted),
+            MasterEvent::Retried(tasks) => {
+                for (task, new) in tasks {
+                    if !queue.retry(*task, *new) {
+                        complain(*task, "is retried twice, or has not failed");
+                    }
+                }
+            }
+            MasterEvent::Amended(amended) => {
+                queue.change(amended.tasks.iter().map(|(task, _)| *task), |entry| {
+                    if let Some(description) = self.corrected.get(&entry.uid()) {
+                        (entry.description, entry.is_corrected) = (Arc::clone(description), true);
+                    }
+                })
+            }
+            MasterEvent::Accounted(outcomes) => {
+                for outcome in outcomes {
+                    let entry = queue.tasks.get_mut(&outcome.task);
+                    if entry.is_none_or(|it| it.outcome.replace((outcome.clone(), now)).is_some()) {
+                        complain(outcome.task, "is accounted twice, or was never submitted");
+                    }
+                }
+            }
+            MasterEvent::AttemptFailed(task, attempt_no) => queue.change([*task], |entry| {
+                let is_repeated = entry.failures.contains(attempt_no);
+                entry.failures.push(*attempt_no);
+                if is_repeated
+                    || entry.failures.len() > entry.description.template.policy.retries.into()
+                {
+                    complain(
+                        *task,
+                        "is charged twice for an attempt, or beyond its retries",
+                    );
+                }
+            }),
+            MasterEvent::Received(task, made) => {
+                self.made_inputs.extend(
+                    made.iter()
+                        .flat_map(|it| it.all_files())
+                        .map(|it| it.file.digest),
+                );
+                queue.change([*task], |it| it.has_new_inputs |= it.is_ready);
+            }
+            MasterEvent::Ready(tasks) => {
+                queue.change(tasks.iter().map(|(task, _)| *task), |it| it.is_ready = true)
+            }
+            MasterEvent::Delivered(tasks) => {
+                queue.change(tasks.clone(), |it| it.is_delivered = true)
+            }
+            MasterEvent::OutputsDropped(tasks) => {
+                queue.change(tasks.clone(), |it| it.is_evicted = true)
+            }
+            _ => {}
+        }
+    }
+
+    fn describe(&mut self, submit: &Submit, submitter: Option<&String>) {
+        let known = if submit.amends.is_empty() {
+            &mut self.submitted
+        } else {
+            &mut self.corrected
+        };
+        for body in &submit.tasks {
+            let program = ChaosTask::from_argv(&body.argv);
+            let description = Description {
+                template: Arc::clone(&submit.template),
+                body: body.clone(),
+                program,
+                submitter: submitter.cloned(),
+            };
+            known.insert(program.task_uid, Arc::new(description));
+        }
+    }
+}
+
+impl Queue {
+    fn submit(&mut self, submitted: &Submitted, sent: &BTreeMap<u64, Arc<Description>>) {
+        if submitted.session == RECOMPUTE_SESSION {
+            if let Some(maker) = self.tasks.get(&TaskId(submitted.sequence)) {
+                self.add(
+                    submitted.first,
+                    (Arc::clone(&maker.description), maker.is_corrected),
+                    Origin::Recomputation,
+                );
+            }
+            return;
+        }
+        for (task, body) in (submitted.first.0..).zip(&submitted.tasks) {
+            if let Some(description) = sent.get(&ChaosTask::from_argv(&body.argv).task_uid) {
+                self.add(
+                    TaskId(task),
+                    (Arc::clone(description), false),
+                    Origin::Submit,
+                );
+            }
+        }
+    }
+
+    /// Adds the retry of a task. Returns whether that has failed, and has had none.
+    fn retry(&mut self, task: TaskId, new: TaskId) -> bool {
+        let Some(failed) = self.tasks.get_mut(&task) else {
+            return false;
+        };
+        let is_due =
+            failed.is_done() == Some(false) && !std::mem::replace(&mut failed.is_retried, true);
+        let described = (Arc::clone(&failed.description), failed.is_corrected);
+        self.add(new, described, Origin::Retry);
+        is_due
+    }
+
+    fn add(
+        &mut self,
+        task: TaskId,
+        (description, is_corrected): (Arc<Description>, bool),
+        origin: Origin,
+    ) {
+        let entry = TaskEntry {
+            description,
+            origin,
+            is_corrected,
+            outcome: None,
+            failures: Vec::new(),
+            has_new_inputs: false,
+            is_ready: origin != Origin::Submit,
+            is_delivered: false,
+            is_evicted: false,
+            is_retried: false,
+        };
+        self.families.entry(entry.uid()).or_default().push(task);
+        self.tasks.insert(task, entry);
+    }
+
+    fn change(
+        &mut self,
+        tasks: impl IntoIterator<Item = TaskId>,
+        mut change: impl FnMut(&mut TaskEntry),
+    ) {
+        for task in tasks {
+            self.tasks.get_mut(&task).into_iter().for_each(&mut change);
+        }
+    }
+}

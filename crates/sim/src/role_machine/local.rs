@@ -1,0 +1,81 @@
+//! Converts the inputs and effects that only workers or only foremen have.
+
+use std::sync::Arc;
+
+use muster_foreman::{ForemanInput, LocalRequest};
+use muster_proto::Time;
+use muster_proto::outcome::{AttemptEnd, Loss};
+use muster_worker::{RunId, RunnerCommand, RunnerEvent};
+
+use crate::actor::{LocalEffect, LocalInput, RunSpec};
+
+pub(super) fn worker_effect(command: RunnerCommand, processor_level: u8) -> LocalEffect {
+    match command {
+        RunnerCommand::Kill(RunId(run), _) => LocalEffect::KillRun(run),
+        RunnerCommand::Stop(RunId(run)) => LocalEffect::StopRun(run),
+        RunnerCommand::Recall(RunId(run)) => LocalEffect::RecallRun(run),
+        RunnerCommand::FreeSpace => LocalEffect::FreeCaches,
+        RunnerCommand::ReadOutput(look) => LocalEffect::ReadOutput(look),
+        RunnerCommand::Start(start) => LocalEffect::StartRun(Box::new(RunSpec {
+            run: start.run.0,
+            after_run: start.after.map(|ahead| ahead.0),
+            attempt: start.attempt,
+            argv: start.call.unwrap_or(start.argv),
+            template: start.template,
+            resources: start.resources,
+            gpus: start.gpus,
+            inputs: start.inputs,
+            made_inputs: start.made_inputs,
+            software: start.software,
+            outputs: start.outputs,
+            stop_after: start.checkpoint.as_ref().and_then(|it| it.stop_after),
+            checkpoint: start.checkpoint.map(|it| Box::new(it.previous)),
+            grace: start.grace,
+            processor_level,
+            started: Time(0),
+            time_limit: start.wall_max,
+        })),
+    }
+}
+
+pub(super) fn worker_input(input: LocalInput) -> Option<RunnerEvent> {
+    let (run, end) = match input {
+        LocalInput::RunLost(run, loss) => (run, Some(AttemptEnd::Lost(loss))),
+        LocalInput::RunKilled(run) => (run, Some(AttemptEnd::Lost(Loss::WorkerFault))),
+        LocalInput::RunRecalled(run) => (run, None),
+        LocalInput::RunEnded(run, ran) => (run, Some(AttemptEnd::Ran(Arc::new(*ran)))),
+        LocalInput::OutputRead(look, chunk) => {
+            return Some(RunnerEvent::OutputRead(look, Ok(chunk)));
+        }
+        LocalInput::DataRead(..) | LocalInput::Rules(_) | LocalInput::MasterRestored => {
+            return None;
+        }
+    };
+    Some(RunnerEvent::Ended {
+        run: RunId(run),
+        end,
+        missing_inputs: Vec::new(),
+    })
+}
+
+/// No simulated foreman has a task log.
+pub(super) fn foreman_effect(request: LocalRequest) -> Option<LocalEffect> {
+    if let LocalRequest::Data(request) = request {
+        Some(LocalEffect::ReadData(request))
+    } else {
+        None
+    }
+}
+
+pub(super) fn foreman_input(input: LocalInput) -> Option<ForemanInput> {
+    match input {
+        LocalInput::DataRead(request, file) => Some(ForemanInput::Found(request, Ok(file))),
+        LocalInput::Rules(rules) => Some(ForemanInput::Rules(*rules)),
+        LocalInput::MasterRestored
+        | LocalInput::RunLost(..)
+        | LocalInput::RunKilled(_)
+        | LocalInput::RunRecalled(_)
+        | LocalInput::RunEnded(..)
+        | LocalInput::OutputRead(..) => None,
+    }
+}

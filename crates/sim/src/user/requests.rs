@@ -1,0 +1,252 @@
+//! The requests of a simulated user: submits, cancels, retries, site data and drains.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use muster_proto::numbering::Numbering;
+use muster_proto::outcome::Outcome;
+use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody, Template};
+use muster_proto::wire::{
+    CancelTasks, CancelWaiting, FoundData, Frame, Retried, RetryTasks, StopTasks, Submit, Submitted,
+};
+use muster_proto::{Span, TaskId, Time};
+
+use super::{User, UserAction, UserOutputs};
+use crate::chaos_task::{CORRECTION, digest_from_seed, path};
+
+/// The pause before a refused request is repeated.
+const REPEAT_PAUSE: Span = Span::secs(1);
+
+/// The numbers behind each submit that a cancellation covers too.
+const NEIGHBOURS: u64 = 8;
+
+impl User {
+    pub(super) fn perform(&mut self, action: UserAction, out: &mut UserOutputs) {
+        match action {
+            UserAction::SubmitGenerated(template, many) => {
+                self.submit(template, many.task_bodies(), Vec::new(), out)
+            }
+            UserAction::Submit(template, mut tasks) => {
+                for dependency in tasks.iter_mut().flat_map(|task| &mut task.dependencies) {
+                    (dependency.first, dependency.last) = (
+                        self.nth_task(dependency.first.0),
+                        self.nth_task(dependency.last.0),
+                    );
+                }
+                drop_dependencies(&mut tasks, &self.lost);
+                self.submit(template, tasks, Vec::new(), out);
+            }
+            UserAction::Cancel { divisor, remainder } => {
+                // The numbers behind a submit may be those of other people, or of recomputations.
+                let known = self
+                    .submits
+                    .iter()
+                    .flat_map(|(first, last)| first.0..=last.0 + NEIGHBOURS)
+                    .chain(self.retries.iter().map(|task| task.0));
+                let chosen = known.filter(|task| task % divisor == remainder).map(TaskId);
+                let ranges: Vec<_> = chosen.map(|task| (task, task)).collect();
+                match remainder % 4 {
+                    0 => self.send(CancelTasks { ranges }, out),
+                    2 => self.send(CancelWaiting { ranges }, out),
+                    _ => self.send(StopTasks { ranges }, out),
+                }
+            }
+            UserAction::Retry => self.plan_retry(),
+            UserAction::Amend(template, tasks) => {
+                let (amends, tasks) = tasks.into_iter().unzip();
+                self.submit(template, tasks, amends, out);
+            }
+            UserAction::RunAgain(tasks) => {
+                self.watches_all = true;
+                self.watch_outcomes(out);
+                let tasks = tasks.into_iter().map(|task| (task, None)).collect();
+                self.ask(RetryTasks { tasks }, out);
+            }
+            UserAction::FindData(find) => self.ask(find, out),
+            UserAction::Drain(drains) => self.send(drains, out),
+        }
+    }
+
+    pub(super) fn repeat_request(&self, out: &mut UserOutputs) {
+        if let Some(request) = &self.unanswered {
+            self.send(request.clone(), out);
+        }
+    }
+
+    pub(super) fn handle_submitted(&mut self, now: Time, answer: Submitted, out: &mut UserOutputs) {
+        if !matches!(&self.unanswered, Some(Frame::Submit(it)) if it.sequence == answer.sequence) {
+            return;
+        }
+        let Ok((first, count)) = answer.result else {
+            self.resubmit_at = Some(now + REPEAT_PAUSE);
+            return;
+        };
+        let (Some(Frame::Submit(submit)), 1..) = (self.unanswered.take(), count) else {
+            return;
+        };
+        let range = (first, TaskId(first.0 + u64::from(count) - 1));
+        self.submits.push(range);
+        // A master keeps the outcomes of batch jobs for no user.
+        if submit.template.batch_job.is_none() {
+            self.ranges.push(range);
+            self.watch_outcomes(out);
+        }
+        if self.has_retries {
+            self.retriable.insert(first, submit);
+        }
+    }
+
+    pub(super) fn handle_retried(&mut self, answer: &Retried) {
+        self.retries
+            .extend(answer.tasks.iter().map(|(_, new)| *new));
+        self.unanswered
+            .take_if(|request| matches!(request, Frame::RetryTasks(_)));
+    }
+
+    pub(super) fn handle_found(&mut self, now: Time, answer: &FoundData) {
+        if matches!(&self.unanswered, Some(Frame::FindData(it)) if it.ask == answer.ask) {
+            if answer.found.is_ok() {
+                self.unanswered = None;
+            } else {
+                self.resubmit_at = Some(now + REPEAT_PAUSE);
+            }
+        }
+    }
+
+    /// Gives up the tasks that a restored master does not have, and the dependencies on them.
+    pub(super) fn forget_lost(&mut self, numbering: &Numbering) {
+        let known = self
+            .submits
+            .iter()
+            .chain(&self.ranges)
+            .flat_map(|(first, last)| first.0..=last.0);
+        self.lost
+            .extend(known.map(TaskId).filter(|task| !numbering.is_issued(*task)));
+        self.ranges.retain(|(first, _)| !self.lost.contains(first));
+        if let Some(Frame::Submit(submit)) = &mut self.unanswered {
+            drop_dependencies(&mut submit.tasks, &self.lost);
+        }
+    }
+
+    /// Notes a failed task, and the number of a retry.
+    pub(super) fn note_outcome(&mut self, outcome: &Outcome) {
+        let task = outcome.task;
+        if self.watches_all
+            && !self
+                .ranges
+                .iter()
+                .any(|(first, last)| (*first..=*last).contains(&task))
+        {
+            self.ranges.push((task, task));
+        }
+        if self.has_retries
+            && !self.delivered.contains(task)
+            && !outcome.is_done()
+            && !outcome.is_cancelled()
+        {
+            self.failed.insert(task);
+        }
+    }
+
+    /// Plans a correction for every other failed task, and a retry of two in three. The master adds
+    /// those that have waited for them.
+    fn plan_retry(&mut self) {
+        let tasks: Vec<TaskId> = self
+            .failed
+            .iter()
+            .copied()
+            .filter(|task| task.0 % 3 > 0)
+            .collect();
+        self.failed.retain(|task| task.0 % 3 == 0);
+        let mut actions = Vec::new();
+        for (first, submit) in &self.retriable {
+            let numbered = (first.0..).map(TaskId).zip(&submit.tasks);
+            let chosen = numbered.filter(|(task, _)| task.0 % 2 == 0 && tasks.contains(task));
+            let amended: Vec<_> = chosen
+                .map(|(task, body)| (task, corrected_body(body)))
+                .collect();
+            if !amended.is_empty() && submit.template.in_place.is_none() {
+                actions.push(UserAction::Amend(
+                    corrected_template(&submit.template),
+                    amended,
+                ));
+            }
+        }
+        actions.push(UserAction::RunAgain(tasks));
+        for action in actions.into_iter().rev() {
+            self.actions.push_front((Time(0), action));
+        }
+    }
+
+    fn submit(
+        &mut self,
+        template: Arc<Template>,
+        tasks: Vec<TaskBody>,
+        amends: Vec<TaskId>,
+        out: &mut UserOutputs,
+    ) {
+        self.sequence += 1;
+        self.ask(
+            Submit {
+                session: self.session,
+                sequence: self.sequence,
+                template,
+                tasks,
+                begins: None,
+                rows: Vec::new(),
+                amends,
+            },
+            out,
+        );
+    }
+
+    fn ask(&mut self, request: impl Into<Frame>, out: &mut UserOutputs) {
+        self.unanswered = Some(request.into());
+        self.repeat_request(out);
+    }
+
+    /// Returns the number of the user's `n`-th task.
+    fn nth_task(&self, n: u64) -> TaskId {
+        let mut tasks = self
+            .submits
+            .iter()
+            .flat_map(|(first, last)| first.0..=last.0);
+        TaskId(
+            tasks
+                .nth(n as usize - 1)
+                .expect("a script refers to earlier submits"),
+        )
+    }
+}
+
+fn drop_dependencies(tasks: &mut [TaskBody], lost: &BTreeSet<TaskId>) {
+    for task in tasks {
+        task.dependencies.retain(|it| !lost.contains(&it.first));
+    }
+}
+
+fn corrected_body(body: &TaskBody) -> TaskBody {
+    let mut body = body.clone();
+    body.inputs.push(correction(CORRECTION));
+    body
+}
+
+/// Without a key, the template is the only thing that the tasks of a submit share, and stays.
+fn corrected_template(template: &Template) -> Arc<Template> {
+    let mut template = template.clone();
+    template
+        .inputs
+        .extend(template.submit.map(|_| correction("common")));
+    Arc::new(template)
+}
+
+fn correction(name: &str) -> InputFile {
+    InputFile {
+        name: path(name),
+        file: FileRef {
+            digest: digest_from_seed(u64::MAX),
+            bytes: 100,
+        },
+        kind: InputKind::Data,
+    }
+}

@@ -1,0 +1,32 @@
+//! The options of `sbatch` and `srun` that mean nothing for a job on one host of Muster.
+
+use clap::{Arg, ArgAction};
+
+/// Returns them. They are accepted, and not shown.
+pub fn harmless_options() -> impl Iterator<Item = Arg> {
+    OPTIONS.split_whitespace().map(|word| {
+        let (short, rest) = word
+            .split_once(',')
+            .map_or((None, word), |(short, rest)| (short.chars().next(), rest));
+        let name = rest.trim_end_matches(['=', '?']);
+        let option = Arg::new(name)
+            .long(name)
+            .short(short)
+            .hide(true)
+            .action(ArgAction::Append);
+        match rest.chars().last() {
+            Some('=') => option,
+            Some('?') => option
+                .num_args(0..=1)
+                .require_equals(true)
+                .default_missing_value(""),
+            _ => option.num_args(0).default_missing_value(""),
+        }
+    })
+}
+
+/// Each is `[SHORT,]LONG`, with `=` if it takes a value and `?` if it may.
+const OPTIONS: &str = "hint= ntasks-per-socket= cores-per-socket= sockets-per-node= B,extra-node-info= S,core-spec= thread-spec= \
+    m,distribution= mem-bind= gpu-bind= gpu-freq= cpu-freq= gres-flags= s,oversubscribe O,overcommit contiguous spread-job use-min-nodes \
+    switches= network= w,nodelist= prefer= L,licenses= tmp= time-min= priority= k,no-kill? get-user-env? propagate? profile= acctg-freq= \
+    wait-all-nodes= ignore-pbs mcs-label= mem-per-gpu= v,verbose";

@@ -1,0 +1,222 @@
+//! Answers connections for certificates.
+//!
+//! Every process that listens takes them, also from hosts that have no certificate yet. One that can read the authority's key answers;
+//! any other passes the request on to its own parents.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use muster_proto::certificates::{
+    CertificateRefusal, CertificateReply, CertificateRequest, HOPS_MAX, TrustQuery,
+};
+use muster_proto::wire::CloseCode;
+use muster_proto::{Span, Time};
+use quinn::{Connection, VarInt};
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::certificate_requests::{ASK_TIMEOUT, ask_any, read, write};
+use super::{chain_of, log_refusal, trust_exchange};
+use crate::clock::Clock;
+use crate::identity::requests::{self, Applicant};
+use crate::identity::{Credentials, is_applicant, worker_tokens};
+
+/// The requests that a listener is answering.
+pub(super) struct CertificateService {
+    credentials: Credentials,
+    connections: Semaphore,
+    /// Requests wait for their turn in order, so a peer that repeats one gets no more than the others.
+    turns: Semaphore,
+    /// Limits the lists of trusted keys that are being received.
+    lists: Semaphore,
+    clock: Clock,
+    relayed: Mutex<Relayed>,
+}
+
+#[derive(Default)]
+struct Relayed {
+    /// The signatures of the requests that are being passed on. One that comes again has gone in a circle.
+    open: BTreeSet<Vec<u8>>,
+    /// Until then the authority counts as not reached.
+    unreached_until: Time,
+}
+
+/// Keeps a request among those that are being passed on.
+struct OpenRequest<'a>(&'a CertificateService, &'a [u8]);
+
+impl Drop for OpenRequest<'_> {
+    fn drop(&mut self) {
+        self.0.with_relayed(|relayed| relayed.open.remove(self.1));
+    }
+}
+
+impl CertificateService {
+    pub fn new(credentials: Credentials) -> CertificateService {
+        CertificateService {
+            credentials,
+            connections: Semaphore::new(CONNECTIONS_MAX),
+            turns: Semaphore::new(REQUESTS_MAX),
+            lists: Semaphore::new(LISTS_MAX),
+            clock: Clock::start(),
+            relayed: Mutex::default(),
+        }
+    }
+
+    /// Answers the message that comes on a connection, and closes it.
+    pub async fn serve(&self, connection: Connection) {
+        let code = match self.connections.try_acquire() {
+            Ok(_permit) => self
+                .answer_message(&connection)
+                .await
+                .map_or(CloseCode::Protocol, |()| CloseCode::Done),
+            Err(_) => CloseCode::Full,
+        };
+        // A peer that has closed the connection only looked whether it is answered.
+        if code == CloseCode::Protocol && connection.close_reason().is_none() {
+            log_refusal(
+                connection.remote_address().ip(),
+                &CertificateRefusal::Malformed,
+            );
+        }
+        connection.close(VarInt::from_u32(code as u32), b"");
+    }
+
+    async fn answer_message(&self, connection: &Connection) -> Option<()> {
+        let received = async {
+            let (sending, mut receiving) = connection.accept_bi().await.ok()?;
+            Some((sending, read(&mut receiving, REQUEST_BYTES_MAX).await?))
+        };
+        let (mut sending, bytes) = timeout(TRANSFER_TIMEOUT, received).await.ok()??;
+        if let Some(query) = TrustQuery::decode(&bytes) {
+            let answered = trust_exchange::answer(
+                (connection, sending),
+                &self.credentials,
+                query,
+                &self.lists,
+            );
+            timeout(TRANSFER_TIMEOUT, answered).await.ok();
+            return Some(());
+        }
+        let reply = self
+            .answer(connection, CertificateRequest::decode(&bytes)?)
+            .await;
+        let replied = async {
+            write(&mut sending, &reply.encode()).await?;
+            sending.stopped().await.ok()
+        };
+        let is_refused = matches!(reply, CertificateReply::Refused(_));
+        timeout(
+            if is_refused {
+                REFUSAL_TIMEOUT
+            } else {
+                TRANSFER_TIMEOUT
+            },
+            replied,
+        )
+        .await
+        .ok();
+        Some(())
+    }
+
+    async fn answer(
+        &self,
+        connection: &Connection,
+        request: CertificateRequest,
+    ) -> CertificateReply {
+        let own = &self.credentials;
+        if let Some(reply) = self.redeem_token(connection, &request).await {
+            return reply;
+        }
+        let shared = chain_of(connection)
+            .first()
+            .and_then(|shown| requests::shared_for(own, &request, shown));
+        let is_unreached = self.with_relayed(|relayed| self.clock.now() < relayed.unreached_until);
+        let limit = match shared {
+            Some(shared) if is_unreached => return shared,
+            Some(_) => WORKER_TIMEOUT,
+            None => RELAY_TIMEOUT,
+        };
+        let signer = request.signer.clone().into();
+        let reply = timeout(limit, self.reach_authority(request))
+            .await
+            .ok()
+            .flatten();
+        if let Some(CertificateReply::Refused(refusal)) = &reply
+            && let Some(who) = requests::member_of(own.trusted(), own.federation(), &signer)
+        {
+            own.note_refusal(who, refusal);
+        }
+        if reply.is_none() && shared.is_some() {
+            self.with_relayed(|relayed| relayed.unreached_until = self.clock.now() + UNREACHED_FOR);
+        }
+        reply
+            .or(shared)
+            .unwrap_or(CertificateReply::Refused(CertificateRefusal::NoAuthority))
+    }
+
+    /// Answers a request that the token of a pool's worker has signed.
+    async fn redeem_token(
+        &self,
+        connection: &Connection,
+        request: &CertificateRequest,
+    ) -> Option<CertificateReply> {
+        let is_by_token = is_applicant(&request.signer.clone().into());
+        let pools = self.credentials.pools_dir().filter(|_| is_by_token)?;
+        let (request, shown) = (request.clone(), chain_of(connection).first()?.clone());
+        spawn_blocking(move || worker_tokens::redeem(&pools, &request, &shown))
+            .await
+            .ok()?
+    }
+
+    /// Returns the reply of the authority, if it is reached.
+    async fn reach_authority(&self, mut request: CertificateRequest) -> Option<CertificateReply> {
+        if let Some(dir) = self.credentials.authority_dir() {
+            let _turn = self.turns.acquire().await;
+            let answered = spawn_blocking(move || requests::answer(&dir, &request)).await;
+            return Some(answered.unwrap_or(CertificateReply::Refused(CertificateRefusal::Failed)));
+        }
+        request.hops = request.hops.saturating_add(1);
+        if request.hops > HOPS_MAX
+            || !self.with_relayed(|relayed| relayed.open.insert(request.signature.clone()))
+        {
+            return None;
+        }
+        let _open = OpenRequest(self, &request.signature);
+        let _turn = self.turns.acquire().await;
+        // This process's own certificate may have expired.
+        let anonymous = Applicant::of(&self.credentials)
+            .and_then(|it| it.credentials())
+            .ok()?;
+        let reply = ask_any(&self.credentials.parents(), &anonymous, &request)
+            .await
+            .ok()?;
+        if let CertificateReply::Issued(_, trust) = &reply {
+            self.credentials.trusted().learn(trust);
+        }
+        (reply != CertificateReply::Refused(CertificateRefusal::NoAuthority)).then_some(reply)
+    }
+
+    fn with_relayed<T>(&self, act: impl FnOnce(&mut Relayed) -> T) -> T {
+        act(&mut self.relayed.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+/// Connections that are open at the same time.
+const CONNECTIONS_MAX: usize = 2_048;
+/// Requests that are answered or passed on at the same time.
+const REQUESTS_MAX: usize = 32;
+const LISTS_MAX: usize = 4;
+/// The longest request: some certificates.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// The time for a request to arrive, and for its reply to leave.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a refusal.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that the parents have to answer: less than the peer waits.
+const RELAY_TIMEOUT: Duration = ASK_TIMEOUT.saturating_sub(Duration::from_secs(1));
+/// The same for a worker, which then gets the shared credentials.
+const WORKER_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// The time in which further workers get them at once.
+const UNREACHED_FOR: Span = Span::secs(30);

@@ -1,0 +1,164 @@
+//! Spreads the list of trusted and revoked keys between processes without a link: masters and replicas
+//! ask those that they know.
+//!
+//! The handshake needs no trusted certificate, so it also works across a rotation. The list is signed.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use muster_proto::certificates::{CERTIFICATE_MESSAGE_BYTES_MAX, TrustQuery, TrustReply, decode};
+use muster_proto::wire::CloseCode;
+use muster_proto::{Digest, Peer, Role};
+use quinn::{Connection, SendStream};
+use tokio::sync::Semaphore;
+use tokio::task::{AbortHandle, spawn_blocking};
+use tokio::time::{sleep, timeout};
+
+use super::certificate_requests::{connect, exchange, read, write};
+use super::{Link, chain_of};
+use crate::identity::requests::{Applicant, check_signer};
+use crate::identity::{Credentials, keys_of, members};
+use crate::tasks::Tasks;
+
+/// Exchanges lists with the parents of `credentials` as long as the process runs.
+pub async fn keep_exchanging(credentials: Credentials) {
+    let mut tasks = Tasks::new();
+    let mut running: BTreeMap<SocketAddr, AbortHandle> = BTreeMap::new();
+    loop {
+        let parents = credentials.parents();
+        running.retain(|address, task| {
+            if !parents.contains(address) {
+                task.abort();
+            }
+            parents.contains(address)
+        });
+        for address in parents {
+            let start = || {
+                tasks.spawn(
+                    "trust exchange",
+                    exchange_with(credentials.clone(), address),
+                )
+            };
+            running.entry(address).or_insert_with(start);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn exchange_with(credentials: Credentials, address: SocketAddr) {
+    let mut changes = credentials.trusted().changes();
+    loop {
+        changes.mark_unchanged();
+        let Ok(anonymous) = Applicant::of(&credentials).and_then(|it| it.credentials()) else {
+            return;
+        };
+        // A foreman learns the list by its links, and only confirms it.
+        let is_foreman = credentials.peer().role == Role::Foreman;
+        let mut pause = if is_foreman { LONG_INTERVAL } else { INTERVAL };
+        if let Ok(link) = connect(address, &anonymous).await {
+            if compare(&link, &credentials).await.is_none() && link.is_closed() {
+                // An earlier release logs each query as an error.
+                pause = LONG_INTERVAL;
+            }
+            link.finish(CloseCode::Done).await;
+        }
+        // A new list is passed on, and confirmed, at once.
+        timeout(pause, changes.changed()).await.ok();
+    }
+}
+
+/// Sends the list to the process at `address`. Returns that process and the key of its host, if it
+/// says that it has the list then.
+pub async fn tell(
+    credentials: &Credentials,
+    address: SocketAddr,
+) -> Option<(Peer, Option<Digest>)> {
+    let anonymous = Applicant::of(credentials)
+        .and_then(|it| it.credentials())
+        .ok()?;
+    for _ in 0..2 {
+        let link = connect(address, &anonymous).await.ok()?;
+        let number = compare(&link, credentials).await;
+        let told = (link.peer().clone(), link.member_key());
+        link.finish(CloseCode::Done).await;
+        if number? >= credentials.trusted().number() {
+            return Some(told);
+        }
+    }
+    None
+}
+
+/// Learns the peer's list, or sends it this one. Returns the number that the peer had.
+async fn compare(link: &Link, credentials: &Credentials) -> Option<u64> {
+    let trusted = credentials.trusted();
+    let query = TrustQuery {
+        certificate: credentials.certificate().leaf().to_vec(),
+        number: trusted.number(),
+        authority_port: credentials.authority_port(),
+    };
+    let reply: TrustReply = decode(&exchange(link, &query.encode()).await?)?;
+    if let Some(trust) = reply.trust {
+        trusted.learn(&trust);
+    } else if reply.number < query.number {
+        exchange(link, &postcard::to_stdvec(&trusted.signed()?).ok()?).await;
+    }
+    Some(reply.number)
+}
+
+/// Answers a query.
+pub(super) async fn answer(
+    (connection, mut sending): (&Connection, SendStream),
+    own: &Credentials,
+    query: TrustQuery,
+    lists: &Semaphore,
+) -> Option<()> {
+    let (trusted, certificate) = (own.trusted(), query.certificate.into());
+    trusted.reread();
+    let has_key = chain_of(connection)
+        .first()
+        .is_some_and(|shown| keys_of(shown).first() == keys_of(&certificate).first());
+    let member = check_signer(trusted, own.federation(), &certificate)
+        .ok()
+        .filter(|_| has_key);
+    let number = trusted.number();
+    if let Some((_, keys)) = &member {
+        // Requests for certificates find the authority's host also after it has moved.
+        if let (Some(port), 1) = (query.authority_port, keys.len()) {
+            own.add_parent(SocketAddr::new(
+                connection.remote_address().ip().to_canonical(),
+                port,
+            ));
+        }
+        if let (Some(dir), Some(key)) = (own.authority_dir(), keys.get(1).copied())
+            && query.number >= number
+        {
+            // Without the record, the member is listed as not confirmed.
+            spawn_blocking(move || members::confirm(&dir, &key, number).ok())
+                .await
+                .ok();
+        }
+    }
+    let trust = trusted
+        .signed()
+        .filter(|_| member.is_some() && query.number < number);
+    write(
+        &mut sending,
+        &postcard::to_stdvec(&TrustReply { number, trust }).ok()?,
+    )
+    .await?;
+    if query.number > number {
+        let (mut sending, mut receiving) = connection.accept_bi().await.ok()?;
+        let _permit = lists.acquire().await;
+        trusted.learn(&decode(
+            &read(&mut receiving, CERTIFICATE_MESSAGE_BYTES_MAX).await?,
+        )?);
+        write(&mut sending, &[]).await?;
+    }
+    connection.closed().await;
+    Some(())
+}
+
+/// The time between two queries. A list passes three processes within ten seconds.
+const INTERVAL: Duration = Duration::from_secs(3);
+const LONG_INTERVAL: Duration = Duration::from_secs(600);

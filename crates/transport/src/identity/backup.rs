@@ -1,0 +1,161 @@
+//! A backup of an authority: its key, its members and its list of revoked keys, in one file.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use muster_proto::Digest;
+use serde::{Deserialize, Serialize};
+
+use super::key_files::{self, WriteMode};
+use super::{Authority, CERTIFICATE_FILE, IdentityError, KEY_FILE, trusted_keys};
+
+/// The contents of a backup, as JSON.
+#[derive(Serialize, Deserialize)]
+struct Backup {
+    schema: String,
+    /// The text of `authority.key`.
+    key: String,
+    /// The signed list in hexadecimal, if there is one.
+    trust: Option<String>,
+    /// The certificates of the members, by their keys.
+    members: BTreeMap<String, String>,
+    /// The hash of the three.
+    check: String,
+}
+
+/// What a backup covers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupSummary {
+    /// The name of the federation.
+    pub federation: String,
+    /// The hosts and people that have joined.
+    pub members: usize,
+    /// The revoked keys.
+    pub revocations: usize,
+}
+
+impl Authority {
+    /// Writes a backup that only this user can read. It replaces an earlier backup, and no other file.
+    ///
+    /// # Errors
+    /// Another file has the name; the disk.
+    pub fn write_backup(&self, path: &Path) -> Result<BackupSummary, IdentityError> {
+        if fs::read(path)
+            .is_ok_and(|text| !text.is_empty() && serde_json::from_slice::<Backup>(&text).is_err())
+        {
+            return Err(IdentityError::Backup(format!(
+                "{} exists, and is no backup of keys: choose another name",
+                path.display()
+            )));
+        }
+        let (dir, _lock) = (self.dir()?, self.begin_change()?);
+        let mut backup = Backup {
+            schema: SCHEMA.to_owned(),
+            key: key_files::read(&dir.join(KEY_FILE))?.unwrap_or_default(),
+            trust: key_files::read(&dir.join(trusted_keys::FILE))?,
+            members: BTreeMap::new(),
+            check: String::new(),
+        };
+        for key in self.members()?.iter().map(|member| member.key) {
+            let text = key_files::read(&dir.join(format!("members/{key}.pem")))?;
+            backup
+                .members
+                .extend(text.map(|text| (key.to_string(), text)));
+        }
+        backup.check = backup.hash();
+        let text = serde_json::to_string_pretty(&backup).unwrap_or_default() + "\n";
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        key_files::write_atomically(&path, &text, WriteMode::Replace)?;
+        self.summary()
+    }
+
+    fn summary(&self) -> Result<BackupSummary, IdentityError> {
+        Ok(BackupSummary {
+            federation: self.federation.clone(),
+            members: self.members()?.len(),
+            revocations: self.trusted.list().revoked.len(),
+        })
+    }
+}
+
+/// Restores the backup `text` into `dir`. What the directory has of the same federation stays, if it is
+/// newer. If it has other keys, `set_aside` is called first.
+///
+/// # Errors
+/// The text is no backup, is damaged, or was made before a rotation that `dir` knows; the disk.
+pub fn restore_backup<E: From<IdentityError>>(
+    text: &str,
+    dir: &Path,
+    set_aside: impl FnOnce() -> Result<(), E>,
+) -> Result<BackupSummary, E> {
+    let backup = Backup::parse(text)?;
+    let restored = Authority::parse(&backup.key).map_err(IdentityError::Unusable)?;
+    let signed = backup.trust.as_deref().and_then(trusted_keys::parse);
+    signed.map(|signed| restored.trusted.learn(&signed));
+    let present = key_files::read(&dir.join(KEY_FILE)).ok().flatten();
+    let present = present.and_then(|text| Authority::parse(&text).ok());
+    if present.is_some_and(|it| it.federation != restored.federation)
+        || dir.join("identity.pem").exists()
+    {
+        trusted_keys::load(dir).map(|signed| restored.trusted.learn(&signed));
+        if restored.trusted.authority() == restored.certificate {
+            set_aside()?;
+        }
+    }
+    Ok(backup.write_into(dir, &restored)?)
+}
+
+impl Backup {
+    fn parse(text: &str) -> Result<Backup, IdentityError> {
+        let refused = |why: &str| IdentityError::Backup(why.to_owned());
+        let backup: Backup =
+            serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|_| {
+                refused("this is no backup of `muster key backup`, or only a part of one")
+            })?;
+        let are_keys = backup
+            .members
+            .keys()
+            .all(|key| key.parse::<Digest>().is_ok());
+        if backup.schema != SCHEMA {
+            Err(refused("this backup is of a later release of Muster"))
+        } else if backup.check != backup.hash() || !are_keys {
+            Err(refused("this backup is damaged"))
+        } else {
+            Ok(backup)
+        }
+    }
+
+    fn hash(&self) -> String {
+        let bytes =
+            postcard::to_stdvec(&(&self.key, &self.trust, &self.members)).unwrap_or_default();
+        blake3::hash(&bytes).to_string()
+    }
+
+    fn write_into(&self, dir: &Path, restored: &Authority) -> Result<BackupSummary, IdentityError> {
+        key_files::private_dir(dir)?;
+        let lock = key_files::lock(dir)?;
+        restored.trusted.follow(dir);
+        if restored.trusted.authority() != restored.certificate {
+            return Err(IdentityError::Outdated);
+        }
+        key_files::private_dir(&dir.join("members"))?;
+        for (key, text) in &self.members {
+            key_files::write_atomically(
+                &dir.join(format!("members/{key}.pem")),
+                text,
+                WriteMode::KeepExisting,
+            )?;
+        }
+        key_files::write_atomically(
+            &dir.join(CERTIFICATE_FILE),
+            &restored.certificate_pem,
+            WriteMode::Replace,
+        )?;
+        key_files::write_atomically(&dir.join(KEY_FILE), &self.key, WriteMode::Replace)?;
+        drop(lock);
+        Authority::open_or_create(dir)?.summary()
+    }
+}
+
+const SCHEMA: &str = "muster.key-backup/1";

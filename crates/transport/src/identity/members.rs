@@ -1,0 +1,149 @@
+//! The hosts and people that have joined, as the authority's directory records them.
+
+use std::fs;
+use std::path::PathBuf;
+
+use muster_proto::certificates::person_of;
+use muster_proto::served_people::OWNER;
+use muster_proto::{Digest, Peer, Role};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use super::credentials::begins_and_ends_ms;
+use super::invitations::key_digest;
+use super::key_files::{self, WriteMode};
+use super::{Authority, IdentityError, peer_of};
+
+/// A host or person that has joined by an invitation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Member {
+    /// Who it is.
+    pub peer: Peer,
+    /// The digest of its key.
+    pub key: Digest,
+    /// When its certificate expires, in milliseconds since 1970.
+    pub expires_ms: u64,
+    /// Whether an authority has issued it that has been replaced since.
+    pub is_of_earlier: bool,
+    /// Whether that authority is trusted no more.
+    pub is_shut_out: bool,
+    /// The reason why its key is revoked, if it is.
+    pub revoked: Option<String>,
+}
+
+impl Authority {
+    /// Remembers a certificate that was issued to a host or person.
+    pub(super) fn remember(&self, leaf: &CertificateDer<'_>) -> Result<(), IdentityError> {
+        let dir = self.dir()?.join("members");
+        key_files::private_dir(&dir)?;
+        let Some(key) = key_digest(leaf) else {
+            return Ok(());
+        };
+        let text = pem::encode(&pem::Pem::new("CERTIFICATE", leaf.to_vec()));
+        key_files::write_atomically(&dir.join(format!("{key}.pem")), &text, WriteMode::Replace)
+    }
+
+    /// The hosts and people that have joined by invitations, by their names.
+    ///
+    /// # Errors
+    /// The disk.
+    pub fn members(&self) -> Result<Vec<Member>, IdentityError> {
+        let dir = self.dir()?.join("members");
+        let mut members = Vec::new();
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            let Some(text) = key_files::read(&entry.path())? else {
+                continue;
+            };
+            let leaf = CertificateDer::from_pem_slice(text.as_bytes());
+            let member = leaf.ok().and_then(|leaf| self.member_of(&leaf));
+            members.extend(member);
+        }
+        members.sort_by(|a, b| (&a.peer, a.key).cmp(&(&b.peer, b.key)));
+        Ok(members)
+    }
+
+    fn member_of(&self, leaf: &CertificateDer<'_>) -> Option<Member> {
+        let key = key_digest(leaf)?;
+        Some(Member {
+            peer: peer_of(leaf, &self.federation).ok()?,
+            key,
+            expires_ms: begins_and_ends_ms(leaf).ok()?.1,
+            is_of_earlier: self.trusted.issuer_of(leaf).as_ref() != Some(&self.certificate),
+            is_shut_out: self.trusted.issuer_of(leaf).is_none(),
+            revoked: self.trusted.revocation(&[key]),
+        })
+    }
+
+    /// Returns the member with this key.
+    pub(super) fn member(&self, key: &Digest) -> Result<Option<Member>, IdentityError> {
+        let leaf = self.last_issued(key)?;
+        Ok(leaf.and_then(|leaf| self.member_of(&leaf)))
+    }
+
+    /// Returns the certificate by which a member's request is judged. A member counts as having the
+    /// last one that was issued for its key, even if the reply was lost and a rotation has ended since.
+    pub(super) fn current_certificate(
+        &self,
+        shown: CertificateDer<'static>,
+    ) -> Result<CertificateDer<'static>, IdentityError> {
+        let key = key_digest(&shown).filter(|_| self.trusted.issuer_of(&shown).is_none());
+        let issued = key.map(|key| self.last_issued(&key)).transpose()?;
+        Ok(issued.flatten().unwrap_or(shown))
+    }
+
+    fn last_issued(&self, key: &Digest) -> Result<Option<CertificateDer<'static>>, IdentityError> {
+        let text = key_files::read(&self.dir()?.join(format!("members/{key}.pem")))?;
+        Ok(text.and_then(|text| CertificateDer::from_pem_slice(text.as_bytes()).ok()))
+    }
+
+    /// Whether whoever joins in this role may not choose the name: it is reserved, another person has
+    /// it, or an invitation gives it. A host that runs masters counts as a person, because it submits.
+    pub(super) fn is_name_taken(
+        &self,
+        role: Role,
+        name: &str,
+        key: &Digest,
+    ) -> Result<bool, IdentityError> {
+        let is_person = |role: Role| role.is_person() || role == Role::Master;
+        if !is_person(role) {
+            return Ok(false);
+        }
+        let is_same = |other: &str| other.eq_ignore_ascii_case(name);
+        let has_name = |member: &Member| {
+            let name = person_of(&member.peer)
+                .or((member.peer.role == Role::Observer).then_some(&*member.peer.name));
+            member.key != *key && name.is_some_and(is_same)
+        };
+        let mut invitations = self.invitations()?.into_iter().map(|(it, _)| it);
+        Ok(is_same(OWNER)
+            || self.members()?.iter().any(has_name)
+            || invitations.any(|it| is_person(it.role) && it.name.as_deref().is_some_and(is_same)))
+    }
+
+    /// Whether a process of a member has said that it has the newest list of trusted keys.
+    pub fn has_confirmed(&self, member: &Member) -> bool {
+        let path = self.dir().map(|dir| confirmation_path(dir, &member.key));
+        let text = path.and_then(|path| key_files::read(&path)).ok().flatten();
+        text.and_then(|text| text.trim().parse().ok()) >= Some(self.trusted.number())
+    }
+}
+
+/// Records in the authority's directory that a process of a member has the list with this number.
+pub(crate) fn confirm(
+    dir: &std::path::Path,
+    key: &Digest,
+    number: u64,
+) -> Result<(), IdentityError> {
+    let (path, text) = (confirmation_path(dir, key), format!("{number}\n"));
+    if key_files::read(&path)?.as_ref() == Some(&text) {
+        return Ok(());
+    }
+    key_files::private_dir(&dir.join(CONFIRMED))?;
+    key_files::write_atomically(&path, &text, WriteMode::Replace)
+}
+
+fn confirmation_path(dir: &std::path::Path, key: &Digest) -> PathBuf {
+    dir.join(CONFIRMED).join(key.to_string())
+}
+
+const CONFIRMED: &str = "confirmed";

@@ -1,0 +1,420 @@
+//! The directory of a host that has joined a federation.
+//!
+//! ```text
+//! identity.pem     the host's key and certificate
+//! addresses        the processes by which it joined
+//! catalog          those of them that are replicas of the catalog, and the replicas that it has now
+//! commands/        the credentials of its commands, if the host is no person
+//! workers/SITE/    the credentials that workers share while the authority is not reached
+//! attempts         the back-off of commands that could not renew
+//! ```
+
+use std::fs;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_proto::certificates::life_cycle::{Attempts, Need};
+use muster_proto::certificates::{CertificateRefusal, SHARED_WORKER, life_of_derived};
+use muster_proto::{Peer, Role};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::block_on;
+use super::renewal::meet_need;
+use crate::certificates::{derive, join, peer_at, renew, renew_by};
+use crate::clock::wall_ms;
+use crate::identity::{Credentials, IdentityError, Token};
+use crate::tasks::Tasks;
+
+/// A host that has joined a federation.
+#[derive(Clone, Debug)]
+pub struct JoinedHost {
+    /// Its own credentials.
+    pub credentials: Credentials,
+    dir: PathBuf,
+}
+
+/// Credentials that a host keeps beside its own.
+#[derive(Clone, Debug)]
+pub(super) struct Kept {
+    who: Peer,
+    dir: PathBuf,
+    pub credentials: Option<Credentials>,
+}
+
+impl Kept {
+    pub fn need(&self) -> Need {
+        self.credentials
+            .as_ref()
+            .map_or(Need::Replacement, Credentials::need)
+    }
+}
+
+impl JoinedHost {
+    /// Opens what [`join_host`] wrote into `dir`; `None` if this host has not joined.
+    ///
+    /// # Errors
+    /// The directory or a key is accessible to others, belongs to another user or is damaged; the disk.
+    pub fn open(dir: &Path) -> Result<Option<JoinedHost>, IdentityError> {
+        if dir.join("authority.key").exists() || !dir.join("identity.pem").exists() {
+            return Ok(None);
+        }
+        let credentials = Credentials::load(dir)?;
+        Ok(credentials.map(|credentials| JoinedHost {
+            credentials,
+            dir: dir.to_owned(),
+        }))
+    }
+
+    /// The addresses by which it joined, as texts.
+    pub fn address_texts(&self) -> Vec<String> {
+        read_lines(&self.dir.join(ADDRESSES)).unwrap_or_default()
+    }
+
+    /// The addresses by which it joined, and those of later replicas of the catalog.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        let mut texts = self.address_texts();
+        let later = read_lines(&self.dir.join(CATALOG)).unwrap_or_default();
+        texts.extend(Vec::from_iter(
+            later.into_iter().filter(|it| !texts.contains(it)),
+        ));
+        resolve(&texts)
+    }
+
+    /// Those that are replicas of the catalog. A host that has joined with an earlier release asks
+    /// the processes there once. Blocks then.
+    pub fn replicas(&self) -> Vec<String> {
+        read_lines(&self.dir.join(CATALOG)).unwrap_or_else(|| {
+            let peers = self.peers_at(self.address_texts());
+            let replicas = replicas_of(&peers);
+            if !replicas.is_empty() || peers.iter().all(|(_, peer)| peer.is_some()) {
+                // Otherwise the next command asks again.
+                write_lines(&self.dir.join(CATALOG), &replicas).ok();
+            }
+            replicas
+        })
+    }
+
+    /// Those that are masters or foremen.
+    pub fn parents(&self) -> Vec<String> {
+        let replicas = self.replicas();
+        self.address_texts()
+            .into_iter()
+            .filter(|text| !replicas.contains(text))
+            .collect()
+    }
+
+    /// Returns each address with the process that answers there, if one does. Blocks.
+    pub fn peers_at(&self, texts: Vec<String>) -> Vec<(String, Option<Peer>)> {
+        let mut peers: Vec<(String, Option<Peer>)> =
+            texts.into_iter().map(|text| (text, None)).collect();
+        let asked = async {
+            let ((sender, mut answers), mut tasks) = (mpsc::unbounded_channel(), Tasks::new());
+            for (at, (text, _)) in peers.iter().enumerate() {
+                for address in resolve(std::slice::from_ref(text)) {
+                    let (credentials, sender) = (self.credentials.clone(), sender.clone());
+                    tasks.spawn("probe", async move {
+                        sender
+                            .send((at, peer_at(&credentials, address).await.ok()))
+                            .ok();
+                    });
+                }
+            }
+            drop(sender);
+            while peers.iter().any(|(_, peer)| peer.is_none())
+                && let Some((at, peer)) = answers.recv().await
+            {
+                peers[at].1 = peers[at].1.take().or(peer);
+            }
+        };
+        block_on(async { timeout(PROBE_TIMEOUT, asked).await }).ok();
+        peers
+    }
+
+    /// Lets this host renew and replace the credentials of one of its processes.
+    pub(super) fn look_after(&self, credentials: &Credentials) {
+        credentials.set_host(&self.dir, &self.credentials);
+        let known = credentials.parents();
+        for address in self.addresses().iter().rev().chain(known.iter().rev()) {
+            credentials.add_parent(*address);
+        }
+    }
+
+    /// Asks for the credentials of a process. A worker gets the shared ones if the authority is not reached.
+    pub(super) async fn derive(
+        &self,
+        who: &Peer,
+        parents: &[SocketAddr],
+    ) -> Result<Credentials, IdentityError> {
+        let parents = [parents, &self.addresses()].concat();
+        let shared = self
+            .shared_workers(&who.site)
+            .and_then(|kept| kept.credentials);
+        let Some(shared) = shared.filter(|it| who.role == Role::Worker && it.need().is_usable())
+        else {
+            return self.ask_for(who, &parents).await;
+        };
+        match timeout(WORKER_TIMEOUT, self.ask_for(who, &parents)).await {
+            Ok(Err(
+                IdentityError::Unreachable(_)
+                | IdentityError::Refused(CertificateRefusal::NoAuthority),
+            ))
+            | Err(_) => shared.named(&who.name),
+            Ok(derived) => derived,
+        }
+    }
+
+    async fn ask_for(
+        &self,
+        who: &Peer,
+        parents: &[SocketAddr],
+    ) -> Result<Credentials, IdentityError> {
+        let derived = derive(&self.credentials, who, parents).await;
+        // An authority of wire version 8 refuses a host whose certificate has expired.
+        if let Err(IdentityError::Refused(CertificateRefusal::NotAllowed { .. })) = &derived
+            && self.credentials.need() == Need::Recovery
+        {
+            renew(&self.credentials, parents).await?;
+            return derive(&self.credentials, who, parents).await;
+        }
+        derived
+    }
+
+    /// Renews the host's own certificate if that is due. If it is too old, `process` asks for it.
+    pub(super) async fn renew_own(
+        &self,
+        process: Option<&Credentials>,
+        parents: &[SocketAddr],
+    ) -> Result<(), IdentityError> {
+        if self.credentials.need() == Need::Nothing {
+            return Ok(());
+        }
+        let renewed = renew(&self.credentials, parents).await;
+        match (&renewed, process) {
+            (
+                Err(IdentityError::Refused(
+                    CertificateRefusal::Expired | CertificateRefusal::OtherFederation,
+                )),
+                Some(process),
+            ) => renew_by(&self.credentials, process, parents)
+                .await
+                .or(renewed),
+            _ => renewed,
+        }
+    }
+
+    /// Creates, renews or replaces kept credentials if that is due.
+    pub(super) async fn renew_kept(
+        &self,
+        kept: &mut Kept,
+        parents: &[SocketAddr],
+    ) -> Result<(), IdentityError> {
+        if let Some(credentials) = &kept.credentials {
+            return meet_need(credentials, Some(self), parents).await;
+        }
+        let issued = self.ask_for(&kept.who, parents).await?;
+        issued.save(&kept.dir)?;
+        self.look_after(&issued);
+        kept.credentials = Some(issued);
+        Ok(())
+    }
+
+    /// Returns the credentials of its commands, unless these use the host's or it may run none.
+    pub(super) fn commands(&self) -> Option<Kept> {
+        let host = self.credentials.peer();
+        let role = match host.role {
+            Role::Master => Role::Submitter,
+            Role::Foreman | Role::Catalog => Role::Observer,
+            Role::User | Role::Submitter | Role::Observer | Role::Worker => return None,
+        };
+        Some(self.load_kept(
+            Peer {
+                role,
+                ..host.clone()
+            },
+            self.dir.join("commands"),
+        ))
+    }
+
+    /// Returns the shared credentials of the workers at a site, if this host may run such workers.
+    pub(super) fn shared_workers(&self, site: &str) -> Option<Kept> {
+        let who = Peer {
+            role: Role::Worker,
+            site: site.to_owned(),
+            name: SHARED_WORKER.to_owned(),
+        };
+        life_of_derived(self.credentials.peer(), &who)?;
+        Some(self.load_kept(who, self.dir.join("workers").join(site)))
+    }
+
+    /// Loads credentials. Those that are damaged, or from before the host joined again, count as missing.
+    fn load_kept(&self, who: Peer, dir: PathBuf) -> Kept {
+        let known = dir
+            .exists()
+            .then(|| Credentials::load(&dir).ok().flatten())
+            .flatten();
+        let credentials = known
+            .filter(|it| *it.peer() == who && it.keys().last() == self.credentials.keys().first());
+        credentials.iter().for_each(|it| self.look_after(it));
+        Kept {
+            who,
+            dir,
+            credentials,
+        }
+    }
+
+    /// Returns the credentials of a command, and renews what is due. While they are usable, a command
+    /// waits for that only briefly and seldom.
+    pub(super) fn command_credentials(&self) -> Result<Credentials, IdentityError> {
+        let host = &self.credentials;
+        let mut kept = self.commands();
+        if kept.is_none() && !host.peer().role.is_person() {
+            return Err(IdentityError::Joined {
+                as_whom: host.peer().clone(),
+            });
+        }
+        let own_need = |kept: &Option<Kept>| kept.as_ref().map_or(host.need(), Kept::need);
+        let need = |kept: &Option<Kept>| own_need(kept).max(host.need());
+        let path = self.dir.join(ATTEMPTS);
+        let mut attempts: Attempts = fs::read(&path)
+            .ok()
+            .and_then(|text| serde_json::from_slice(&text).ok())
+            .unwrap_or_default();
+        let (is_usable, parents) = (own_need(&kept).is_usable(), self.addresses());
+        if !is_usable || attempts.is_due(wall_ms(), need(&kept), host.trusted().number()) {
+            let renewal = async {
+                if let Some(kept) = &mut kept {
+                    self.renew_kept(kept, &parents).await?;
+                }
+                self.renew_own(
+                    kept.as_ref().and_then(|it| it.credentials.as_ref()),
+                    &parents,
+                )
+                .await
+            };
+            let limit = if is_usable {
+                COMMAND_TIMEOUT
+            } else {
+                Duration::MAX
+            };
+            let renewed = block_on(async { timeout(limit, renewal).await })?;
+            attempts.note(wall_ms(), need(&kept), host.trusted().number());
+            // Without the file, the next command tries again.
+            fs::write(&path, serde_json::to_vec(&attempts).unwrap_or_default()).ok();
+            if let (Ok(Err(error)), false) = (renewed, own_need(&kept).is_usable()) {
+                return Err(error);
+            }
+        }
+        let credentials = kept
+            .and_then(|it| it.credentials)
+            .unwrap_or_else(|| host.clone());
+        parents
+            .iter()
+            .rev()
+            .for_each(|address| credentials.add_parent(*address));
+        Ok(credentials)
+    }
+}
+
+/// The replicas of the catalog that a host which has joined remembers.
+#[derive(Debug)]
+pub struct KnownReplicas {
+    dir: PathBuf,
+}
+
+impl KnownReplicas {
+    /// Returns those of the host of `credentials`, if one of `given` is among them.
+    pub fn of(credentials: &Credentials, given: &[String]) -> Option<KnownReplicas> {
+        let dir = credentials.host_dir().or_else(|| credentials.saved_in())?;
+        let known = read_lines(&dir.join(CATALOG))?;
+        given
+            .iter()
+            .any(|it| known.contains(it))
+            .then_some(KnownReplicas { dir })
+    }
+
+    /// Replaces them with the addresses of the present members. Those of the token stay, because
+    /// they may be names that reach further. Returns the new list.
+    pub fn update(&self, members: impl Iterator<Item = String>) -> Vec<String> {
+        let read = |name| read_lines(&self.dir.join(name)).unwrap_or_default();
+        let (known, of_token) = (read(CATALOG), read(ADDRESSES));
+        let mut replicas = Vec::from_iter(known.iter().filter(|it| of_token.contains(it)).cloned());
+        for address in members.filter(|it| !it.contains(char::is_whitespace)) {
+            replicas.extend((!replicas.contains(&address)).then_some(address));
+        }
+        if replicas != known && !replicas.is_empty() {
+            // Otherwise the next process learns them again.
+            write_lines(&self.dir.join(CATALOG), &replicas).ok();
+        }
+        replicas
+    }
+}
+
+/// Joins a federation, and writes what the host needs into `dir`. `prepare` is called before that,
+/// when the authority has agreed. Blocks.
+///
+/// # Errors
+/// Nobody answers, or the authority refuses; the disk.
+pub fn join_host<E: From<IdentityError>>(
+    dir: &Path,
+    token: &Token,
+    name: &str,
+    prepare: impl FnOnce() -> Result<(), E>,
+) -> Result<JoinedHost, E> {
+    let addresses = resolve(&token.addresses);
+    let credentials = block_on(join(token, &addresses, (None, name)))??;
+    prepare()?;
+    credentials.save(dir)?;
+    let host = JoinedHost {
+        credentials,
+        dir: dir.to_owned(),
+    };
+    let replicas = match token.replicas {
+        0 => replicas_of(&host.peers_at(token.addresses.clone())),
+        count => token.addresses[..count].to_vec(),
+    };
+    write_lines(&dir.join(ADDRESSES), &token.addresses)?;
+    write_lines(&dir.join(CATALOG), &replicas)?;
+    Ok(host)
+}
+
+fn replicas_of(peers: &[(String, Option<Peer>)]) -> Vec<String> {
+    let replicas = peers
+        .iter()
+        .filter(|(_, peer)| peer.as_ref().is_some_and(|it| it.role == Role::Catalog));
+    replicas.map(|(text, _)| text.clone()).collect()
+}
+
+fn read_lines(path: &Path) -> Option<Vec<String>> {
+    let text = fs::read_to_string(path).ok()?;
+    Some(text.split_whitespace().map(str::to_owned).collect())
+}
+
+fn write_lines(path: &Path, lines: &[String]) -> Result<(), IdentityError> {
+    let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
+    let draft = path.with_extension(std::process::id().to_string());
+    let written = fs::write(&draft, text).and_then(|()| fs::rename(&draft, path));
+    written.map_err(|source| IdentityError::Disk {
+        path: path.to_owned(),
+        source,
+    })
+}
+
+fn resolve(addresses: &[String]) -> Vec<SocketAddr> {
+    let resolved = addresses.iter().filter_map(|text| {
+        let found = text.to_socket_addrs().ok()?;
+        Some(found.inspect(|address| crate::endpoint::remember_host_name(text, *address)))
+    });
+    resolved.flatten().collect()
+}
+
+const ADDRESSES: &str = "addresses";
+const CATALOG: &str = "catalog";
+const ATTEMPTS: &str = "attempts";
+/// The time that a command with usable credentials waits for their renewal.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time that a worker waits for credentials of its own, if there are shared ones.
+const WORKER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time that a process has to say who it is. It allows for a connection by TCP.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);

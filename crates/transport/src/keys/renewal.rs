@@ -1,0 +1,183 @@
+//! Carries out what the life cycle of certificates decides, for a process and for its host (P7).
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use muster_proto::Role;
+use muster_proto::certificates::CertificateRefusal;
+use muster_proto::certificates::life_cycle::Need;
+use tokio::time::{sleep, timeout};
+
+use super::block_on;
+use super::joined_host::{JoinedHost, Kept};
+use crate::certificates::renew;
+use crate::identity::{Credentials, IdentityError};
+
+/// Renews and replaces the credentials of a process as long as it runs. On a host that has joined, a
+/// daemon also renews those of the host, of its commands and of its site's workers.
+pub async fn keep_renewed(credentials: Credentials) {
+    let mut host = HostUpkeep::load(&credentials);
+    // The first renewal takes long while the authority is down, and workers must not wait for it.
+    host.iter().for_each(|host| host.publish(&credentials));
+    loop {
+        credentials.trusted().reread();
+        if credentials.has_authority() {
+            credentials.certificate();
+        } else if credentials.is_due_for(need_of(&credentials, host.as_ref())) {
+            // Another process may have renewed them, or the host may have joined again.
+            host = HostUpkeep::load(&credentials);
+            let renewed = renew_all(&credentials, host.as_mut()).await;
+            credentials.note_attempt(need_of(&credentials, host.as_ref()), renewed.err().as_ref());
+        }
+        host.iter().for_each(|host| host.publish(&credentials));
+        timeout(CHECK_INTERVAL, credentials.trusted().changes().changed())
+            .await
+            .ok();
+        sleep(SETTLE).await;
+    }
+}
+
+/// Makes the credentials of a process that starts usable, if they are not. Blocks.
+///
+/// # Errors
+/// Nobody answers, or the authority refuses.
+pub fn recover(credentials: &Credentials) -> Result<(), IdentityError> {
+    credentials.certificate();
+    if credentials.need() < Need::NewKey || credentials.has_authority() {
+        return Ok(());
+    }
+    let host = credentials
+        .host_dir()
+        .map(|dir| JoinedHost::open(&dir))
+        .transpose()?
+        .flatten();
+    let recovered = block_on(meet_need(
+        credentials,
+        host.as_ref(),
+        &credentials.parents(),
+    ))?;
+    recovered.or_else(|error| credentials.need().is_usable().then_some(()).ok_or(error))
+}
+
+/// Renews credentials, or lets their host ask for others, as they need it.
+pub(super) async fn meet_need(
+    credentials: &Credentials,
+    host: Option<&JoinedHost>,
+    parents: &[SocketAddr],
+) -> Result<(), IdentityError> {
+    let need = credentials.need();
+    if need == Need::Nothing {
+        return Ok(());
+    }
+    let Some(host) = host else {
+        return renew(credentials, parents).await;
+    };
+    // A worker gives up the shared key when it can.
+    let wants_own_key =
+        credentials.is_shared() && credentials.certified_peer() != *credentials.peer();
+    let is_stranded_worker = credentials.peer().role == Role::Worker && !need.is_usable();
+    if !(wants_own_key || is_stranded_worker || matches!(need, Need::NewKey | Need::Replacement)) {
+        match renew(credentials, parents).await {
+            Err(IdentityError::Refused(refusal)) if refusal != CertificateRefusal::NoAuthority => {}
+            renewed => return renewed,
+        }
+    }
+    credentials.adopt(&host.derive(credentials.peer(), parents).await?)
+}
+
+/// The credentials of its host that a process looks after.
+struct HostUpkeep {
+    host: JoinedHost,
+    /// Whether it renews them. Thousands of workers may share one home directory.
+    is_renewed: bool,
+    commands: Option<Kept>,
+    shared: Option<Kept>,
+}
+
+impl HostUpkeep {
+    fn load(process: &Credentials) -> Option<HostUpkeep> {
+        let host = JoinedHost::open(&process.host_dir()?).ok()??;
+        if host.credentials.federation() != process.federation() {
+            return None;
+        }
+        host.look_after(process);
+        let (role, site) = (process.peer().role, &process.peer().site);
+        let is_renewed = role != Role::Worker || host.credentials.peer().role == Role::Worker;
+        let is_daemon = is_renewed && !role.is_person();
+        let commands = host.commands().filter(|_| is_daemon);
+        let shared = host
+            .shared_workers(site)
+            .filter(|_| is_daemon && role != Role::Catalog);
+        Some(HostUpkeep {
+            host,
+            is_renewed,
+            commands,
+            shared,
+        })
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Credentials> {
+        let kept = self
+            .commands
+            .iter()
+            .chain(&self.shared)
+            .filter_map(|it| it.credentials.as_ref());
+        kept.chain(self.is_renewed.then_some(&self.host.credentials))
+    }
+
+    fn publish(&self, process: &Credentials) {
+        process.set_host_expiry(self.all().map(Credentials::expires_ms).min());
+        if process.peer().role != Role::Worker {
+            process.set_shared(self.shared.as_ref().and_then(|it| it.credentials.clone()));
+        }
+    }
+}
+
+fn need_of(process: &Credentials, host: Option<&HostUpkeep>) -> Need {
+    let Some(host) = host else {
+        return process.need();
+    };
+    let trust = process.trusted().signed();
+    for credentials in host
+        .all()
+        .filter(|it| it.trusted().number() < process.trusted().number())
+    {
+        trust
+            .as_ref()
+            .map(|trust| credentials.trusted().learn(trust));
+    }
+    let kept = host.commands.iter().chain(&host.shared).map(Kept::need);
+    kept.chain(host.all().map(Credentials::need))
+        .fold(process.need(), Need::max)
+}
+
+async fn renew_all(
+    process: &Credentials,
+    upkeep: Option<&mut HostUpkeep>,
+) -> Result<(), IdentityError> {
+    let parents = process.parents();
+    let own = meet_need(process, upkeep.as_ref().map(|it| &it.host), &parents).await;
+    let is_unreached = matches!(
+        own,
+        Err(IdentityError::Unreachable(_) | IdentityError::Refused(CertificateRefusal::NoAuthority))
+    );
+    let Some(HostUpkeep {
+        host,
+        commands,
+        shared,
+        ..
+    }) = upkeep.filter(|it| it.is_renewed && !is_unreached)
+    else {
+        return own;
+    };
+    host.renew_own(Some(process), &parents).await?;
+    for kept in shared.iter_mut().chain(commands) {
+        host.renew_kept(kept, &parents).await?;
+    }
+    own
+}
+
+/// The interval at which a process looks at its certificates, and whether keys were revoked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(1_900);
+/// The time in which a new list reaches the authority's own processes.
+const SETTLE: Duration = Duration::from_millis(100);

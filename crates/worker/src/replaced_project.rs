@@ -1,0 +1,76 @@
+//! Gives up the tasks of a project that was created again, when the new one needs their resources.
+//! Below a foreman, the foreman does that.
+
+use muster_proto::{MasterId, Peer, Role, TaskKey};
+
+use crate::{Effect, Worker};
+
+/// The masters that were the worker's parents.
+#[derive(Debug, Default)]
+pub(crate) struct DirectMasters {
+    /// The last one that has assigned tasks.
+    last: Option<(Peer, MasterId)>,
+    /// Those whose name another one has taken, while they have attempts here.
+    replaced: Vec<MasterId>,
+}
+
+impl Worker {
+    /// Makes room for the tasks that `master` has just assigned.
+    pub(crate) fn yield_replaced(&mut self, master: MasterId, out: &mut Vec<Effect>) {
+        let Some(parent) = self
+            .parent
+            .as_ref()
+            .filter(|it| it.peer.role == Role::Master)
+        else {
+            return;
+        };
+        if self
+            .direct
+            .last
+            .as_ref()
+            .is_none_or(|(_, last)| *last != master)
+        {
+            let last = self.direct.last.replace((parent.peer.clone(), master));
+            self.direct.replaced.retain(|known| *known != master);
+            self.direct.replaced.extend(
+                last.filter(|(peer, _)| *peer == parent.peer)
+                    .map(|(_, last)| last),
+            );
+        }
+        if self.direct.replaced.is_empty() {
+            return;
+        }
+        let keys = self.attempts.keys().copied();
+        let mut replaced: Vec<TaskKey> = keys
+            .filter(|key| self.direct.replaced.contains(&key.master))
+            .collect();
+        if replaced.is_empty() {
+            self.direct.replaced.clear();
+        }
+        replaced.sort_unstable();
+        while self.is_overcommitted()
+            && let Some(key) = replaced.pop()
+        {
+            self.drop_attempt(key, out);
+        }
+    }
+
+    /// Whether its attempts cannot all run at once.
+    fn is_overcommitted(&self) -> bool {
+        let amounts = |it: muster_proto::Resources| {
+            [
+                it.cores_milli.into(),
+                it.gpus.into(),
+                it.memory_bytes,
+                it.disk_bytes,
+            ]
+        };
+        let mut left = amounts(self.config.shape).map(Some);
+        for (_, attempt) in self.attempts.iter() {
+            for (left, needed) in left.iter_mut().zip(amounts(attempt.template.resources)) {
+                *left = left.and_then(|left| left.checked_sub(needed));
+            }
+        }
+        left.contains(&None)
+    }
+}

@@ -1,0 +1,62 @@
+//! Runs with checkpoints save their state before they leave a worker.
+
+use muster_proto::Span;
+use muster_proto::machine::Input;
+use muster_proto::outcome::{AttemptEnd, Failure, Interruption, Loss, RunResult};
+use muster_proto::task::{Checkpoint, GO_ON, Template};
+use muster_proto::wire::Vacate;
+
+use crate::harness::{Harness, MASTER, first, summarize_reports, template};
+
+#[test]
+fn w1_a_leaving_worker_waits_for_the_runs_that_save_and_kills_the_others() {
+    let (mut harness, link) = Harness::linked();
+    harness.assign(link, &saving(), &[first(1)]);
+    harness.assign(link, &template(1, &[]), &[first(2)]);
+    let runs = harness.take_started();
+
+    harness.input(Input::Drain);
+    harness.tick();
+
+    assert_eq!(
+        (harness.stopped, harness.killed),
+        (vec![runs[0].0], vec![runs[1].0])
+    );
+    assert_eq!(harness.worker.saving_time(), Span::secs(120));
+}
+
+#[test]
+fn m13_a_vacated_run_is_interrupted_if_it_has_saved_and_lost_otherwise() {
+    for checkpoint in [Some(Checkpoint::default()), None] {
+        let (mut harness, link) = Harness::linked();
+        harness.assign(link, &saving(), &[first(1)]);
+        let (run, _) = harness.take_started()[0];
+        harness.receive(
+            link,
+            Vacate {
+                master: MASTER,
+                attempts: vec![first(1)],
+            },
+        );
+        let has_saved = checkpoint.is_some();
+        let mut ran = RunResult::without_run(String::new(), Err(Failure::Exit(GO_ON)));
+        ran.interruption = Some(Box::new(Interruption { checkpoint }));
+
+        harness.end_run(run, AttemptEnd::Ran(ran.into()));
+
+        let wanted = if has_saved {
+            (vec![(first(1), Err(Failure::Cancelled))], vec![])
+        } else {
+            (vec![], vec![(first(1), Loss::Evicted)])
+        };
+        assert_eq!(summarize_reports(&harness.take_frames(link)), wanted);
+    }
+}
+
+fn saving() -> Template {
+    Template {
+        checkpoint: true,
+        grace: Some(Span::secs(120)),
+        ..template(1, &[])
+    }
+}

@@ -1,0 +1,68 @@
+//! Finds the directories that a command makes itself, and that must not be there before it runs.
+
+/// Returns a name without `./` before it and slashes behind it.
+pub fn plain_name(name: &str) -> &str {
+    let plain = name.trim_start_matches("./").trim_end_matches('/');
+    if plain.is_empty() { name } else { plain }
+}
+
+/// Returns the directories above a file, outermost first.
+pub fn directories_above(name: &str) -> impl DoubleEndedIterator<Item = &str> {
+    let name = plain_name(name);
+    name.match_indices('/')
+        .map(move |(end, _)| &name[..end])
+        .filter(|above| !above.is_empty())
+}
+
+/// Returns the outermost directory above an output that the command makes, if its words show that:
+/// by `mkdir` without `-p`, or as the copy of another directory.
+pub fn made_directory<'a>(command: &str, output: &'a str) -> Option<&'a str> {
+    let makes = |directory: &str, simple: &str| {
+        let words = simple
+            .split_whitespace()
+            .map(|word| word.trim_matches(['"', '\'']));
+        let mut words = words.skip_while(|word| ["then", "else", "do", "{"].contains(word));
+        let program = words.next().and_then(|path| path.rsplit('/').next());
+        let (options, operands): (Vec<&str>, Vec<&str>) =
+            words.partition(|word| word.starts_with('-'));
+        match (program, &operands[..]) {
+            (Some("mkdir"), _) => {
+                options.iter().all(|option| !option.contains('p'))
+                    && operands.iter().any(|it| plain_name(it) == directory)
+            }
+            (Some("cp" | "mv" | "ln"), [source, target]) => {
+                let inside = format!(
+                    "{directory}/{}/",
+                    plain_name(source).rsplit('/').next().unwrap_or_default()
+                );
+                target.trim_start_matches("./") == directory
+                    && !source.contains(['*', '?', '[', '$'])
+                    && !format!("{}/", plain_name(output)).starts_with(&inside)
+            }
+            _ => false,
+        }
+    };
+    let simple_commands = || command.split([';', '&', '|', '(', ')', '\n']);
+    directories_above(output)
+        .find(|directory| simple_commands().any(|simple| makes(directory, simple)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_commands_that_need_a_missing_directory_get_one() {
+        for (command, output, made) in [
+            ("mkdir out && echo a > out/a", "out/a", Some("out")),
+            ("true; /bin/mkdir './a/b/'", "./a/b/c", Some("a/b")),
+            ("cp -r template run", "run/conf", Some("run")),
+            ("mkdir -p out; touch out/a", "out/a", None),
+            ("cp data/a out", "out/a", None),
+            ("mv *.txt out", "out/a.txt", None),
+            ("solve --outdir out", "out/a", None),
+        ] {
+            assert_eq!(made_directory(command, output), made, "{command}");
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Writes numbers that are not whole.
+
+/// How such a number becomes text. Names of files depend on it, so a workflow keeps its way.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Decimals {
+    /// As `%.16g` of C: `1`, `0.3`, `1e-05`.
+    #[default]
+    AsMakeflow,
+    /// As releases of wire version 8: `1.0`, `0.30000000000000004`, `0.00001`.
+    AsJson,
+}
+
+/// Writes a number as `%e` of C does, with at least two digits of the exponent.
+pub(super) fn with_exponent(number: f64, precision: usize) -> String {
+    let (digits, exponent) = split_exponent(number, precision);
+    format!("{digits}e{exponent:+03}")
+}
+
+/// Writes a number as `%g` of C does, with so many significant digits.
+pub(super) fn general(number: f64, significant: usize) -> String {
+    let precision = significant.max(1) - 1;
+    let (digits, exponent) = split_exponent(number, precision);
+    let trimmed = |digits: &str| {
+        let shorter = digits.trim_end_matches('0').trim_end_matches('.');
+        if digits.contains('.') {
+            shorter
+        } else {
+            digits
+        }
+        .to_owned()
+    };
+    match usize::try_from(precision as i64 - exponent) {
+        Ok(places) if exponent >= -4 => trimmed(&format!("{number:.places$}")),
+        Ok(_) | Err(_) => format!("{}e{exponent:+03}", trimmed(&digits)),
+    }
+}
+
+fn split_exponent(number: f64, precision: usize) -> (String, i64) {
+    let text = format!("{number:.precision$e}");
+    let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
+    (digits.to_owned(), exponent.parse().unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_have_the_digits_that_makeflow_writes() {
+        let numbers = [1.0, 0.1 * 3.0, 1e-5, 0.0001, 1e15, 1e16, -1.0 / 3.0, 0.0];
+        let written = "1 0.3 1e-05 0.0001 1000000000000000 1e+16 -0.3333333333333333 0";
+        assert_eq!(numbers.map(|number| general(number, 16)).join(" "), written);
+        assert_eq!(general(1_234_567.0, 6), "1.23457e+06");
+    }
+}

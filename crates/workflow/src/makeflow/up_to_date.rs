@@ -1,0 +1,329 @@
+//! Decides which rules need not run again.
+
+use std::collections::BTreeMap;
+
+use super::log::{Logged, Owned, Success, TextHash, fingerprint, name_hash};
+use super::{Action, BATCH_OPTIONS, Graph, Makeflow, Rule, RuleResources};
+
+/// The files of the user's host.
+pub trait Files {
+    /// Returns the state of a file, if it is there.
+    fn state(&mut self, name: &str) -> Option<FileState>;
+
+    /// Returns the state of all below a directory, apart from what the workflow writes.
+    fn directory_state(&mut self, directory: &str) -> DirectoryState;
+
+    /// Returns the paths below a directory, in order, with their states.
+    fn entries(&mut self, directory: &str) -> Vec<(String, FileState)>;
+}
+
+/// What shows that a file has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileState {
+    /// Its size.
+    pub bytes: u64,
+    /// The time of its last change, in nanoseconds since 1970.
+    pub modified_ns: i128,
+    /// Whether it is a directory. Its size and time say nothing then.
+    pub is_directory: bool,
+}
+
+/// What shows that something below a directory has changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DirectoryState {
+    /// The sums of [`FileState::hashes`] of its files.
+    pub hashes: [u64; 2],
+    /// The latest modification time, in microseconds since 1970.
+    pub modified_us: u64,
+    /// The latest change of an inode, which no program can set back. None if rules write there.
+    pub changed_us: Option<u64>,
+}
+
+/// Whether a rule has to run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RuleStatus {
+    /// It need not.
+    UpToDate,
+    /// It is up to date, but another rule needs an output that was removed to save space.
+    Collected,
+    /// It has never succeeded, or would give another result now.
+    Outdated,
+}
+
+/// Returns the status of each rule. A rule is up to date if all of this holds:
+///
+/// 1. The log has a success of a rule with the same command, inputs and outputs.
+/// 2. The rules that make its inputs are up to date.
+/// 3. Since that success, no rule has begun to make one of its outputs or inputs.
+/// 4. Its variables and arguments are the same. Those that only size or place its job do not count.
+/// 5. The inputs that no rule makes have the sizes and times that they had when it began. In a
+///    directory among them this holds for every file, or else no inode has changed since it read them.
+/// 6. Its outputs have the sizes and times that they had when it ended, or were removed to save
+///    space. Of a directory, this concerns what the rule has put there.
+///
+/// The original and earlier releases did not log the states of 4 to 6. For their successes, no file
+/// of the rule may be newer than the success instead. The original did not log commands either.
+pub fn up_to_date(
+    makeflow: &Makeflow,
+    graph: &Graph,
+    logged: &Logged,
+    files: &mut dyn Files,
+) -> Vec<RuleStatus> {
+    let mut statuses = vec![RuleStatus::Outdated; makeflow.rules.len()];
+    // The last line at which each rule has begun, or else ended if the log has no beginnings.
+    let mut made_at = vec![0; makeflow.rules.len()];
+    let order = graph.order();
+    for &number in &order {
+        let rule = &makeflow.rules[number as usize];
+        let Some(success) = last_success(makeflow, logged, number) else {
+            continue;
+        };
+        let begun = rule
+            .outputs
+            .iter()
+            .filter_map(|output| logged.begun.get(&name_hash(makeflow.name(output))));
+        let begun = begun.copied().max();
+        made_at[number as usize] = begun.unwrap_or(if success.stamp.is_some() {
+            0
+        } else {
+            success.line
+        });
+        let is_made_before = |maker: &u32| {
+            statuses[*maker as usize] == RuleStatus::UpToDate
+                && made_at[*maker as usize] < success.line
+        };
+        if begun < Some(success.line)
+            && graph.needed[number as usize].iter().all(is_made_before)
+            && has_same_inputs(makeflow, graph, rule, &success, files)
+            && has_same_outputs(makeflow, logged, rule, &success, files)
+        {
+            statuses[number as usize] = RuleStatus::UpToDate;
+        }
+    }
+    for number in order.into_iter().rev().map(|number| number as usize) {
+        let is_needed = graph.followers[number]
+            .iter()
+            .any(|follower| statuses[*follower as usize] != RuleStatus::UpToDate);
+        let mut outputs = makeflow.rules[number].outputs.iter();
+        if statuses[number] == RuleStatus::UpToDate
+            && is_needed
+            && outputs.any(|output| files.state(makeflow.name(output)).is_none())
+        {
+            statuses[number] = RuleStatus::Collected;
+        }
+    }
+    statuses
+}
+
+/// Returns the last success of a rule, whoever has logged it.
+pub fn last_success(makeflow: &Makeflow, logged: &Logged, number: u32) -> Option<Success> {
+    let (rule, inherited) = (&makeflow.rules[number as usize], &logged.inherited);
+    // Numbers shift when rules are added, so the names of outputs count where the log has them.
+    let of_original = if inherited.files.is_empty() || rule.outputs.is_empty() {
+        inherited.complete.get(&number).copied()
+    } else {
+        let made = rule
+            .outputs
+            .iter()
+            .map(|output| *inherited.files.get(&name_hash(makeflow.name(output)))?);
+        made.collect::<Option<Vec<_>>>()
+            .and_then(|made| made.into_iter().max_by_key(|it| it.line))
+    };
+    let own = logged.done.get(&fingerprint(makeflow, rule)).copied();
+    own.into_iter().chain(of_original).max_by_key(|it| it.line)
+}
+
+fn has_same_inputs(
+    makeflow: &Makeflow,
+    graph: &Graph,
+    rule: &Rule,
+    success: &Success,
+    files: &mut dyn Files,
+) -> bool {
+    let directories = directory_states(makeflow, graph, rule, files);
+    let Some(stamp) = success.stamp else {
+        let mut states = rule
+            .inputs
+            .iter()
+            .filter_map(|input| files.state(makeflow.name(input)));
+        return states.all(|it| it.is_directory || it.is_older_than(success.at_us))
+            && directories
+                .iter()
+                .all(|it| it.modified_us <= success.at_us + SLACK_US);
+    };
+    let is_untouched = |it: &DirectoryState| it.changed_us.is_some_and(|at| at <= stamp.read_us);
+    stamp
+        .inputs
+        .contains(&stamp_of_inputs(makeflow, graph, rule, files)[0])
+        && (stamp
+            .directories
+            .contains(&stamp_of_directories(makeflow, graph, rule, files)[0])
+            || directories.iter().all(is_untouched))
+}
+
+fn has_same_outputs(
+    makeflow: &Makeflow,
+    logged: &Logged,
+    rule: &Rule,
+    success: &Success,
+    files: &mut dyn Files,
+) -> bool {
+    let (mut has_removed, mut are_older) = (false, true);
+    for name in rule.outputs.iter().map(|output| makeflow.name(output)) {
+        match files.state(name) {
+            Some(state) => are_older &= state.is_directory || state.is_older_than(success.at_us),
+            None if logged.removed.contains(&name_hash(name)) => has_removed = true,
+            None => return false,
+        }
+    }
+    let stamp = success.stamp.filter(|_| !has_removed);
+    stamp.map_or(are_older, |stamp| {
+        stamp
+            .outputs
+            .contains(&stamp_of_outputs(makeflow, rule, &logged.owned, files)[0])
+    })
+}
+
+/// Returns the hashes of a rule's variables, arguments and source files.
+pub fn stamp_of_inputs(
+    makeflow: &Makeflow,
+    graph: &Graph,
+    rule: &Rule,
+    files: &mut dyn Files,
+) -> [u64; 2] {
+    let mut hash = TextHash::default();
+    let is_about_job = |name: &str| {
+        RuleResources::NAMES.contains(&name) || ["CATEGORY", BATCH_OPTIONS].contains(&name)
+    };
+    for (name, value) in rule
+        .environment
+        .iter()
+        .filter(|(name, _)| !is_about_job(name))
+    {
+        hash.add(&format!("{name}={value}"));
+    }
+    let mut nested = None;
+    if let Action::Workflow {
+        file,
+        directory,
+        arguments,
+    } = &rule.action
+    {
+        hash.add(arguments.as_deref().unwrap_or_default());
+        let is_made = makeflow
+            .files
+            .find(file)
+            .is_some_and(|file| graph.maker_of(makeflow, file).is_some());
+        let path = directory
+            .as_ref()
+            .filter(|_| !file.starts_with('/'))
+            .map_or(file.clone(), |above| format!("{above}/{file}"));
+        nested = (!is_made).then_some(path);
+    }
+    let mut hashes = [hash; 2];
+    for name in sources(makeflow, graph, rule) {
+        add_state(&mut hashes, files.state(name));
+    }
+    if let Some(path) = nested {
+        add_state(&mut hashes, files.state(&path));
+    }
+    hashes.map(|hash| hash.0)
+}
+
+/// Returns the hashes of the files in a rule's source directories.
+pub fn stamp_of_directories(
+    makeflow: &Makeflow,
+    graph: &Graph,
+    rule: &Rule,
+    files: &mut dyn Files,
+) -> [u64; 2] {
+    let states = directory_states(makeflow, graph, rule, files);
+    [0, 1].map(|at| {
+        states
+            .iter()
+            .fold(0, |sum: u64, it| sum.wrapping_add(it.hashes[at]))
+    })
+}
+
+fn directory_states(
+    makeflow: &Makeflow,
+    graph: &Graph,
+    rule: &Rule,
+    files: &mut dyn Files,
+) -> Vec<DirectoryState> {
+    let state = |name| {
+        let is_directory = files.state(name)?.is_directory;
+        is_directory.then(|| files.directory_state(name))
+    };
+    sources(makeflow, graph, rule).filter_map(state).collect()
+}
+
+/// Returns the hashes of what a rule has made.
+pub fn stamp_of_outputs(
+    makeflow: &Makeflow,
+    rule: &Rule,
+    owned: &BTreeMap<u64, Owned>,
+    files: &mut dyn Files,
+) -> [u64; 2] {
+    let mut hashes = [TextHash::default(); 2];
+    for name in rule.outputs.iter().map(|output| makeflow.name(output)) {
+        let state = files.state(name);
+        add_state(&mut hashes, state);
+        let owned = owned
+            .get(&name_hash(name))
+            .filter(|it| it.is_listed && state.is_some_and(|it| it.is_directory));
+        if let Some(owned) = owned {
+            for (_, state) in files
+                .entries(name)
+                .into_iter()
+                .filter(|(path, _)| owned.has(path))
+            {
+                add_state(&mut hashes, Some(state));
+            }
+        }
+    }
+    hashes.map(|hash| hash.0)
+}
+
+fn add_state([exact, coarse]: &mut [TextHash; 2], state: Option<FileState>) {
+    let (bytes, time) = state
+        .filter(|it| !it.is_directory)
+        .map_or((0, 0), |it| (it.bytes, it.modified_ns));
+    exact.add(&format!("{bytes} {time}"));
+    coarse.add(&format!(
+        "{bytes} {}",
+        time - time.rem_euclid(1_000_000_000)
+    ));
+}
+
+/// Returns the inputs of a rule that no rule makes.
+fn sources<'a>(
+    makeflow: &'a Makeflow,
+    graph: &'a Graph,
+    rule: &'a Rule,
+) -> impl Iterator<Item = &'a str> {
+    let inputs = rule
+        .inputs
+        .iter()
+        .filter(|input| graph.maker_of(makeflow, input.file).is_none());
+    inputs.map(|input| makeflow.name(input))
+}
+
+impl FileState {
+    /// Returns hashes of it and its name: with the exact time, and with whole seconds.
+    pub fn hashes(self, name: &str) -> [u64; 2] {
+        let mut hash = TextHash::default();
+        hash.add(name);
+        let mut hashes = [hash; 2];
+        add_state(&mut hashes, Some(self));
+        hashes.map(|hash| hash.0)
+    }
+
+    /// Whether it has not changed after a time in microseconds since 1970.
+    pub fn is_older_than(&self, at_us: u64) -> bool {
+        self.modified_ns / 1_000 <= i128::from(at_us) + i128::from(SLACK_US)
+    }
+}
+
+/// Files have the time of a coarser clock.
+pub const SLACK_US: u64 = 10_000;

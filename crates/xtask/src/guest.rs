@@ -1,0 +1,23 @@
+//! `cargo xtask guest`: tries cgroup v2 and `muster service` under systemd in an emulated Debian.
+
+use std::env;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Result, ensure};
+
+use crate::{cargo, steps};
+
+/// Builds the program unless `MUSTER_BIN` names one, and runs the checks of `tests/guest` with it.
+pub fn run() -> Result<ExitCode> {
+    let program = if let Some(given) = env::var_os("MUSTER_BIN") {
+        PathBuf::from(given)
+    } else {
+        let built = cargo::command(&["build", "--release", "--bin", "muster"]).status()?;
+        ensure!(built.success(), "the program does not build");
+        cargo::target()?.join("release/muster")
+    };
+    let mut script = Command::new(cargo::root().join("tests/guest/run"));
+    script.arg(program).arg(cargo::target()?.join("guest"));
+    Ok(steps::exit_code(script.status()?))
+}

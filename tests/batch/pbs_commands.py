@@ -1,0 +1,19 @@
+"""Puts the commands of the stand-in for PBS into the search path of a test."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+
+
+def install(state: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (state / "bin").mkdir()
+    stand_in = Path(__file__).with_name("pbs_stand_in.py")
+    for name in ("qsub", "qselect", "qstat", "qdel", "pbsdsh"):
+        (state / "bin" / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" "{stand_in}" {name} "$@"\n')
+        (state / "bin" / name).chmod(0o755)
+    monkeypatch.setenv("PBS_STAND_IN", str(state))
+    monkeypatch.setenv("PATH", f"{state}/bin:{os.environ['PATH']}")

@@ -1,0 +1,256 @@
+//! Hosts on one computer: each has a home directory, and may have a user and a clock of its own.
+
+use std::fs::{self, OpenOptions};
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::fixture::{CommandLine, Fixture, Ran, finished};
+use crate::wait::{SOON, pass, until};
+
+/// The hosts of one test.
+pub struct Hosts {
+    fixture: Fixture,
+    program: PathBuf,
+    /// libfaketime, if the test sets the clock.
+    clock_library: Option<PathBuf>,
+}
+
+/// A user on a host.
+#[derive(Clone)]
+pub struct Host<'a> {
+    hosts: &'a Hosts,
+    /// The home directory, in which commands run.
+    pub home: PathBuf,
+    uid: Option<u32>,
+    /// The value of `MUSTER_CATALOG`, if it is set.
+    pub catalog: Option<String>,
+}
+
+/// A daemon on a host. It is killed when dropped.
+pub struct Process<'a> {
+    host: Host<'a>,
+    name: String,
+    line: String,
+    child: Option<Child>,
+    /// The address at which it listens.
+    pub address: String,
+}
+
+impl Hosts {
+    /// Makes hosts with the true clock.
+    pub fn new() -> Hosts {
+        Hosts {
+            fixture: Fixture::new(),
+            program: Fixture::binary().to_owned(),
+            clock_library: None,
+        }
+    }
+
+    /// Makes hosts whose date the test sets. Skips the test without libfaketime.
+    pub fn with_clock_or_skip() -> Option<Hosts> {
+        let dirs = fs::read_dir("/usr/lib").into_iter().flatten().flatten();
+        let mut libraries = dirs.map(|dir| dir.path().join("faketime/libfaketimeMT.so.1"));
+        let clock_library = libraries.find(|path| path.exists());
+        if clock_library.is_none() {
+            muster_testkit::skip("", "libfaketime is not installed");
+            return None;
+        }
+        let hosts = Hosts {
+            clock_library,
+            ..Hosts::new()
+        };
+        hosts.write_day(0);
+        Some(hosts)
+    }
+
+    /// Lets other users enter the directory and run the program.
+    pub fn open_to_other_users(&mut self) {
+        fs::set_permissions(self.fixture.path(""), fs::Permissions::from_mode(0o755)).unwrap();
+        self.program = self.fixture.path("muster");
+        fs::copy(Fixture::binary(), &self.program).unwrap();
+    }
+
+    /// Sets all clocks so many days ahead, and returns when running processes have the new date.
+    pub fn set_day(&self, day: u64) {
+        self.write_day(day);
+        pass(CLOCK_CACHE_TIME);
+    }
+
+    fn write_day(&self, day: u64) {
+        let draft = self.fixture.path("clock.new");
+        fs::write(&draft, format!("+{day}d\n")).unwrap();
+        fs::rename(draft, self.fixture.path("clock")).unwrap();
+    }
+
+    /// Returns a host of the test's own user.
+    pub fn host(&self, name: &str) -> Host<'_> {
+        self.host_of(name, None)
+    }
+
+    /// Returns a host; with a user id, which needs root, that user's.
+    pub fn host_of(&self, name: &str, uid: Option<u32>) -> Host<'_> {
+        let home = self.fixture.path(name);
+        fs::create_dir_all(home.join("tmp")).unwrap();
+        fs::set_permissions(&home, fs::Permissions::from_mode(0o700)).unwrap();
+        for dir in [&home, &home.join("tmp")] {
+            chown(dir, uid, uid).unwrap();
+        }
+        Host {
+            hosts: self,
+            home,
+            uid,
+            catalog: None,
+        }
+    }
+}
+
+impl<'a> Host<'a> {
+    /// Returns a command that runs the program here.
+    pub fn muster(&self, line: impl CommandLine) -> Command {
+        let mut command = Command::new(&self.hosts.program);
+        command
+            .args(line.words())
+            .current_dir(&self.home)
+            .env_clear()
+            .env("PATH", "/usr/bin:/bin")
+            .env("HOME", &self.home)
+            .env("TMPDIR", self.home.join("tmp"))
+            .envs(self.catalog.iter().map(|it| ("MUSTER_CATALOG", it)))
+            .stdin(Stdio::null());
+        if let Some(library) = &self.hosts.clock_library {
+            command
+                .env("LD_PRELOAD", library)
+                .env("FAKETIME_TIMESTAMP_FILE", self.hosts.fixture.path("clock"))
+                .envs(
+                    [
+                        "FAKETIME_CACHE_DURATION",
+                        "FAKETIME_DONT_FAKE_MONOTONIC",
+                        "NO_FAKE_STAT",
+                    ]
+                    .map(|name| (name, "1")),
+                );
+        }
+        if let Some(uid) = self.uid {
+            command.uid(uid).gid(uid);
+        }
+        command
+    }
+
+    /// Runs a command to its end.
+    pub fn run(&self, line: impl CommandLine) -> Ran {
+        finished(self.muster(line), 2 * SOON)
+    }
+
+    /// Runs a command that must succeed, and returns its standard output.
+    pub fn output(&self, line: impl CommandLine) -> String {
+        self.run(line).ended_with(0).stdout
+    }
+
+    /// Returns the status of a project, if its master answers.
+    pub fn status(&self, project: &str) -> Option<Value> {
+        let ran = self.run(format!("status --project {project} --json"));
+        (ran.code == Some(0)).then(|| ran.json())
+    }
+
+    /// Writes a file into the home directory.
+    pub fn write(&self, name: &str, contents: &str) {
+        let path = self.home.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, contents).unwrap();
+    }
+
+    /// Invites another host with these options, which joins. Returns what `join` prints.
+    pub fn invite(&self, other: &Host<'_>, options: &str) -> String {
+        other.write("token", &self.output(format!("key invite {options}")));
+        other.output("join --token-file token")
+    }
+
+    /// Starts a daemon, and waits until it listens.
+    pub fn start(&self, name: &str, line: impl Into<String>) -> Process<'a> {
+        let mut process = Process {
+            host: self.clone(),
+            name: name.to_owned(),
+            line: line.into(),
+            child: None,
+            address: "127.0.0.1:0".to_owned(),
+        };
+        process.start();
+        process
+    }
+}
+
+impl Process<'_> {
+    /// Starts it again with its state, at the same address.
+    pub fn start(&mut self) {
+        let port_file = self.host.home.join(format!("{}.port", self.name));
+        fs::remove_file(&port_file).ok();
+        let log = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.log_path());
+        let mut command = self.host.muster(&*self.line);
+        command
+            .args(["--listen", &self.address, "--port-file"])
+            .arg(&port_file);
+        let child = self
+            .child
+            .insert(command.stderr(log.unwrap()).spawn().unwrap());
+        let port: u16 = until(&format!("{} is ready", self.name), SOON, || {
+            assert_eq!(child.try_wait().unwrap(), None, "{} has ended", self.name);
+            fs::read_to_string(&port_file).ok()?.trim().parse().ok()
+        });
+        self.address = format!("127.0.0.1:{port}");
+    }
+
+    /// Ends it with SIGTERM.
+    pub fn stop(&mut self) {
+        let child = self.child.as_mut().expect("it runs");
+        kill_process(Pid::from_child(child), Signal::TERM).unwrap();
+        let status = until(&format!("{} leaves", self.name), SOON, || {
+            child.try_wait().unwrap()
+        });
+        assert!(status.success(), "{}: {status}", self.name);
+        self.child = None;
+    }
+
+    /// Kills it with SIGKILL.
+    pub fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            child.kill().ok();
+            child.wait().ok();
+        }
+    }
+
+    /// Stops it, and starts it with a catalog.
+    pub fn restart_with_catalog(&mut self, catalog: &str) {
+        self.stop();
+        self.host.catalog = Some(catalog.to_owned());
+        self.start();
+    }
+
+    fn log_path(&self) -> PathBuf {
+        self.host.home.join(format!("{}.log", self.name))
+    }
+}
+
+impl Drop for Process<'_> {
+    fn drop(&mut self) {
+        self.kill();
+        if std::thread::panicking() {
+            let log = fs::read_to_string(self.log_path()).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            let last = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
+            println!("--- the log of {}\n{last}", self.log_path().display());
+        }
+    }
+}
+
+/// libfaketime keeps the date for one whole second, and the rest of the one in which it has read it.
+const CLOCK_CACHE_TIME: Duration = Duration::from_millis(2_100);
+const LOG_LINES_SHOWN: usize = 25;

@@ -1,0 +1,302 @@
+//! After any edits, failures and interruptions, a workflow leaves the files of a run from scratch.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use muster_proto::rng::Rng;
+
+use crate::fixture::{Fixture, Ran, Running, finished};
+use crate::wait::{LONG, until_true};
+
+/// A rule whose result depends on all that it is made from, and on whatever an earlier run has left.
+#[derive(Clone)]
+struct Rule {
+    name: u64,
+    /// A file that is appended to, a directory, a file in a directory that the rule makes, or one
+    /// in a directory that it relies on.
+    kind: u64,
+    inputs: Vec<String>,
+    version: u64,
+    variable: u64,
+}
+
+impl Rule {
+    fn output(&self) -> String {
+        let name = self.name;
+        [
+            format!("f{name}"),
+            format!("d{name}"),
+            format!("own{name}/f"),
+            format!("out/f{name}"),
+        ][self.kind as usize]
+            .clone()
+    }
+
+    fn text(&self) -> String {
+        let Rule {
+            name,
+            version,
+            variable,
+            ..
+        } = self;
+        let (output, inputs) = (self.output(), self.inputs.join(" "));
+        let (make, file) = match self.kind {
+            1 => (
+                format!("mkdir {output} && "),
+                format!("{output}/part{version}"),
+            ),
+            2 => (format!("mkdir own{name} && "), output.clone()),
+            _ => (String::new(), output.clone()),
+        };
+        format!(
+            "export V={variable}\n{output}: {inputs}\n\t{make}printenv V >> {file} && sh ../fault {name} \\$PPID && \
+             echo {version} \\$(find {inputs} -type f ! -name notes | sort | xargs cat | cksum) >> {file}\n"
+        )
+    }
+}
+
+/// Fails a rule once, or kills it with its workflow, if a file says so.
+const FAULT: &str =
+    "rm fail$1 2> /dev/null && exit 1\nrm kill$1 2> /dev/null && kill -9 $2 0\nexit 0\n";
+
+fn add_rule(rng: &mut Rng, rules: &mut Vec<Rule>) {
+    let earlier = rules.iter().filter(|_| rng.permille(400)).map(Rule::output);
+    let mut inputs = Vec::from_iter(earlier);
+    inputs.push(format!("source{}", rng.below(2)));
+    rules.push(Rule {
+        name: rules.len() as u64,
+        kind: rng.below(4),
+        inputs,
+        version: 0,
+        variable: 0,
+    });
+}
+
+/// Returns the files below a directory that are results.
+fn results(dir: &Path) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir).unwrap().flatten() {
+        let name = entry.file_name().into_string().unwrap();
+        if name.to_lowercase().starts_with("makeflow") || name == "notes" {
+            continue;
+        }
+        if entry.path().is_dir() {
+            found.extend(
+                results(&entry.path())
+                    .into_iter()
+                    .map(|(below, text)| (format!("{name}/{below}"), text)),
+            );
+        } else {
+            found.insert(name, fs::read_to_string(entry.path()).unwrap());
+        }
+    }
+    found
+}
+
+fn run_in(fixture: &Fixture, dir: &Path, rules: &[Rule], options: &str) -> Ran {
+    // The newest rule comes first, so the numbers of all others shift.
+    fs::write(
+        dir.join("Makeflow"),
+        String::from_iter(rules.iter().rev().map(Rule::text)),
+    )
+    .unwrap();
+    let mut command = fixture.muster(format!("makeflow {options}"));
+    command.current_dir(dir);
+    finished(command, LONG)
+}
+
+/// Changes one thing. Returns the path of a file that the user has added.
+fn edit(rng: &mut Rng, dir: &Path, rules: &mut Vec<Rule>) -> Option<String> {
+    let at = rng.below(rules.len() as u64) as usize;
+    let (name, output) = (rules[at].name, dir.join(rules[at].output()));
+    match rng.below(9) {
+        // Few values, so that edits are also undone.
+        0 => rules[at].version = rng.below(3),
+        1 => rules[at].variable = rng.below(3),
+        2 => fs::write(
+            dir.join(format!("source{}", rng.below(2))),
+            "x".repeat(rng.below(99) as usize),
+        )
+        .unwrap(),
+        3 => add_rule(rng, rules),
+        4 => drop(
+            fs::remove_file(output.join(format!("part{}", rules[at].version)))
+                .or_else(|_| fs::remove_file(output)),
+        ),
+        5 if output.is_file() => fs::write(output, "edited").unwrap(),
+        5 | 6 => fs::write(dir.join(format!("fail{name}")), "").unwrap(),
+        7 => fs::write(dir.join(format!("kill{name}")), "").unwrap(),
+        _ => {
+            return Some(format!("own{name}/notes"))
+                .filter(|_| rules[at].kind == 2)
+                .or(Some(format!("d{name}/notes")));
+        }
+    }
+    None
+}
+
+#[test]
+fn an_incremental_run_ends_like_a_run_from_scratch() {
+    let fixture = Fixture::new();
+    fixture.write("fault", FAULT);
+    let (mut faults, mut kept_notes) = (0, 0);
+    for seed in 0..20 {
+        let (rng, mut rules, mut notes) = (&mut Rng::new(seed), Vec::new(), Vec::new());
+        let [dir, clean] =
+            ["edited", "clean"].map(|name| fixture.work().join(format!("{name}{seed}")));
+        fs::create_dir(&dir).unwrap();
+        fs::create_dir(&clean).unwrap();
+        (0..4).for_each(|_| add_rule(rng, &mut rules));
+        (0..2).for_each(|number| fs::write(dir.join(format!("source{number}")), "").unwrap());
+        let mut code = None;
+        for _ in 0..8 {
+            for _ in 0..3 {
+                // What is written into a directory while its rule is killed counts as the rule's.
+                let note = edit(rng, &dir, &mut rules).filter(|_| code == Some(0));
+                notes.extend(note.filter(|note| fs::write(dir.join(note), "mine").is_ok()));
+            }
+            code = run_in(&fixture, &dir, &rules, &format!("-j 2 -r {}", rng.below(2))).code;
+            faults += u32::from(code != Some(0));
+        }
+        for name in rules
+            .iter()
+            .flat_map(|rule| ["fail", "kill"].map(|kind| format!("{kind}{}", rule.name)))
+        {
+            fs::remove_file(dir.join(name)).ok();
+        }
+        run_in(&fixture, &dir, &rules, "").ended_with(0);
+        let again = run_in(&fixture, &dir, &rules, "").ended_with(0);
+        assert!(
+            again.stderr.contains("nothing left to do"),
+            "seed {seed}: {again:?}"
+        );
+        for name in ["source0", "source1"] {
+            fs::copy(dir.join(name), clean.join(name)).unwrap();
+        }
+        run_in(&fixture, &clean, &rules, "").ended_with(0);
+        assert_eq!(results(&dir), results(&clean), "seed {seed}");
+        assert!(
+            notes.iter().all(|note| dir.join(note).exists()),
+            "seed {seed}: {notes:?}"
+        );
+        kept_notes += notes.len();
+    }
+    assert!(
+        faults > 20 && kept_notes > 3,
+        "{faults} faults, {kept_notes} notes"
+    );
+}
+
+#[test]
+fn a_directory_of_the_user_keeps_its_files_when_a_rule_writes_into_it() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.work().join("data")).unwrap();
+    fixture.write("data/mine", "precious");
+    for (command, code) in [
+        ("echo a >> data/made", 0),
+        ("echo b >> data/made; false", 1),
+        ("echo c >> data/made", 0),
+    ] {
+        fixture.write("Makeflow", format!("data:\n\t{command}\n"));
+        fixture.run("makeflow", LONG).ended_with(code);
+    }
+    assert_eq!(
+        [fixture.read("data/mine"), fixture.read("data/made")],
+        ["precious", "c\n"]
+    );
+}
+
+#[test]
+fn a_script_that_makes_its_own_directory_is_given_none() {
+    let fixture = Fixture::new();
+    fixture.write("step", "mkdir out && cp in out/a\n");
+    fixture.write("Makeflow", "out/a: in\n\tsh step\n");
+    for text in ["one", "three"] {
+        fixture.write("in", text);
+        fixture.run("makeflow", LONG).ended_with(0);
+        assert_eq!(fixture.read("out/a"), text);
+    }
+}
+
+#[test]
+fn more_memory_repeats_no_rule_and_a_second_run_at_once_is_refused() {
+    let fixture = Fixture::new();
+    let rules = "a:\n\techo >> runs; until [ -e go ]; do sleep 0.05; done; touch a\n";
+    fixture.write("Makeflow", format!("MEMORY=10\n{rules}"));
+    let first = Running::start(fixture.muster("makeflow"));
+    until_true("the rule runs", LONG, || {
+        fixture.work().join("runs").exists()
+    });
+    for second in ["makeflow", "makeflow --clean"] {
+        assert!(
+            fixture
+                .run(second, LONG)
+                .ended_with(2)
+                .stderr
+                .contains("runs already")
+        );
+    }
+    fixture.write("go", "");
+    first.finish(LONG).ended_with(0);
+    fixture.write("Makeflow", format!("MEMORY=1G\n{rules}"));
+    fixture.run("makeflow", LONG).ended_with(0);
+    assert_eq!(fixture.read("runs"), "\n");
+}
+
+#[test]
+fn the_log_of_the_original_counts_by_its_files_until_a_rule_is_edited() {
+    let fixture = Fixture::new();
+    fixture.write("a", "theirs");
+    let at = muster_transport::clock::wall_ms() * 1_000 + 1;
+    let log = format!(
+        "# STARTED {at}\n# FILE {at} a 1 0\n{at} 0 1 9 0 1 0 0 0 1\n# FILE {at} a 2 6\n{at} 0 2 9 0 0 1 0 0 1\n"
+    );
+    fixture.write("Makeflow.makeflowlog", log);
+    for (word, wanted) in [("one", "theirs"), ("one", "theirs"), ("two", "two")] {
+        fixture.write(
+            "Makeflow",
+            format!("b: a\n\tcat a > b\na:\n\tprintf {word} >> a\n"),
+        );
+        fixture.run("makeflow", LONG).ended_with(0);
+        assert_eq!(fixture.read("b"), wanted);
+    }
+}
+
+#[test]
+fn a_workflow_that_an_earlier_release_began_keeps_its_decimals_until_it_is_cleaned() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "Makeflow",
+        r#"{"rules": [{"command": "touch t" + t, "outputs": ["t" + t]} for t in [1.0]]}"#,
+    );
+    fixture.write("Makeflow.makeflowlog", "# STARTED 1700000000000000\n");
+    let made = |line: &str| {
+        fixture.run(line, LONG).ended_with(0);
+        ["t1.0", "t1"].map(|name| fixture.work().join(name).exists())
+    };
+    let seen = ["makeflow", "makeflow", "makeflow --clean", "makeflow"].map(made);
+    assert_eq!(
+        seen,
+        [[true, false], [true, false], [false, false], [false, true]]
+    );
+}
+
+#[test]
+fn nested_workflows_of_one_file_run_at_once_and_again_with_new_arguments() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "inner",
+        r#"{"rules": [{"command": "sleep 0.3; echo " + T + " >> " + O, "outputs": [O]}]}"#,
+    );
+    fixture.write("Makeflow", r#"{"rules": [{"workflow": "inner", "args": {"T": T, "O": o}, "outputs": [o]} for o in ["a", "b"]]}"#);
+    for value in [1, 2] {
+        fixture
+            .run(format!("makeflow -j 2 --jx-define T={value}"), LONG)
+            .ended_with(0);
+        assert_eq!(
+            fixture.read("a") + &fixture.read("b"),
+            format!("{value}\n{value}\n")
+        );
+    }
+}

@@ -1,0 +1,247 @@
+//! Outputs of one task as inputs of another, and inputs that lie at a site.
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Ran, sh};
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn directories_single_files_of_many_and_new_names_arrive_after_the_user_has_waited() {
+    let fixture = Fixture::new();
+    let (mut master, _worker) = start(&fixture, "");
+    let script = "mkdir d; for i in $(seq 600); do echo $i > d/$i; done; echo one > r";
+    submit(
+        &fixture,
+        "--output d/ --output r --output-dir first",
+        script,
+    )
+    .ended_with(0);
+    submit(
+        &fixture,
+        "--output r --output T=300",
+        "echo two > r; echo warm > T=300",
+    )
+    .ended_with(0);
+    master.kill_and_start();
+
+    let options = "--input-from 1:d/=e --input-from 1:d/99=last --input-from 1:r=r1 --input-from 2:r=r2 --input-from 2:T=300";
+    let ran = submit(
+        &fixture,
+        options,
+        "ls e | wc -l; cat e/98 last r1 r2 T=300; ls | wc -l",
+    )
+    .ended_with(0);
+    assert_eq!(ran.stdout, "3\n600\n98\n99\none\ntwo\nwarm\n5\n");
+    let missing = submit(&fixture, "--input-from 1:d/601", "true").ended_with(1);
+    assert!(
+        missing.stderr.contains("could not have its input d/601"),
+        "{missing:?}"
+    );
+}
+
+#[test]
+fn a_directory_that_tasks_add_to_arrives_whole_and_the_user_gets_only_changes() {
+    let fixture = Fixture::new();
+    let _federation = start(&fixture, "");
+    submit(
+        &fixture,
+        "--output d",
+        "mkdir d; for i in $(seq 600); do echo $i > d/$i; done; ln -s 1 d/link",
+    )
+    .ended_with(0);
+    fixture.write("d/2", "edited\n");
+    submit(
+        &fixture,
+        "--input-from 1:d --output d",
+        "rm d/3; echo new > d/new",
+    )
+    .ended_with(0);
+
+    let ran = submit(
+        &fixture,
+        "--input-from 2:d=e",
+        "ls e | wc -l; cat e/2 e/99 e/link e/new",
+    );
+
+    assert_eq!(ran.ended_with(0).stdout, "3\n601\n2\n99\n1\nnew\n");
+    assert_eq!(fixture.read("d/2"), "edited\n");
+}
+
+#[test]
+fn a_made_input_wins_over_local_files_and_rivals_are_refused() {
+    let fixture = Fixture::new();
+    let _federation = start(&fixture, "");
+    std::fs::create_dir(fixture.work().join("d")).unwrap();
+    (0..300).for_each(|n| fixture.write(&format!("d/{n}"), "old\n"));
+    submit(&fixture, "--output x", "echo new > x").ended_with(0);
+    fixture.write("x", "old\n");
+
+    let ran = submit(
+        &fixture,
+        "--input-from 1:x --input d --input-from 1:x=d/7",
+        "cat x d/7 d/8",
+    )
+    .ended_with(0);
+    assert_eq!(ran.stdout, "2\nnew\nnew\nold\n");
+    for options in [
+        "--input x --input-from 1:x",
+        "--input-from 1:x --input-from 2:x",
+        "--in-place --input-from 1:x",
+        "--after-each 1-2 --array 1-3",
+    ] {
+        assert_eq!(
+            submit(&fixture, options, "true").ended_with(2).stdout,
+            "",
+            "{options}"
+        );
+    }
+}
+
+#[test]
+fn an_output_that_has_left_the_cache_is_named() {
+    let fixture = Fixture::new();
+    let _federation = start(&fixture, "--output-cache 6K");
+    submit(&fixture, "--output a", "echo a > a").ended_with(0);
+    submit(&fixture, "--output b", "echo b > b").ended_with(0);
+
+    let gone = submit(&fixture, "--input-from 1:a", "cat a").ended_with(1);
+
+    assert!(
+        gone.stderr.contains("does not have the output a of t1"),
+        "{gone:?}"
+    );
+    assert_eq!(
+        submit(&fixture, "--input-from 2:b", "cat b")
+            .ended_with(0)
+            .stdout,
+        "4\nb\n"
+    );
+}
+
+#[test]
+fn a_site_output_has_readers_one_after_the_other_while_the_cache_has_room() {
+    for (cache, exit_code) in [("1M", 0), ("0", 1)] {
+        let fixture = Fixture::new();
+        let line = format!("master --project p --output-cache {cache}");
+        let mut master = Daemon::listening(&fixture, "master-p", line);
+        let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
+        let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 1);
+        submit(&fixture, "--output-at-site x", "echo made > x").ended_with(0);
+        submit(&fixture, "--input-from 1:x", "cat x").ended_with(0);
+
+        let later = submit(&fixture, "--input-from 1:x", "cat x").ended_with(exit_code);
+
+        assert_eq!(
+            later.stdout.ends_with("made\n"),
+            exit_code == 0,
+            "{later:?}"
+        );
+    }
+}
+
+#[test]
+fn empty_directories_arrive_from_sites_and_from_unchanged_inputs() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
+    let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 1);
+    std::fs::create_dir_all(fixture.work().join("in/empty")).unwrap();
+    let script = "touch in/new; mkdir -p s/empty; touch s/x";
+    submit(
+        &fixture,
+        "--input in --output in --output-at-site s",
+        script,
+    )
+    .ended_with(0);
+
+    submit(
+        &fixture,
+        "--input-from 1:in=a --input-from 1:s",
+        "ls a/empty a/new s/empty s/x",
+    )
+    .ended_with(0);
+
+    assert!(!fixture.work().join("s").exists());
+}
+
+#[test]
+fn readers_of_a_recomputed_output_get_its_new_bytes_and_a_warning() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
+    let mut worker = Daemon::worker(&fixture, "w1", &foreman.address(), 1);
+    submit(&fixture, "--output-at-site x", "echo $MUSTER_TASK_ID > x").ended_with(0);
+    fixture
+        .run("submit --feature late --input-from 1:x=y cat y", SOON)
+        .ended_with(0);
+    assert_eq!(
+        submit(&fixture, "--input-from 1:x", "cat x")
+            .ended_with(0)
+            .stdout,
+        "3\n1\n"
+    );
+    worker.kill();
+    foreman.kill();
+    std::fs::remove_dir_all(foreman.state_dir().join("files")).unwrap();
+    foreman.start();
+    let _fresh = Daemon::mute(
+        &fixture,
+        "worker-w2",
+        format!("worker {} --feature late", master.address()),
+    );
+
+    let ran = fixture.run("wait 2", SOON).ended_with(0);
+
+    assert_eq!(ran.stdout, "4\n");
+    assert!(
+        ran.stderr.contains("t3 has read the earlier bytes"),
+        "{ran:?}"
+    );
+    master.kill_and_start();
+    assert!(
+        fixture
+            .run("explain 1", SOON)
+            .stdout
+            .contains("computed again with other bytes")
+    );
+}
+
+#[test]
+fn a_foreman_reads_lost_data_again() {
+    let fixture = Fixture::new();
+    fixture.write("reference", "known\n");
+    let mut master = Daemon::master(&fixture, "p");
+    let line = format!(
+        "foreman --site a --name a --parent {} --data d={}",
+        master.address(),
+        fixture.work().display()
+    );
+    let mut foreman = Daemon::listening(&fixture, "foreman-a", line);
+    until_true("the site has the file", SOON, || {
+        fixture
+            .run("submit --input a:d/reference=r cat r", SOON)
+            .code
+            == Some(0)
+    });
+
+    foreman.kill();
+    std::fs::remove_dir_all(foreman.state_dir().join("files")).unwrap();
+    foreman.start();
+    let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 1);
+
+    assert_eq!(
+        fixture.run("wait last", SOON).ended_with(0).stdout,
+        "known\n"
+    );
+}
+
+fn start<'a>(fixture: &'a Fixture, options: &str) -> (Daemon<'a>, Daemon<'a>) {
+    let mut master =
+        Daemon::listening(fixture, "master-p", format!("master --project p {options}"));
+    let worker = Daemon::worker(fixture, "w", &master.address(), 2);
+    (master, worker)
+}
+
+/// Submits a script and waits for it. The first line of the output is the number of its task.
+fn submit(fixture: &Fixture, options: &str, script: &str) -> Ran {
+    fixture.run(format!("submit --wait {options} -- {}", sh(script)), SOON)
+}

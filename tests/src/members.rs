@@ -1,0 +1,266 @@
+//! Certificates, revocations and owners in a federation whose hosts have separate homes.
+
+use std::fs;
+
+use crate::fixture::{Running, sh};
+use crate::hosts::{Host, Hosts, Process};
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
+    let hosts = Hosts::new();
+    let (mut owner, _catalog) = with_catalog(&hosts);
+    let (bob, eve) = (hosts.host("bob"), hosts.host("eve"));
+    owner.invite(&bob, "--role master --name bob");
+    owner.invite(&eve, "--role submitter --name eve");
+    let _master = start_registered(&bob, "fold");
+    eve.output("submit --array 1-2 true");
+    bob.output("submit true");
+    owner
+        .run("catalog put eve lost --kind revocation")
+        .ended_with(2);
+
+    // The catalog is known from the tokens.
+    owner.catalog = None;
+    let revoked = owner.run("key revoke eve --reason stolen").ended_with(0);
+
+    assert!(
+        revoked.stderr.contains("Confirmed: home/master/fold"),
+        "{revoked:?}"
+    );
+    assert!(
+        revoked.stderr.contains("2 task(s) in project fold"),
+        "{revoked:?}"
+    );
+    assert!(
+        eve.run("submit --project fold true")
+            .stderr
+            .contains("stolen")
+    );
+    assert!(
+        owner
+            .output("key revoke eve --cancel-tasks")
+            .contains("cancelled 2 task(s)")
+    );
+    assert_eq!(bob.status("fold").unwrap()["tasks"]["waiting"], 1);
+}
+
+#[test]
+fn a_project_belongs_to_its_creator_who_may_cancel_and_keeps_its_name() {
+    let hosts = Hosts::new();
+    let (owner, _catalog) = with_catalog(&hosts);
+    let (bob, eve) = (hosts.host("bob"), hosts.host("eve"));
+    owner.invite(&bob, "--role master --name bob");
+    owner.invite(&eve, "--role master --name eve");
+    let mut master = start_registered(&bob, "fold");
+    eve.output("submit --project fold true");
+    bob.output("submit true");
+
+    assert_eq!(eve.status("fold").unwrap()["owner"], "bob");
+    assert_eq!(eve.output("cancel --project fold 2"), "0\n");
+    assert_eq!(bob.output("cancel 1"), "1\n");
+    let taken = eve
+        .run("master --project fold --listen 127.0.0.1:0")
+        .ended_with(1);
+    assert!(taken.stderr.contains("is in use"), "{taken:?}");
+
+    master.kill();
+    master.address = "127.0.0.1:0".to_owned();
+    master.start();
+    until_true("its state has the name again", SOON, || {
+        owner.status("fold").is_some()
+    });
+}
+
+#[test]
+fn an_observer_follows_a_log_to_its_end_and_takes_no_result() {
+    let hosts = Hosts::new();
+    let (owner, eve) = (hosts.host("owner"), hosts.host("eve"));
+    let master = owner.start("p", "master --project p");
+    owner.invite(&eve, "--role observer --name eve");
+    let script = format!(
+        "echo first; until [ -e {}/go ]; do sleep 0.05; done; echo last",
+        owner.home.display()
+    );
+    owner.output(format!("submit -- {}", sh(&script)));
+    let _worker = owner.start("w", format!("worker {}", master.address));
+    let mut follow = eve.muster("logs --follow 1");
+    follow.stdout(fs::File::create(eve.home.join("seen")).unwrap());
+    let follower = Running::with_its_streams(follow);
+    let seen = || fs::read_to_string(eve.home.join("seen")).unwrap();
+    until_true("it follows", SOON, || seen() == "first\n");
+
+    owner.write("go", "");
+
+    assert_eq!(owner.output("wait 1"), "first\nlast\n");
+    follower.finish(SOON).ended_with(0);
+    assert_eq!(seen(), "first\nlast\n");
+}
+
+#[test]
+fn p7_a_campus_that_is_invited_again_replaces_its_revoked_identities() {
+    let hosts = Hosts::new();
+    let (owner, nd) = (hosts.host("owner"), hosts.host("nd"));
+    let _master = owner.start("p", "master --project p");
+    owner.invite(&nd, "--role foreman --site nd");
+    let foreman = nd.start("f", "foreman --site nd");
+    let _worker = nd.start("w", format!("worker {} --site nd", foreman.address));
+    owner.output("submit --wait true");
+    owner.output("key revoke nd");
+
+    owner.invite(&nd, "--role foreman --site nd");
+
+    assert_eq!(owner.output("submit --wait echo again"), "2\nagain\n");
+}
+
+#[test]
+fn p7_a_master_is_reached_after_its_clock_was_ahead() {
+    let Some(hosts) = Hosts::with_clock_or_skip() else {
+        return;
+    };
+    let owner = hosts.host("owner");
+    let _master = owner.start("p", "master --project p");
+    hosts.set_day(365);
+    until_true("it has a certificate of that year", SOON, || {
+        owner.status("p").is_some()
+    });
+
+    hosts.set_day(0);
+
+    until_true("it answers", SOON, || owner.status("p").is_some());
+}
+
+#[test]
+fn p7_status_and_the_list_warn_a_week_ahead_and_a_restored_key_renews() {
+    let Some(hosts) = Hosts::with_clock_or_skip() else {
+        return;
+    };
+    let mut owner = hosts.host("owner");
+    let (bob, mut spare) = (hosts.host("bob"), hosts.host("spare"));
+    let mut key_master = owner.start("keys", "master --project keys");
+    let replica = hosts.host("replica");
+    owner.invite(&replica, "--role catalog");
+    let catalog = replica.start("c", "catalog start");
+    owner.catalog = Some(catalog.address.clone());
+    owner.invite(&bob, "--role master --name bob");
+    let _master = start_registered(&bob, "fold");
+    owner.output(format!("key backup {}/backup", spare.home.display()));
+    key_master.kill();
+    assert!(!bob.output("status").contains("warning"));
+
+    hosts.set_day(24);
+    until_true("it warns", SOON, || {
+        bob.run("status")
+            .stdout
+            .contains("warning: a certificate expires in")
+    });
+    assert!(owner.output("key list").contains("warning: expires in"));
+
+    spare.output("key restore backup");
+    spare.catalog = owner.catalog.clone();
+    let _new = spare.start("keys", "master --project new-keys");
+    until_true("it is renewed", 3 * SOON, || {
+        bob.status("fold")
+            .is_some_and(|it| it["certificate_seconds_left"].as_u64() > Some(21 * 86_400))
+    });
+}
+
+#[test]
+fn a_member_finds_replicas_that_were_added_after_it_joined() {
+    let hosts = Hosts::new();
+    let (home, mut founder) = with_catalog(&hosts);
+    let carol = hosts.host("carol");
+    home.invite(&carol, "--role submitter --name carol");
+    let _later = ["second", "third"].map(|name| {
+        let host = hosts.host(name);
+        home.invite(&host, "--role catalog");
+        host.start(name, format!("catalog start --name {name}"))
+    });
+    until_true("three replicas vote", SOON, || {
+        home.output("catalog status").matches("voter").count() == 2
+    });
+    carol.output("projects");
+    founder.kill();
+    until_true("the others answer", SOON, || {
+        carol.run("catalog list project").code == Some(0)
+    });
+}
+
+#[test]
+fn a_revoked_host_cannot_join_again_with_its_token() {
+    let hosts = Hosts::new();
+    let (home, _catalog) = with_catalog(&hosts);
+    let (first, again) = (hosts.host("first"), hosts.host("again"));
+    let token = home.output("key invite --role foreman --site nd --uses 3");
+    first.write("token", &token);
+    again.write("token", &token);
+    first.output("join --token-file token");
+    home.output("key revoke nd");
+    assert_ne!(again.run("join --token-file token").code, Some(0));
+}
+
+#[test]
+fn the_list_shows_who_a_rotation_has_shut_out() {
+    let hosts = Hosts::new();
+    let (home, _catalog) = with_catalog(&hosts);
+    home.invite(&hosts.host("carol"), "--role submitter --name carol");
+    home.output("key rotate");
+    home.output("key rotate --finish --yes");
+    assert!(home.output("key list").contains("shut out by a rotation"));
+}
+
+#[test]
+fn a_lower_site_has_its_own_data_name_and_rules() {
+    let hosts = Hosts::new();
+    let owner = hosts.host("owner");
+    owner.write("data/x", "of the lab\n");
+    let master = owner.start("p", "master --project p");
+    let upper = owner.start(
+        "upper",
+        format!("foreman --site upper --parent {}", master.address),
+    );
+    let lower = owner.start(
+        "lab",
+        format!(
+            "foreman --site lab --parent {} --data d=data --state-dir lab",
+            upper.address
+        ),
+    );
+    let _worker = owner.start("w", format!("worker {} --site lab", lower.address));
+    owner.output("submit --wait true");
+
+    let outcome = owner
+        .run("submit --wait --json --input lab:d/x cat x")
+        .ended_with(0)
+        .last_json();
+    assert_eq!(
+        (&outcome["site"], &outcome["stdout"]),
+        (&"lab".into(), &"of the lab\n".into())
+    );
+
+    owner.write("lab/site.toml", "banned_projects = 'p'\n");
+    until_true("a task is refused", SOON, || {
+        owner.run("submit --wait --timeout 1 true").code != Some(0)
+    });
+    owner.run("submit --input lab:d/x true").ended_with(2);
+    let attempts = owner.status("p").unwrap()["tasks"]["attempts"].as_u64();
+    assert!(attempts < Some(200), "{attempts:?}");
+    fs::remove_file(owner.home.join("lab/site.toml")).unwrap();
+    owner.output("wait last");
+}
+
+/// Returns the key's host, on which a replica of the catalog runs.
+fn with_catalog(hosts: &Hosts) -> (Host<'_>, Process<'_>) {
+    let mut owner = hosts.host("owner");
+    let replica = owner.start("catalog", "catalog start");
+    owner.catalog = Some(replica.address.clone());
+    (owner, replica)
+}
+
+fn start_registered<'a>(host: &Host<'a>, project: &str) -> Process<'a> {
+    let master = host.start(project, format!("master --project {project}"));
+    until_true("it is registered", SOON, || {
+        host.run("projects").stdout.contains(project)
+    });
+    master
+}

@@ -1,0 +1,129 @@
+//! Tasks of invited people cannot read keys or change Muster's state (P8).
+
+use crate::fixture::{Fixture, Ran, sh};
+use crate::hosts::{Host, Hosts, Process};
+
+#[test]
+fn p8_an_invited_persons_task_reaches_neither_keys_nor_state() {
+    for means in ["namespace", "landlock"] {
+        let hosts = Hosts::new();
+        let (owner, carol, _daemons) = start(&hosts, &format!("--hide-keys {means}"));
+        let home = owner.home.display();
+        let key = format!("{home}/.config/muster/authority.key");
+        owner.write("shared/table", "a table\n");
+
+        for script in [
+            format!("cat {key}"),
+            format!("ln -s {key} link && cat link"),
+            format!("cat {home}/.local/state/muster/masters/p/identity.pem"),
+            format!("echo x >> {home}/.local/state/muster/masters/p/owner"),
+            format!("cat {home}/worker/identity.pem"),
+            format!("cat /proc/$PPID/root{key}"),
+        ] {
+            let ran = run(&carol, "", &script).ended_with(1);
+            assert!(!ran.stdout.contains("KEY"), "{means}: {script}");
+        }
+        let script = format!(
+            "mkdir d; cat {home}/shared/table > t; mv t d; cp d/t out; echo > {home}/shared/new"
+        );
+        run(&carol, "--output out", &script).ended_with(0);
+        assert_eq!(
+            std::fs::read_to_string(carol.home.join("out")).unwrap(),
+            "a table\n"
+        );
+        let nested = format!("{} run --quiet echo nested", Fixture::binary().display());
+        assert_eq!(
+            run(&carol, "", &nested).ended_with(0).stdout.lines().last(),
+            Some("nested")
+        );
+        assert!(
+            run(&owner, "", &format!("cat {key}"))
+                .stdout
+                .contains("PRIVATE KEY")
+        );
+        assert_eq!(owner.status("p").unwrap()["protection"][means], 1);
+    }
+}
+
+#[test]
+fn a_confined_worker_limits_all_tasks_to_the_named_paths() {
+    let hosts = Hosts::new();
+    for name in ["read/x", "write/x", "private/x"] {
+        hosts.host("owner").write(name, "text\n");
+    }
+    let (owner, _, _daemons) = start(&hosts, "--confine --allow-read read --allow-write write");
+    let home = owner.home.display();
+
+    for (script, code) in [
+        (
+            format!("cat {home}/read/x > x && cp x {home}/write/y && echo > $TMPDIR/t"),
+            0,
+        ),
+        (format!("echo > {home}/read/y"), 1),
+        (format!("cat {home}/private/x"), 1),
+        (format!("cat {home}/.config/muster/authority.key"), 1),
+    ] {
+        run(&owner, "", &script).ended_with(code);
+    }
+    assert!(
+        owner
+            .output("status")
+            .contains("1 worker(s) confine all tasks")
+    );
+}
+
+#[test]
+fn a_pool_gives_its_workers_the_same_limits() {
+    let hosts = Hosts::new();
+    let owner = hosts.host("owner");
+    owner.write("private/x", "text\n");
+    let master = owner.start("p", "master --project p");
+    let _foreman = owner.start("f", format!("foreman --site a --parent {}", master.address));
+
+    owner.output("pool add local --confine");
+
+    let refused = run(
+        &owner,
+        "",
+        &format!("cat {}/private/x", owner.home.display()),
+    )
+    .ended_with(1);
+    assert!(refused.stderr.contains("Permission denied"), "{refused:?}");
+}
+
+#[test]
+fn p8_the_workers_of_a_pool_hide_keys_that_an_option_has_named() {
+    let hosts = Hosts::new();
+    let (owner, carol) = (hosts.host("owner"), hosts.host("carol"));
+    let master = owner.start("p", "master --project p --keys named");
+    owner.invite(&carol, "--role submitter --keys named");
+    let _foreman = owner.start(
+        "f",
+        format!("foreman --site a --keys named --parent {}", master.address),
+    );
+    owner.output("pool add local");
+
+    let ran = run(
+        &carol,
+        "",
+        &format!("cat {}/named/authority.key", owner.home.display()),
+    );
+
+    assert!(ran.ended_with(1).stderr.contains("No such file"));
+}
+
+/// Starts a master and a worker on the key's host, and invites a submitter.
+fn start<'a>(hosts: &'a Hosts, options: &str) -> (Host<'a>, Host<'a>, [Process<'a>; 2]) {
+    let (owner, carol) = (hosts.host("owner"), hosts.host("carol"));
+    let master = owner.start("p", "master --project p");
+    owner.invite(&carol, "--role submitter --name carol");
+    let worker = owner.start(
+        "w",
+        format!("worker {} --state-dir worker {options}", master.address),
+    );
+    (owner, carol, [master, worker])
+}
+
+fn run(person: &Host<'_>, options: &str, script: &str) -> Ran {
+    person.run(format!("submit --wait {options} -- {}", sh(script)))
+}

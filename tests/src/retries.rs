@@ -1,0 +1,237 @@
+//! `muster retry` repeats the recorded task, and second tries fit a worker.
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, finished, sh};
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn a_retry_has_the_variables_of_its_submit() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let with_seed = |seed: &str, line: String| {
+        let mut command = fixture.muster(line);
+        command.env("SEED", seed);
+        finished(command, SOON)
+    };
+    let script = sh(&format!(
+        "test -e {} && echo $SEED",
+        fixture.work().join("repaired").display()
+    ));
+    for (seed, options) in [
+        ("1", "--env SEED"),
+        ("2", "--env-all"),
+        ("3", "--in-place"),
+        ("4", "--env SEED"),
+    ] {
+        with_seed(seed, format!("submit {options} -- {script}")).ended_with(0);
+    }
+    fixture.run("cancel 4", SOON).ended_with(0);
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    fixture.run("wait all", SOON).ended_with(1);
+    fixture.write("repaired", "");
+
+    assert_eq!(
+        with_seed("9", "retry 1-4".to_owned()).ended_with(0).stdout,
+        "5-8\n"
+    );
+
+    let printed = (5..=8).map(|task| {
+        fixture
+            .run(format!("wait {task}"), SOON)
+            .ended_with(0)
+            .stdout
+    });
+    assert_eq!(printed.collect::<String>(), "1\n2\n3\n4\n");
+}
+
+#[test]
+fn a_retry_runs_each_dependent_once_with_corrected_files_and_prints_all_numbers() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+    fixture.write("first", "exit 1");
+    fixture.write("second", "echo wrong");
+    for line in [
+        "--output x sh first",
+        "--input-from 1:x sh second",
+        "--after all echo third",
+    ] {
+        fixture.run(format!("submit {line}"), SOON).ended_with(0);
+    }
+    fixture.run("wait all", SOON).ended_with(1);
+    fixture.write("first", "echo made > x");
+    fixture.write("second", "cat x");
+
+    assert_eq!(fixture.run("retry 1", SOON).ended_with(0).stdout, "4-6\n");
+
+    assert_eq!(
+        fixture.run("wait last", SOON).ended_with(0).stdout,
+        "made\nthird\n"
+    );
+    assert_eq!(
+        fixture.run("submit true", SOON).stdout,
+        "7\n",
+        "no other task was added"
+    );
+}
+
+#[test]
+fn a_retry_keeps_a_made_input_unless_its_producer_runs_again() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::listening(&fixture, "master-p", "master --project p --output-cache 0");
+    fixture.write("make", "echo bad > x");
+    fixture.run("submit --output x sh make", SOON).ended_with(0);
+    fixture
+        .run(
+            format!("submit --input-from 1:x -- {}", sh("cat x; grep -q good x")),
+            SOON,
+        )
+        .ended_with(0);
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+    fixture.run("wait all", SOON).ended_with(1);
+    fixture.write("x", "local\n");
+
+    fixture.run("retry", SOON).ended_with(0);
+    assert_eq!(fixture.run("wait last", SOON).ended_with(1).stdout, "bad\n");
+    fixture.write("make", "echo good > x");
+    assert_eq!(fixture.run("retry 1 3", SOON).ended_with(0).stdout, "4-5\n");
+    assert_eq!(fixture.run("wait 5", SOON).ended_with(0).stdout, "good\n");
+}
+
+#[test]
+fn a_retry_does_not_begin_from_the_state_that_its_failure_has_returned() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    let steps =
+        "n=$(($(cat $1 2>/dev/null || echo 0) + 1)); echo $n > $1; echo $n; [ $n = 3 ] || exit 85";
+    fixture.write("steps", format!("{steps}; exit 1"));
+    fixture
+        .run("submit --wait --checkpoint state sh steps state", SOON)
+        .ended_with(1);
+    assert_eq!(fixture.read("state"), "3\n");
+    fixture.write("steps", steps);
+
+    fixture.run("retry", SOON).ended_with(0);
+
+    assert_eq!(
+        fixture.run("wait last", SOON).ended_with(0).stdout,
+        "1\n2\n3\n"
+    );
+}
+
+#[test]
+fn the_count_of_retries_outlasts_a_restart() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    let work = fixture.work();
+    let script = format!(
+        "cd {}; echo >> runs; [ -e first ] && touch second && until [ -e go ]; do sleep 0.05; done; touch first; exit 3",
+        work.display()
+    );
+    fixture
+        .run(format!("submit --retries 1 -- {}", sh(&script)), SOON)
+        .ended_with(0);
+    until_true("the second attempt runs", SOON, || {
+        work.join("second").exists()
+    });
+
+    master.kill_and_start();
+    fixture.write("go", "");
+
+    assert_eq!(
+        fixture.run("wait --json last", SOON).ended_with(1).json()["attempts"],
+        2
+    );
+    assert_eq!(fixture.read("runs").len(), 2);
+}
+
+#[test]
+fn a_second_try_fits_the_worker_with_the_feature() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "a", &[master.address()]);
+    let address = foreman.address();
+    let _large = Daemon::mute_with_state(
+        &fixture,
+        "large",
+        format!("worker {address} --name large --memory 1G"),
+    );
+    let _small = Daemon::mute_with_state(
+        &fixture,
+        "small",
+        format!("worker {address} --name small --memory 75M --feature licence"),
+    );
+    let script = sh("dd if=/dev/zero bs=60M count=1 2>/dev/null | sleep 1; echo $MEMORY");
+
+    let ran = fixture.run(
+        format!("submit --wait --feature licence --memory 40M -- {script}"),
+        SOON,
+    );
+
+    assert_eq!(ran.ended_with(0).stdout, "1\n75\n");
+}
+
+#[test]
+fn a_retry_reads_the_corrected_script_and_not_what_the_failure_has_returned() {
+    for options in ["--output res", "--output '*'", "--input res --output res"] {
+        let fixture = Fixture::new();
+        let mut master = Daemon::master(&fixture, "p");
+        let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+        if options.contains("--input") {
+            fixture.write("res", "");
+        }
+        fixture.write("s", "echo failed; exit 1");
+        fixture
+            .run(format!("submit --wait {options} 'sh s >> res'"), SOON)
+            .ended_with(1);
+        fixture.write("s", "echo corrected");
+
+        fixture.run("retry", SOON).ended_with(0);
+
+        fixture.run("wait last", SOON).ended_with(0);
+        assert_eq!(fixture.read("res"), "corrected\n", "{options}");
+    }
+}
+
+#[test]
+fn a_second_retry_of_one_number_repeats_the_last_try_with_its_dependents() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    fixture.write("first", "exit 1");
+    fixture.write("second", "echo old");
+    fixture.run("submit sh first", SOON).ended_with(0);
+    fixture
+        .run("submit --wait --after 1 sh second", SOON)
+        .ended_with(1);
+    fixture.run("retry 1", SOON).ended_with(0);
+    fixture.run("wait 3-4", SOON).ended_with(1);
+    fixture.write("first", "true");
+    fixture.write("second", "echo new");
+
+    assert_eq!(fixture.run("retry 1", SOON).ended_with(0).stdout, "5-6\n");
+
+    assert_eq!(fixture.run("wait 5-6", SOON).ended_with(0).stdout, "new\n");
+    assert_eq!(fixture.run("retry", SOON).ended_with(0).stdout, "");
+}
+
+#[test]
+fn a_retry_reads_a_corrected_script_and_no_returned_file_of_the_same_directory() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    std::fs::create_dir(fixture.work().join("run")).unwrap();
+    fixture.write("run/log", "start\n");
+    fixture.write("run/script", "echo step >> run/log; exit 1");
+    fixture
+        .run("submit --wait --input run --output run sh run/script", SOON)
+        .ended_with(1);
+    fixture.write("run/script", "echo step >> run/log");
+
+    fixture.run("retry", SOON).ended_with(0);
+
+    fixture.run("wait last", SOON).ended_with(0);
+    assert_eq!(fixture.read("run/log"), "start\nstep\n");
+}

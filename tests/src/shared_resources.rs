@@ -1,0 +1,144 @@
+//! GPUs, counted resources and parallel programs, as running tasks see them.
+
+use muster_testkit::require_program;
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, finished};
+use crate::wait::LONG;
+
+/// Returns a script that takes one of `count` locks below `dir` for a moment, and fails if all are
+/// taken. It prints the lock.
+fn lock_script(dir: &str, count: u32) -> String {
+    format!(
+        "for n in $(seq {count}); do mkdir {dir}.$n 2> /dev/null || continue; \
+         echo {dir}.$n; sleep 0.5; rmdir {dir}.$n; exit 0; done; exit 1 # {{}}"
+    )
+}
+
+/// Runs twelve tasks, which must succeed. Returns the ends of the different lines that they print.
+fn locks_taken(fixture: &Fixture, options: &str, script: &str) -> Vec<String> {
+    let mut command = fixture.muster(format!("run --array 1-12 --retries 0 {options} -- sh -c"));
+    command.arg(script);
+    let printed = finished(command, LONG).ended_with(0).stdout;
+    let mut locks = Vec::from_iter(
+        printed
+            .lines()
+            .filter_map(|line| line.rsplit('/').next().map(str::to_owned)),
+    );
+    assert_eq!(locks.len(), 12);
+    locks.sort();
+    locks.dedup();
+    locks
+}
+
+#[test]
+fn the_licences_of_a_project_are_shared_by_its_sites() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::listening(
+        &fixture,
+        "master",
+        "master --project p --resource licence=3",
+    );
+    let master = master.address();
+    let mut foreman = Daemon::foreman(&fixture, "campus", std::slice::from_ref(&master));
+    let _below = Daemon::worker(&fixture, "below", &foreman.address(), 4);
+    let _direct = Daemon::worker(&fixture, "direct", &master, 4);
+    let script = lock_script(&fixture.path("licence").display().to_string(), 3);
+    let locks = locks_taken(
+        &fixture,
+        &format!("--master {master} --resource licence=1"),
+        &script,
+    );
+    assert!(locks.len() > 1, "{locks:?}");
+}
+
+#[test]
+fn a_counted_resource_of_a_worker_is_found_through_a_foreman() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let master = master.address();
+    let mut foreman = Daemon::foreman(&fixture, "campus", std::slice::from_ref(&master));
+    let _without = Daemon::worker(&fixture, "without", &foreman.address(), 4);
+    let line = format!(
+        "worker {} --name with --cores 4 --resource port=2",
+        foreman.address()
+    );
+    let _with = Daemon::mute(&fixture, "with", line);
+    let script = lock_script(&fixture.path("port").display().to_string(), 2);
+    let locks = locks_taken(
+        &fixture,
+        &format!("--master {master} --resource port=1"),
+        &script,
+    );
+    assert_eq!(locks, ["port.1", "port.2"]);
+}
+
+#[test]
+fn tasks_share_a_gpu_by_their_parts_of_it() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let master = master.address();
+    let _worker = Daemon::worker_with(
+        &fixture,
+        "w",
+        &master,
+        8,
+        &[("CUDA_VISIBLE_DEVICES", "4,6")],
+    );
+    let dir = format!("{}$CUDA_VISIBLE_DEVICES", fixture.path("gpu").display());
+    let locks = locks_taken(
+        &fixture,
+        &format!("--master {master} --gpus 0.5"),
+        &lock_script(&dir, 2),
+    );
+    assert_eq!(locks, ["gpu4.1", "gpu4.2", "gpu6.1", "gpu6.2"]);
+}
+
+#[test]
+fn a_local_run_gives_each_task_a_gpu_of_this_host() {
+    let fixture = Fixture::new();
+    let dir = format!("{}$CUDA_VISIBLE_DEVICES", fixture.path("gpu").display());
+    let mut command = fixture.muster("run --array 1-4 --gpus 1 -- sh -c");
+    command
+        .arg(lock_script(&dir, 1))
+        .env("CUDA_VISIBLE_DEVICES", "3");
+    let printed = finished(command, LONG).ended_with(0).stdout;
+    assert_eq!(printed.matches("gpu3.1\n").count(), 4);
+}
+
+#[test]
+fn several_mpi_programs_run_at_once_and_none_is_bound_to_cores() {
+    if !require_program("", "mpirun") {
+        return;
+    }
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let master = master.address();
+    let environment = [
+        ("OMPI_ALLOW_RUN_AS_ROOT", "1"),
+        ("OMPI_ALLOW_RUN_AS_ROOT_CONFIRM", "1"),
+        ("OPENBLAS_NUM_THREADS", "64"),
+    ];
+    let _worker = Daemon::worker_with(&fixture, "w", &master, 8, &environment);
+    let ranks = fixture.path("ranks");
+    // Each rank waits for all eight.
+    let script = format!(
+        "echo {{}} >> {0}; for n in $(seq 600); do [ $(wc -l < {0}) -lt 8 ] || break; sleep 0.1; done; \
+         echo $(wc -l < {0}) ${{OPENBLAS_NUM_THREADS:-$OMP_NUM_THREADS}} $(grep Cpus_allowed_list /proc/self/status)",
+        ranks.display()
+    );
+    let mut command = fixture.muster(format!(
+        "run --master {master} --array 1-4 --cores 2 -- mpirun -n 2 sh -c"
+    ));
+    command.arg(script);
+    let printed = finished(command, LONG).ended_with(0).stdout;
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let cores = status
+        .lines()
+        .find(|line| line.starts_with("Cpus_allowed_list"))
+        .unwrap();
+    assert_eq!(
+        printed,
+        format!("8 2 {}\n", cores.replace('\t', " ")).repeat(8)
+    );
+}

@@ -1,0 +1,251 @@
+//! A federation runs without its operator while months pass (P7).
+//!
+//! `cargo xtask soak year` runs 400 days, with a user for each host if it runs as root.
+
+use std::collections::BTreeSet;
+use std::env;
+
+use crate::fixture::sh;
+use crate::hosts::{Host, Hosts, Process};
+use crate::wait::{SOON, until_true};
+
+const CAMPUSES: [&str; 3] = ["nd", "uw", "lab"];
+
+/// The days on which something happens.
+struct Story {
+    /// The days of the steps. At each of them, new workers return results.
+    days: Vec<u64>,
+    rotation: u64,
+    revocation: u64,
+    /// The key's host goes down after the first of these steps, and returns after the second.
+    outage: (u64, u64),
+}
+
+#[test]
+fn p7_a_federation_works_through_a_rotation_a_revocation_and_two_weeks_without_its_key() {
+    let Some(mut hosts) = Hosts::with_clock_or_skip() else {
+        return;
+    };
+    let is_year = env::var("MUSTER_SOAK").is_ok_and(|value| value == "year");
+    let story = if is_year {
+        let mut days = Vec::from_iter((0..=400).step_by(10));
+        days.extend([31, 201, 214]);
+        days.sort_unstable();
+        Story {
+            days,
+            rotation: 100,
+            revocation: 300,
+            outage: (200, 214),
+        }
+    } else {
+        Story {
+            days: vec![0, 16, 31, 45, 60],
+            rotation: 16,
+            revocation: 60,
+            outage: (31, 45),
+        }
+    };
+    let has_users = is_year && rustix::process::geteuid().is_root();
+    if has_users {
+        hosts.open_to_other_users();
+    }
+    println!("each host has its own home, and its own user: {has_users}");
+    let mut federation = Federation::start(&hosts, has_users);
+
+    for &day in &story.days {
+        hosts.set_day(day);
+        let is_down = story.outage.0 < day && day <= story.outage.1;
+        if day == story.rotation {
+            federation.rotate();
+        }
+        if day == story.revocation {
+            federation.revoke();
+        }
+        federation.run_at_new_workers(
+            day,
+            if is_down {
+                &["fold"]
+            } else {
+                &["fold", "genome"]
+            },
+        );
+        if day == story.outage.1 {
+            federation.key_master.start();
+        }
+        if !is_down || day == story.outage.1 {
+            federation.await_renewals();
+        }
+        if day == story.outage.0 {
+            federation.key_master.kill();
+        }
+        println!("day {day}: right results from new workers at {CAMPUSES:?}");
+    }
+}
+
+struct Federation<'a> {
+    owner: Host<'a>,
+    key_master: Process<'a>,
+    campuses: [Host<'a>; 3],
+    /// Two submitters. The second is revoked.
+    people: Vec<Host<'a>>,
+    /// The workers that have returned results.
+    workers: BTreeSet<String>,
+    _daemons: Vec<Process<'a>>,
+}
+
+impl<'a> Federation<'a> {
+    fn start(hosts: &'a Hosts, has_users: bool) -> Federation<'a> {
+        let mut uids = FIRST_UID..;
+        let mut host = |name: &str| hosts.host_of(name, uids.next().filter(|_| has_users));
+        let mut owner = host("owner");
+        let mut key_master = owner.start("genome", "master --project genome");
+        let mut daemons: Vec<Process<'a>> = Vec::new();
+        for name in ["c1", "c2", "c3"] {
+            let replica = host(name);
+            owner.invite(&replica, &format!("--role catalog --name {name}"));
+            let join = daemons
+                .first()
+                .map(|first| format!("--join {}", first.address));
+            daemons
+                .push(replica.start(name, format!("catalog start {}", join.unwrap_or_default())));
+        }
+        let catalog = Vec::from_iter(daemons.iter().map(|it| &*it.address)).join(",");
+        key_master.restart_with_catalog(&catalog);
+        owner.catalog = Some(catalog);
+        let bob = host("bob");
+        owner.invite(&bob, "--role master --name bob");
+        daemons.push(bob.start("fold", "master --project fold"));
+        let campuses = CAMPUSES.map(&mut host);
+        for (site, campus) in CAMPUSES.iter().zip(&campuses) {
+            owner.invite(campus, &format!("--role foreman --site {site}"));
+            let upper = daemons.last().filter(|_| *site == "lab");
+            let parent = upper.map(|upper| format!("--parent {}", upper.address));
+            daemons.push(campus.start(
+                site,
+                format!("foreman --site {site} {}", parent.unwrap_or_default()),
+            ));
+            campus.output(format!(
+                "pool add local --max-workers 1 --cores 1 --idle-timeout 1s --feature pool-{site}"
+            ));
+        }
+        let people = ["carol", "dave"].map(|name| {
+            let person = host(name);
+            owner.invite(&person, &format!("--role submitter --name {name}"));
+            person
+        });
+        Federation {
+            owner,
+            key_master,
+            campuses,
+            people: people.into(),
+            workers: BTreeSet::new(),
+            _daemons: daemons,
+        }
+    }
+
+    /// Starts a worker by hand at each campus, and lets each pool start one. All must return right results.
+    fn run_at_new_workers(&mut self, day: u64, projects: &[&str]) {
+        let mut workers = Vec::new();
+        let mut tasks = Vec::new();
+        for (site, campus) in CAMPUSES.into_iter().zip(&self.campuses) {
+            let line = format!(
+                "worker --site {site} --name {site}-{day} --cores 1 --feature hand-{site} --state-dir worker-{day}"
+            );
+            workers.push(campus.start("worker", line));
+            for kind in ["hand", "pool"] {
+                let (person, project) = (
+                    &self.people[tasks.len() % self.people.len()],
+                    projects[tasks.len() / 2 % projects.len()],
+                );
+                let (feature, number) = (format!("{kind}-{site}"), day * 10 + tasks.len() as u64);
+                person.write(&feature, &number.to_string());
+                let script = sh(&format!("echo $(($(cat {feature}) * 7))"));
+                let task = person.output(format!(
+                    "submit --project {project} --feature {feature} --input {feature} -- {script}"
+                ));
+                tasks.push((
+                    person,
+                    format!("wait --project {project} --json {task}"),
+                    site,
+                    number * 7,
+                ));
+            }
+        }
+        for (person, wait, site, product) in tasks {
+            let outcome = person.run(wait).ended_with(0).last_json();
+            assert_eq!(outcome["stdout"], format!("{product}\n"), "day {day}");
+            assert_eq!(outcome["site"], site, "day {day}");
+            assert!(
+                self.workers.insert(format!("{site} {}", outcome["worker"])),
+                "day {day}: not a new worker: {outcome}"
+            );
+        }
+        workers.iter_mut().for_each(Process::stop);
+        for (site, campus) in CAMPUSES.into_iter().zip(&self.campuses) {
+            until_true("the pool's worker has left", SOON, || {
+                campus.run(format!("pool list --site {site} --json")).json()["pools"][0]["jobs"]
+                    == serde_json::json!([])
+            });
+        }
+    }
+
+    /// Waits until no certificate of a daemon is older than a day, so that the next days may pass.
+    fn await_renewals(&self) {
+        for project in ["fold", "genome"] {
+            until_true("the certificates are renewed", 2 * SOON, || {
+                let status = self.owner.status(project).unwrap_or_default();
+                let has_sites = status["sites"]
+                    .as_array()
+                    .is_some_and(|it| it.len() == CAMPUSES.len());
+                has_sites && status["certificate_seconds_left"].as_u64() > Some(21 * 86_400)
+            });
+        }
+    }
+
+    fn rotate(&self) {
+        self.await_renewals();
+        self.owner.output("key rotate");
+        for person in &self.people {
+            until_true("a person has the new key", SOON, || {
+                person.status("fold").is_some()
+            });
+        }
+        until_true("all members have the new key", SOON, || {
+            let list = self.owner.run("key list --json").json();
+            let members = list["members"].as_array().expect("a list");
+            let is_person = |member: &serde_json::Value| {
+                member["name"]
+                    .as_str()
+                    .is_some_and(|it| it.starts_with("people/"))
+            };
+            members
+                .iter()
+                .all(|it| is_person(it) || it["needs_new_certificate"] == false)
+        });
+        self.people
+            .iter()
+            .for_each(|person| drop(person.output("projects")));
+        let finished = self.owner.run("key rotate --finish").ended_with(0);
+        assert!(!finished.stderr.contains("shuts them out"), "{finished:?}");
+    }
+
+    fn revoke(&mut self) {
+        self.await_renewals();
+        let revoked = self
+            .owner
+            .run("key revoke dave --reason stolen")
+            .ended_with(0);
+        assert!(!revoked.stderr.contains("Not confirmed"), "{revoked:?}");
+        let dave = self.people.pop().expect("two people");
+        for project in ["fold", "genome"] {
+            let refused = dave.run(format!("submit --project {project} true"));
+            assert!(
+                refused.code != Some(0) && refused.stderr.contains("stolen"),
+                "{refused:?}"
+            );
+        }
+    }
+}
+
+/// The first of the user ids of hosts. They need no accounts.
+const FIRST_UID: u32 = 61_001;
