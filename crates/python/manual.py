@@ -115,7 +115,8 @@ def signature(call: Any) -> str:
     """What it takes, without ``self``."""
     told = inspect.signature(call)
     kept = [p for p in told.parameters.values() if p.name not in ("self", "cls")]
-    text = str(told.replace(parameters=kept))
+    # Annotations are texts, and lose their quotes below. Defaults keep theirs.
+    text = re.sub(r"= ?'([^']*)'", lambda found: found[0].replace("'", '"'), str(told.replace(parameters=kept)))
     return text.replace("'", "") if len(text) < 90 else broken(text.replace("'", ""))
 
 

@@ -67,6 +67,116 @@ def test_changes_in_place_are_seen(run):
         """)
 
 
+def test_globals_that_share_an_object_share_it_in_calls(run):
+    run("""
+        class Model:
+            def __init__(self, parameters): self.parameters = parameters
+
+        def sweep(k):
+            parameters["k"] = k
+            return model.parameters["k"], optimizer[0]["k"]
+        def read(): return parameters["k"]
+        def train():
+            optimizer[0]["k"] = -1
+            return model.parameters["k"]
+
+        for late in range(2):
+            parameters = {"k": 1}
+            model, optimizer, NOTHING = Model(parameters), [parameters], object()
+            def is_default(x=NOTHING): return x is NOTHING
+            def make(box): return lambda: box["k"]
+            closure = make(parameters)
+            for k in range(2, 8):
+                assert at(sweep, k) == (k, k) and at(is_default) and at(train) == -1
+                assert at(lambda: parameters.update(k=k) or closure()) == k
+                if k % 2:
+                    parameters["k"] = 10 * k
+                    assert at(read) == 10 * k
+                else:
+                    model.name = k
+        parameters = {"k": 1}
+        model.parameters["k"] = 2
+        assert at(sweep, 3) == (2, 2)
+        """)
+
+
+def test_sentinels_keep_their_identity(run):
+    run("""
+        import pathlib
+        pathlib.Path("mine.py").write_text("UNSET = object()\\ndef is_unset(x): return x is UNSET")
+        import mine
+
+        EARLY = object()
+        def is_early(x): return x is EARLY
+        at(abs, 1)
+        LATE = object()
+        class Table:
+            def get(self, early=EARLY, late=LATE, unset=mine.UNSET): return is_early(early), late is LATE, mine.is_unset(unset)
+
+        assert at(Table().get) == at(Table().get, EARLY, LATE, mine.UNSET) == (True,) * 3
+        assert at(Table().get, LATE, object(), EARLY) == (False,) * 3
+        """)
+
+
+def test_deletions_and_new_defaults_are_seen(run):
+    run("""
+        class Base:
+            kind = "base"
+            def name(self): return "base"
+        class Derived(Base):
+            kind = "derived"
+            def name(self): return "derived"
+        EXTRA = 1
+        def read(x=1):
+            try:
+                return Derived().name(), Derived.kind, x, EXTRA
+            except NameError:
+                return Derived().name(), Derived.kind, x
+
+        assert [at(read) for _ in range(4)] == [("derived", "derived", 1, 1)] * 4
+        del Derived.name, Derived.kind, EXTRA
+        read.__defaults__ = (2,)
+        assert [at(read) for _ in range(4)] == [("base", "base", 2)] * 4
+        """)
+
+
+def test_own_modules_are_as_in_the_program_however_a_call_reaches_them(run):
+    run("""
+        import importlib, os, pathlib, sys
+        sys.dont_write_bytecode = True
+        at(abs, 1)
+        os.mkdir("late")
+        sys.path.append(os.path.abspath("late"))
+        source = pathlib.Path("late/mine.py")
+        source.write_text("K = 1; P = [0]\\ndef f(p=P): return K + p[0]")
+        import mine
+
+        def imports():
+            from mine import f
+            return f()
+        def looks_up(): return getattr(mine, "f")()
+
+        for mine.K, function in enumerate((imports, looks_up, mine.f), 5):
+            assert at(function) == mine.K, function
+        mine.P[0] = 10
+        assert at(mine.f) == 17
+        source.write_text("K = 1\\ndef f(): return 100 * K\\ndef new(): return -K")
+        importlib.reload(mine)
+        mine.K = 7
+        assert list(executor.map(lambda _: (mine.f(), mine.new()), range(8))) == [(700, -7)] * 8
+        """)
+
+
+def test_an_initializer_gets_the_objects_of_handles(run):
+    run("""
+        import os
+        def begin(table, more): os.environ["GOT"] = repr((table, more))
+        handle = executor.put([1])
+        executor = muster.Executor(globals().get("queue"), initializer=begin, initargs=(handle, {"a": handle}))
+        assert at(os.getenv, "GOT") == "([1], {'a': [1]})"
+        """)
+
+
 def test_each_process_has_its_own_random_numbers(run):
     run("""
         import os, time, numpy
@@ -188,6 +298,21 @@ def test_joblib_runs_its_batches_as_calls(run):
                 assert joblib.Parallel(n_jobs=2)([joblib.delayed(abs)(-1)]) == [1]
             else:
                 raise AssertionError("the error is lost")
+        """)
+
+
+def test_joblib_shares_mapped_files_and_obeys_its_options_for_arrays(run):
+    run("""
+        import joblib, numpy
+
+        def write(parts, at): parts[0][at] = at + 1
+        mapped = numpy.memmap("table", float, "w+", offset=16, shape=(4, 3))
+        with joblib.parallel_config(backend="muster"):
+            joblib.Parallel()(joblib.delayed(write)([mapped[::-1, 1]], at) for at in range(4))
+            assert mapped.tolist() == [[0, value, 0] for value in (4, 3, 2, 1)]
+            is_writable = joblib.delayed(lambda array: array.flags.writeable)(numpy.ones(200_000))
+            for options in ({}, {"max_nbytes": None}, {"mmap_mode": "c"}):
+                assert joblib.Parallel(**options)([is_writable]) == [bool(options)]
         """)
 
 

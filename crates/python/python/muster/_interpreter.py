@@ -21,7 +21,7 @@ _RUNNER = Path(__file__).with_name("_runner.py")
 REFUSAL = "muster: the worker's Python is "
 #: Starts an interpreter, or gives the answer by which a server refuses all calls (docs/servers.md).
 _FIND = rf"""command -v "$0" >/dev/null && exec "$0" "$@"
-echo "{REFUSAL}missing" >&2; printf '\0\0\0\0\0\0\0\0\2' >&0; exec cat >/dev/null"""
+echo "{REFUSAL}missing" >&2; printf '\0\0\0\0\0\0\0\0\2' >&0; while read -r _; do :; done"""
 #: Gives that answer if the version is wrong. Any version of Python can parse it.
 _CHECK = rf"""import os, sys
 own = "%d.%d" % sys.version_info[:2]
@@ -32,18 +32,26 @@ if own != "{VERSION}":
         pass
     sys.exit(1)
 """
+#: Ends an interpreter that is too old to answer a call with its version.
+_CHECK_AGE = f"""import sys
+if sys.version_info < (3, 8):
+    sys.exit("{REFUSAL}%d.%d" % sys.version_info[:2])
+"""
 
 
 def runner(interpreter: str) -> tuple[str, ...]:
     """Returns the command that starts a process for functions. With another version of Python, each call fails."""
-    return (interpreter, "-u", "-c", _RUNNER.read_text(), _pickler())
+    return (interpreter, "-u", "-c", _after(_CHECK_AGE), _pickler())
 
 
 def refusing_runner(interpreter: str) -> tuple[str, ...]:
     """Returns the same for calls that another worker gets if this one lacks the interpreter, or has another version."""
+    return ("/bin/sh", "-c", _FIND, interpreter, "-u", "-c", _after(_CHECK), _pickler())
+
+
+def _after(check: str) -> str:
     # As a text, the module is parsed only after the check. It has no such quotes.
-    program = f"{_CHECK}exec(r'''{_RUNNER.read_text()}''')"
-    return ("/bin/sh", "-c", _FIND, interpreter, "-u", "-c", program, _pickler())
+    return f"{check}exec(r'''{_RUNNER.read_text()}''')"
 
 
 @functools.lru_cache(maxsize=None)

@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import copy
 import functools
+import mmap
 import os
+import warnings
 import weakref
 from typing import Any, Callable
 
 from joblib.parallel import AutoBatchingMixin, ParallelBackendBase
 
+from . import _runner
 from ._calls import Future
 from ._executor import Executor, newest_executor
 from ._handles import Handle
+from ._pickler import reduce_memmap
 from ._queue import Queue, connect, newest_queue
 
 #: Larger arrays are sent once, and are read-only. joblib's own processes have the same limit.
@@ -50,6 +54,7 @@ class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
                 queue = os.environ.get("MUSTER_PROJECT") or None
             executor = Executor(connect(queue) if isinstance(queue, str) else queue, **options)
         self._executor = executor
+        self._array_bytes_max: int | None = _ARRAY_BYTES_MAX
         self._open: weakref.WeakSet[Future[Any]] = weakref.WeakSet()
         #: The large arrays of the running ``Parallel`` by their identity, with their handles.
         self._stored: dict[int, tuple[weakref.ref[Any], Handle]] = {}
@@ -62,8 +67,11 @@ class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
         # With 1, joblib would run everything in this process.
         return max(self._executor._max_workers + 1 + (n_jobs or -1), 2)
 
-    def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
+    def configure(
+        self, n_jobs: int = 1, parallel: Any = None, max_nbytes: int | None = _ARRAY_BYTES_MAX, mmap_mode: str | None = "r", **_: Any
+    ) -> int:
         self.parallel = parallel
+        self._array_bytes_max = max_nbytes if mmap_mode == "r" else None
         return self.effective_n_jobs(n_jobs)
 
     def submit(self, func: Any, callback: Callable[[Any], object] | None = None) -> Future[Any]:
@@ -75,7 +83,11 @@ class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
         call = functools.partial(batch)
         # Listings show it.
         call.__qualname__ = getattr(func.items[0][0], "__qualname__", "joblib")  # type: ignore[attr-defined]
-        future: Future[Any] = self._executor.submit(call)
+        before = reduce_memmap.set(self._reduce_memmap)
+        try:
+            future: Future[Any] = self._executor.submit(call)
+        finally:
+            reduce_memmap.reset(before)
         self._open.add(future)
         if callback is not None:
             future.add_done_callback(callback)
@@ -97,10 +109,26 @@ class MusterBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[mis
         for future in list(self._open):
             future.kill()
 
+    def _reduce_memmap(self, array: Any) -> Any:
+        """Calls on this host map the same file, so that what they write arrives. Others get a copy."""
+        whole = array
+        while hasattr(whole, "base") and not isinstance(whole.base, mmap.mmap):
+            whole = whole.base
+        if getattr(whole, "filename", None) is None or whole.mode == "c":
+            return NotImplemented
+        if not self._executor._calls.is_here():
+            if array.flags.writeable:
+                warnings.warn(f"calls at workers get a copy of {whole.filename}: what they write to it is lost", stacklevel=1)
+            return NotImplemented
+        offset = whole.offset + array.ctypes.data - whole.ctypes.data
+        mode = "r+" if array.flags.writeable else "r"
+        return _runner.mapped_array, (os.fspath(whole.filename), mode, array.shape, array.dtype, offset, array.strides)
+
     def _shared(self, value: Any) -> Any:
         """Returns the handle of a large array, and any other value as it is."""
-        kind = type(value)
-        if (kind.__module__, kind.__name__) != ("numpy", "ndarray") or value.nbytes <= _ARRAY_BYTES_MAX or value.dtype.hasobject:
+        kind, bytes_max = type(value), self._array_bytes_max
+        is_array = (kind.__module__, kind.__name__) == ("numpy", "ndarray")
+        if not is_array or bytes_max is None or value.nbytes <= bytes_max or value.dtype.hasobject:
             return value
         number = id(value)
         known = self._stored.get(number)

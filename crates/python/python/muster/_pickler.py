@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import functools
 import io
 import marshal
@@ -15,11 +16,15 @@ import cloudpickle
 from . import _runner
 from ._handles import Handle, releases
 from ._references import ATOMS, CODE_TYPES, Key, References, goes_along, key_of, module_of_globals
+from ._sentinels import reduce_sentinel
 from ._unsendable import unsendable
 
 #: The process-wide random generators: the name of each one's class, with its module and its name there.
 _GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
 _NO_REFERENCES = References()
+
+#: Reduces a ``numpy.memmap`` in the place of its own method, which copies it.
+reduce_memmap: contextvars.ContextVar[Callable[[Any], Any] | None] = contextvars.ContextVar("reduce_memmap", default=None)
 
 
 class Pickled(NamedTuple):
@@ -89,6 +94,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             self.references.handles[value] = None
             self.references.update(value._references)
             return _runner.stored, (value._name, value._path if self._dumper.is_fork else None, releases())
+        if kind is object:
+            return reduce_sentinel(value)
         if kind is types.CodeType:
             # With the name of its file, which tracebacks show and cloudpickle leaves out.
             return marshal.loads, (marshal.dumps(value),)
@@ -98,6 +105,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             module, name = _GENERATORS[kind.__name__]
             if value is getattr(sys.modules.get(module), name, None):
                 return _runner.attribute_of, (module, name)
+        if kind.__name__ == "memmap" and (reduce := reduce_memmap.get()) is not None:
+            return reduce(value)
         if self._has_buffers and kind.__name__ == "ndarray" and kind.__module__ == "numpy" and not value.flags.forc:
             # Only contiguous memory can be mapped.
             return value.copy().__reduce_ex__(pickle.HIGHEST_PROTOCOL)

@@ -133,13 +133,13 @@ class ProcessPool:
             if not self._waiting:
                 definitions.drop_superseded()
             pickled = self._dumper.dump(function)
-            needs = definitions.resolve(pickled.references, is_thorough)
+            # First, because definitions may import from a new directory.
             now = _starters.call_context()
             if now != self._call_context:
                 changed = pickle.dumps(_starters.changes(self._call_context, now))
                 definitions.entries.append(Definition(False, "", "", changed))
                 self._call_context = now
-            return pickled, needs
+            return pickled, definitions.resolve(pickled.references, is_thorough)
 
     def submit_prepared(self, call: Call, prepared: _Prepared, args: Any) -> None:
         """Runs a call of a function that was prepared."""
@@ -184,6 +184,10 @@ class ProcessPool:
         """Cancels what does not run yet."""
         for call in list(self._waiting):
             call.future.cancel()
+
+    def is_here(self) -> bool:
+        """Whether calls run on this host."""
+        return True
 
     def can_run(self) -> bool:
         """Whether calls will end by themselves."""

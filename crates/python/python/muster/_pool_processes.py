@@ -13,6 +13,7 @@ import io
 import logging
 import multiprocessing
 import multiprocessing.connection
+import operator
 import os
 import pickle
 import select
@@ -24,6 +25,7 @@ import threading
 from typing import Any, Callable, NamedTuple
 
 from . import _runner
+from ._handles import Handle
 
 #: To the fork server: what to do, and the number of a process. With ``FORK`` comes the process's end of its connection.
 REQUEST = struct.Struct("<cI")
@@ -147,7 +149,7 @@ def serve_calls(link: Any, settings: ProcessSettings) -> None:
         sys.modules["numpy.random"].seed()
     if settings.initializer is not None:
         try:
-            settings.initializer(*settings.initargs)
+            settings.initializer(*_with_objects(settings.initargs))
         except BaseException as error:
             logging.getLogger("concurrent.futures").critical("Exception in initializer:", exc_info=True)
             link.send_bytes(BROKEN + _runner.raised(error))
@@ -171,6 +173,20 @@ def serve_calls(link: Any, settings: ProcessSettings) -> None:
         except OSError:
             return
         del answer
+
+
+def _with_objects(value: Any, above: tuple[int, ...] = ()) -> Any:
+    """Replaces the handles in lists, tuples and dictionaries. A fork inherits the arguments of its initializer without a pickle."""
+    kind = type(value)
+    if kind is Handle:
+        return _runner.stored(value._name, value._path, None)
+    if kind not in (list, tuple, dict) or id(value) in above:
+        return value
+    before = list(value.values() if kind is dict else value)
+    after = [_with_objects(part, (*above, id(value))) for part in before]
+    if all(map(operator.is_, before, after)):
+        return value
+    return dict(zip(value, after)) if kind is dict else kind(after)
 
 
 def _answer(request: bytes) -> bytes:

@@ -2,7 +2,7 @@
 
 Pickling a call shows the functions and classes that it needs. :class:`Definitions` pickles these in turn, and the globals that their
 code uses, each on its own and only when it has changed. Calls then refer to them by name, so a large value is sent once, and classes
-are the program's own when they come back.
+are the program's own when they come back. Globals with parts in common are sent as one group.
 """
 
 from __future__ import annotations
@@ -11,14 +11,18 @@ import functools
 import hashlib
 import sys
 import types
+import uuid
 import weakref
 from typing import Any, Iterator
 
 import cloudpickle
 
+from ._groups import assignments, groups_of
 from ._handles import Handle
 from ._pickler import Dumper
 from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, goes_along, is_own, key_of, value_of
+from ._runner import GROUP, RELOAD
+from ._sentinels import keep_sentinel
 from ._snapshot import SMALL_BYTES_MAX, Snapshot
 from ._unsendable import unsendable
 
@@ -54,7 +58,7 @@ class Definition:
 class _Global:
     """A name of the program, as the processes have it or get it."""
 
-    __slots__ = ("key", "snapshot", "definition", "references", "attributes", "is_inherited")
+    __slots__ = ("key", "snapshot", "definition", "references", "attributes", "attribute_names", "is_inherited", "group")
 
     def __init__(self, key: Key, snapshot: Snapshot) -> None:
         self.key = key
@@ -65,8 +69,12 @@ class _Global:
         self.references = References()
         #: The number of attributes of a class.
         self.attributes = 0
+        #: The attributes that the processes may have of a class.
+        self.attribute_names = set(vars(snapshot.value)) if _is_class_of(key, snapshot.value) else set()
         #: Whether the value is that of the fork.
         self.is_inherited = False
+        #: The latest group that has set it.
+        self.group: Definition | None = None
 
     def is_current(self, is_thorough: bool) -> bool:
         return self.snapshot.is_current(value_of(self.key), is_thorough)
@@ -75,11 +83,12 @@ class _Global:
 class Needs:
     """All that a process must have for a pickle."""
 
-    def __init__(self, found: list[_Global]) -> None:
+    def __init__(self, found: list[_Global], groups: list[Definition]) -> None:
         self._found = found
         self._classes = [(known.snapshot.value, known.attributes) for known in found if known.attributes]
         #: In an order in which they can be set.
-        self.definitions = [known.definition for known in found if known.definition is not None]
+        self.definitions = [known.definition for known in found if known.definition is not None and not _is_set_by(groups, known)]
+        self.definitions += groups
         self.handles: list[Handle] = [handle for definition in self.definitions for handle in definition.handles]
 
     def is_current(self, is_thorough: bool) -> bool:
@@ -90,7 +99,7 @@ class Needs:
         return all(len(vars(owner)) == count for owner, count in self._classes)
 
 
-_NOTHING = Needs([])
+_NOTHING = Needs([], [])
 
 
 class Definitions:
@@ -153,7 +162,9 @@ class Definitions:
         used = _names_in_code(module)
         for attribute, value in list(vars(module).items()):
             key = name, attribute
-            if attribute in used or isinstance(value, (*CODE_TYPES, types.ModuleType)) or _is_small_atom(value):
+            if type(value) is object:
+                keep_sentinel(value)
+            if attribute in used or attribute == RELOAD or isinstance(value, (*CODE_TYPES, types.ModuleType)) or _is_small_atom(value):
                 self._globals[key] = _Global(key, Snapshot(key, value, is_quick=True))
                 self._globals[key].is_inherited = True
                 self._take_attributes(key, value)
@@ -180,10 +191,41 @@ class Definitions:
             elif key not in seen:
                 seen.add(key)
                 stack.append(self._visit(key, is_thorough, waiting, found))
-        return Needs(list(found.values()))
+        groups = groups_of({key: known.snapshot for key, known in found.items()})
+        together = (self._define_together([found[key] for key in group]) for group in groups)
+        return Needs(list(found.values()), [definition for definition in together if definition is not None])
+
+    def _define_together(self, members: list[_Global]) -> Definition | None:
+        """Returns one definition of all members, unless the processes have them from a fork or an import."""
+        name = " ".join(":".join(known.key) for known in members)
+        last = members[0].group
+        if last is not None and last.name == name and all(known.group is last for known in members):
+            return last
+        if all(known.definition is None and known.group is None for known in members):
+            return None
+        values = [
+            (goes_along(known.key[0]), known.key[0], *assignment)
+            for known in members
+            for assignment in assignments(known.key, known.snapshot.value)
+        ]
+        by_value = {known.key for known in members if self.dumper.is_fork or goes_along(known.key[0])}
+        try:
+            data, references = self.dumper.dump_plainly(values, by_value & {(module, name) for _, module, name, _ in values})
+        except Exception:
+            # The process keeps its own value of a member.
+            return None
+        definition = Definition(False, GROUP, name, data)
+        definition.handles += references.handles
+        for known in members:
+            known.group = definition
+        self._needs.clear()
+        self._add_entry((GROUP, name), definition, is_replaceable=True)
+        return definition
 
     def _visit(self, key: Key, is_thorough: bool, waiting: set[Key], found: dict[Key, _Global]) -> Iterator[Key]:
         """Yields the names that must be set before this one, adds it to ``found``, and yields those that it needs later."""
+        if key[1] != RELOAD and not goes_along(key[0]):
+            yield key[0], RELOAD
         known = self._globals.get(key)
         is_new = known is None or not known.is_current(is_thorough) or self._must_send(known, waiting)
         if known is None or is_new:
@@ -198,7 +240,12 @@ class Definitions:
         snapshot = known.snapshot
         snapshot.complete()
         attributes = _attribute_keys(key, snapshot.value)
-        known.attributes = len(vars(snapshot.value)) if _is_class_of(key, snapshot.value) else 0
+        if _is_class_of(key, snapshot.value):
+            present = vars(snapshot.value)
+            known.attributes = len(present)
+            known.attribute_names.update(present)
+            deleted = sorted(known.attribute_names.difference(present)) if "." not in key[1] else []
+            attributes += [(key[0], f"{key[1]}.{name}") for name in deleted]
         yield from (*attributes, *snapshot.references.names, *snapshot.references.globals_read(), *known.references.globals_read())
 
     def _must_send(self, known: _Global, waiting: set[Key]) -> bool:
@@ -215,8 +262,22 @@ class Definitions:
         value = value_of(key)
         known = _Global(key, Snapshot(key, value))
         is_along = goes_along(module)
-        if value is MISSING or self._is_in_fork(known) or not is_along and self._is_imported(key, value):
+        is_same = before is not None and before.snapshot.value is value
+        if before is not None and is_same:
+            known.attribute_names |= before.attribute_names
+        if name == RELOAD:
+            known.definition = None if before is None or is_along else Definition(False, module, name, uuid.uuid4().bytes)
             return known
+        if value is MISSING:
+            was_there = before is not None or "." in name or key in self._unused
+            known.definition = Definition(is_along, module, name, b"") if was_there else None
+            return known
+        if self._is_in_fork(known):
+            return known
+        if not is_along and self._is_imported(key, value):
+            if not is_same or type(value) is not types.FunctionType:
+                return known
+            name, value = f"{name}.__defaults__", value.__defaults__
         by_value = {key, *waiting}
         try:
             data, known.references = self.dumper.dump_plainly(value, by_value)
@@ -250,14 +311,26 @@ class Definitions:
         self._needs.clear()
         if known.definition is None:
             return
+        if key[1] == RELOAD:
+            # The processes have the values of an import again.
+            self._globals = {other: it for other, it in self._globals.items() if other[0] != key[0] or other == key}
+            self._unused = {other: it for other, it in self._unused.items() if other[0] != key[0]}
         self._take_attributes(key, value)
+        # Later entries may refer to a function or class.
+        self._add_entry(key, known.definition, is_replaceable=not isinstance(value, CODE_TYPES) and key[1] != RELOAD)
+
+    def _add_entry(self, key: Key, definition: Definition, is_replaceable: bool) -> None:
         if self.dumper.is_fork:
             if key in self._newest:
                 self._superseded.append(self._newest.pop(key))
-            # Later entries may refer to a function or class.
-            if not isinstance(value, CODE_TYPES):
+            if is_replaceable:
                 self._newest[key] = len(self.entries)
-            self.entries.append(known.definition)
+            self.entries.append(definition)
+
+
+def _is_set_by(groups: list[Definition], known: _Global) -> bool:
+    """Whether a name needs no definition of its own beside these. Other pickles may refer to a function."""
+    return known.group in groups and not isinstance(known.snapshot.value, CODE_TYPES)
 
 
 def _is_class_of(key: Key, value: Any) -> bool:

@@ -176,6 +176,10 @@ class QueueCalls:
             return calls
         return [call for call in calls if call.number not in running]
 
+    def is_here(self) -> bool:
+        """Whether calls run on this host."""
+        return self._is_local
+
     def can_run(self) -> bool:
         """Whether calls will end by themselves: there are workers, or there is nothing to run."""
         if self._is_local or not self._pending:

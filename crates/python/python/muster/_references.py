@@ -12,6 +12,8 @@ from typing import TYPE_CHECKING, Any, Iterator
 
 import cloudpickle
 
+from ._runner import RELOAD
+
 if TYPE_CHECKING:
     from ._handles import Handle
 
@@ -60,8 +62,10 @@ class References:
     def globals_read(self) -> Iterator[Key]:
         """Yields the globals that the functions use, and the attributes that they may use of the program's modules among these."""
         for module, code in self.codes:
-            names, attributes = _used_by(code)
-            waiting, seen = [(module, name) for name in names], {module}
+            names, attributes, imports = _used_by(code)
+            imported = [name for name in imports if name != module and is_own(name)]
+            waiting, seen = [(module, name) for name in names], {module, *imported}
+            waiting += [(other, name) for other in imported for name in attributes]
             while waiting:
                 key = waiting.pop()
                 yield key
@@ -135,13 +139,18 @@ def _is_own(name: str, file: str | None) -> bool:
 
 
 @functools.lru_cache(maxsize=10_000)
-def _used_by(code: types.CodeType) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Returns the globals that a code and the functions in it use, and all names that may be attributes."""
-    names = [step.argval for step in dis.get_instructions(code) if step.opname in ("LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL")]
+def _used_by(code: types.CodeType) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
+    """Returns the globals that a code and the functions in it use, all names that may be attributes, and the modules that they import."""
+    steps = list(dis.get_instructions(code))
+    names = [step.argval for step in steps if step.opname in ("LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL")]
+    imports = [step.argval for step in steps if step.opname == "IMPORT_NAME"]
+    imports += [name.partition(".")[0] for name in imports]
     attributes = list(code.co_names)
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):
-            inner_names, inner_attributes = _used_by(constant)
-            names += inner_names
-            attributes += inner_attributes
-    return tuple(dict.fromkeys(names)), tuple(dict.fromkeys(attributes))
+            for outer, inner in zip((names, attributes, imports), _used_by(constant)):
+                outer += inner
+        elif isinstance(constant, str) and "getattr" in names and constant.isidentifier():
+            attributes.append(constant)
+    attributes = [name for name in attributes if name != RELOAD]
+    return tuple(dict.fromkeys(names)), tuple(dict.fromkeys(attributes)), tuple(dict.fromkeys(imports))

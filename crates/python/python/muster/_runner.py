@@ -44,6 +44,10 @@ LENGTH = struct.Struct("<I")
 UNLISTED = "--data"
 #: The parts of a stored object begin at multiples of this, as vector instructions prefer.
 ALIGNMENT = 64
+#: In the place of a module: the definition sets several names whose values have parts in common.
+GROUP = "*"
+#: In the place of a name: the program has reloaded the module.
+RELOAD = "__spec__"
 
 
 # -- the program's modules
@@ -67,14 +71,35 @@ def module_of(name: str, goes_along: bool = False) -> types.ModuleType:
 
 
 def define(goes_along: bool, module: str, name: str, pickled: bytes) -> None:
-    """Sets a name in a module of the program, or in a class of it; without a module, a setting of the process."""
+    """Sets a name in a module of the program, or in a class of it; without a module, a setting of the process.
+
+    An empty pickle deletes the name.
+    """
     if not module:
-        return surround(*loads(pickled))
+        surround(*loads(pickled))
+    elif module == GROUP:
+        for is_along, its_module, its_name, value in loads(pickled):
+            setattr(*_place_of(is_along, its_module, its_name), value)
+    elif name == RELOAD:
+        if module in sys.modules:
+            importlib.invalidate_caches()
+            importlib.reload(sys.modules[module])
+    elif pickled:
+        setattr(*_place_of(goes_along, module, name), loads(pickled))
+    else:
+        with contextlib.suppress(AttributeError):
+            delattr(*_place_of(goes_along, module, name))
+
+
+def _place_of(goes_along: bool, module: str, name: str) -> tuple[Any, str]:
     *path, last = name.split(".")
-    owner: Any = module_of(module, goes_along)
-    for part in path:
-        owner = getattr(owner, part)
-    setattr(owner, last, loads(pickled))
+    return functools.reduce(getattr, path, module_of(module, goes_along)), last
+
+
+def names_set_by(module: str, name: str) -> list[tuple[str, str]]:
+    """Returns the modules and names that a definition sets."""
+    members = (member.partition(":") for member in name.split(" "))
+    return [(its_module, its_name) for its_module, _, its_name in members] if module == GROUP else [(module, name)]
 
 
 def surround(directory: str | None, path: list[str] | None, variables: dict[str, str | None]) -> None:
@@ -105,6 +130,18 @@ def attribute_of(module: str, name: str) -> Any:
     return getattr(importlib.import_module(module), name)
 
 
+#: The instances of ``object`` among the program's globals, by their identities in the program.
+sentinels: dict[int, object] = {}
+
+
+def sentinel(number: int, key: tuple[str, str] | None) -> object:
+    """Stands in pickles for one of these. ``key`` is its module and name, if this process may import it."""
+    if key is not None:
+        with contextlib.suppress(ImportError, AttributeError):
+            return attribute_of(*key)
+    return sentinels.setdefault(number, object())
+
+
 def cached(function: Callable[..., Any], maxsize: int | None, typed: bool) -> Any:
     """Makes a function with ``functools.lru_cache`` on it."""
     return functools.lru_cache(maxsize, typed)(function)
@@ -115,6 +152,12 @@ def cached_attribute(function: Callable[..., Any], name: str | None) -> Any:
     made = functools.cached_property(function)
     made.attrname = name
     return made
+
+
+def mapped_array(path: str, mode: str, shape: Any, dtype: Any, offset: int, strides: Any) -> Any:
+    """Makes a ``numpy.memmap`` of a part of a file."""
+    numpy = importlib.import_module("numpy")
+    return numpy.ndarray.__new__(numpy.memmap, shape, dtype, numpy.memmap(path, "u1", mode), offset, strides)
 
 
 def dispatching(registry: list[tuple[type, Callable[..., Any]]]) -> Any:
@@ -304,18 +347,29 @@ class Server:
         if word == self.learnt:
             return
         self.learnt = ""
+        is_complete = True
         for goes_along, module, name, digest, pickled in load(word):
-            if self.defined.get((module, name)) == digest:
+            keys = names_set_by(module, name)
+            if all(self.defined.get(key) == digest for key in keys):
                 continue
             if pickled is None:
                 with open(in_sandbox(HIDDEN + digest), "rb") as file:
                     pickled = file.read()
-            define(goes_along, module, name, pickled)
-            self.defined[module, name] = digest
+            try:
+                define(goes_along, module, name, pickled)
+            except ModuleNotFoundError as error:
+                if not (module + ".").startswith(f"{error.name}."):
+                    raise
+                # A call that needs the module fails when it imports it.
+                is_complete = False
+                continue
+            if name == RELOAD:
+                self.defined = {key: known for key, known in self.defined.items() if key[0] != module}
+            self.defined.update(dict.fromkeys(keys, digest))
             # A function may be sent as a name that means another now.
             self.functions.clear()
         # Only now, so that a failed import is tried again, and fails each call with its own error.
-        self.learnt = word
+        self.learnt = word if is_complete else ""
 
     def surround(self, word: str) -> dict[str, str]:
         """Applies the directory and environment of a call; returns the variables that only this call has."""

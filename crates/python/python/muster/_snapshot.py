@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copyreg
 import functools
+import logging
 import mmap
 import operator
 import pickle
@@ -11,6 +12,7 @@ import time
 import types
 import zlib
 from collections import deque
+from importlib.machinery import ModuleSpec
 from typing import Any
 
 from ._handles import Handle
@@ -39,6 +41,7 @@ class Snapshot:
         self._key = key
         self._is_fixed = _is_fixed(value)
         self._is_changed = False
+        self._function_parts = (value.__code__, value.__defaults__) if type(value) is types.FunctionType else None
         self._taken, self._spent = time.monotonic(), 0.0
         self._take(SMALL_BYTES_MAX if is_quick else None)
 
@@ -53,6 +56,8 @@ class Snapshot:
         :param is_thorough: The contents of a large value are compared, too.
         """
         if value is not self.value:
+            return False
+        if self._function_parts and (value.__code__ is not self._function_parts[0] or value.__defaults__ is not self._function_parts[1]):
             return False
         if not self._is_fixed and not self._is_changed:
             self._is_changed = not self._has_same_contents(is_thorough)
@@ -73,9 +78,11 @@ class Snapshot:
 
     def _take(self, bytes_max: int | None) -> None:
         scanner = _Scanner(self._key)
-        self._checksum = (0, 0) if type(self.value) in ATOMS else scanner.scan(self.value, bytes_max)
+        self._checksum = (0, 0) if type(self.value) in (*ATOMS, ModuleSpec) else scanner.scan(self.value, bytes_max)
         self._is_cut = self._checksum is None and bytes_max is not None
         self._held = scanner.held
+        #: The objects in the value of which a copy would not do, by their identities.
+        self.mutable_parts = {} if self._is_cut else scanner.mutable_parts()
         #: The functions and classes in the value.
         self.references = scanner.references
         self.is_small = self._checksum is not None and self._checksum[0] <= SMALL_BYTES_MAX
@@ -120,6 +127,12 @@ class _Scanner(pickle.Pickler):
             return None
         return self._file.length, self._file.crc
 
+    def mutable_parts(self) -> dict[int, Any]:
+        """Returns the objects that it has read and whose identity may matter."""
+        named = {id(part) for part in self.held if not _is_generator(type(part))}
+        parts = self.memo.copy().items()
+        return {number: part for number, (_, part) in parts if _has_identity(type(part)) and number not in named}
+
     def reducer_override(self, value: Any) -> Any:
         if value is id:
             return NotImplemented
@@ -156,8 +169,7 @@ class _Scanner(pickle.Pickler):
         if _is_shared_memory(value):
             self.has_shared_memory = True
             return ()
-        is_generator = kind.__module__ == _GENERATOR_MODULES[0] or kind.__module__.startswith(_GENERATOR_MODULES[1])
-        return () if is_generator else None
+        return () if _is_generator(kind) else None
 
     def _parts_of_code(self, value: Any) -> tuple[Any, ...]:
         key = key_of(value)
@@ -178,6 +190,17 @@ class _Scanner(pickle.Pickler):
         return [_contents(cell) for cell in value.__closure__ or ()], value.__defaults__, value.__kwdefaults__, vars(value)
 
 
+def _is_generator(kind: type) -> bool:
+    return kind.__module__ == _GENERATOR_MODULES[0] or kind.__module__.startswith(_GENERATOR_MODULES[1])
+
+
+def _has_identity(kind: type) -> bool:
+    """Whether two equal objects of a class may behave differently. Values that cannot change have a hash of their own."""
+    if kind in ATOMS or kind is object or issubclass(kind, (logging.Logger, pickle.PickleBuffer, types.BuiltinFunctionType)):
+        return False
+    return kind.__hash__ in (None, object.__hash__) or kind.__module__.startswith("torch")
+
+
 def _contents(cell: Any) -> Any:
     try:
         return cell.cell_contents
@@ -191,7 +214,7 @@ def _is_fixed(value: Any) -> bool:
     if kind is types.FunctionType:
         has_state = value.__closure__ or vars(value) or value.__kwdefaults__ or not ATOMS.issuperset(map(type, value.__defaults__ or ()))
         return not has_state or not is_own(value.__module__ or "builtins") and key_of(value) is not None
-    return kind in ATOMS or value is MISSING or issubclass(kind, (type, types.ModuleType, types.BuiltinFunctionType))
+    return kind in ATOMS or value is MISSING or issubclass(kind, (type, types.ModuleType, ModuleSpec, types.BuiltinFunctionType))
 
 
 def _is_shared_memory(value: Any) -> bool:

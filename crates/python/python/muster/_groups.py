@@ -1,0 +1,35 @@
+"""Finds the globals whose values have mutable parts in common. Pickled apart, each would get its own copy of them."""
+
+from __future__ import annotations
+
+import types
+from typing import Any, Iterator, Mapping
+
+from ._references import Key, key_of
+from ._snapshot import Snapshot
+
+
+def groups_of(snapshots: Mapping[Key, Snapshot]) -> list[list[Key]]:
+    """Returns the sets of two or more names that share parts, directly or through others, each in order."""
+    groups: dict[Key, list[Key]] = {}
+    owners: dict[int, Key] = {}
+    for key, snapshot in snapshots.items():
+        if not snapshot.mutable_parts or snapshot.has_shared_memory or isinstance(snapshot.value, type):
+            continue
+        groups[key] = [key]
+        for other in {owners[number] for number in snapshot.mutable_parts.keys() & owners.keys()}:
+            smaller, larger = sorted((groups[key], groups[other]), key=len)
+            if smaller is not larger:
+                larger += smaller
+                groups.update(dict.fromkeys(smaller, larger))
+        owners.update(dict.fromkeys(snapshot.mutable_parts, key))
+    return [sorted(group) for key, group in groups.items() if len(group) > 1 and group[0] == key]
+
+
+def assignments(key: Key, value: Any) -> Iterator[tuple[str, Any]]:
+    """Yields the names to set for a member of a group, with their values. A plain function stays, and gets its defaults."""
+    if type(value) is types.FunctionType and key_of(value) == key and not value.__closure__:
+        for part in ("__defaults__", "__kwdefaults__", "__dict__"):
+            yield f"{key[1]}.{part}", getattr(value, part)
+    else:
+        yield key[1], value

@@ -1,0 +1,47 @@
+"""Pickles a global ``object()`` so that a process gets the same object each time. Code compares these by identity."""
+
+from __future__ import annotations
+
+import functools
+import sys
+from typing import Any
+
+from . import _runner
+from ._references import Key, goes_along
+
+
+def reduce_sentinel(value: object) -> Any:
+    """Returns the reduction of an ``object()``, or ``NotImplemented`` if no module has it."""
+    imported, sent = _modules(len(sys.modules))
+    key = imported.get(id(value))
+    if key is not None and getattr(sys.modules.get(key[0]), key[1], None) is not value:
+        key = None
+    if key is None and not any(part is value for name in sent for part in _names_of(name).values()):
+        return NotImplemented
+    keep_sentinel(value)
+    return _runner.sentinel, (id(value), key)
+
+
+def keep_sentinel(value: object) -> None:
+    """Holds an ``object()``, so that no other gets its number and later forks find it."""
+    _runner.sentinels[id(value)] = value
+
+
+@functools.lru_cache(maxsize=1)
+def _modules(count: int) -> tuple[dict[int, Key], list[str]]:
+    """Returns the sentinels of the modules that processes import, and the names of the other modules."""
+    imported: dict[int, Key] = {}
+    sent = [name for name in list(sys.modules) if goes_along(name)]
+    for module in [name for name in list(sys.modules) if name not in sent]:
+        for name, part in _names_of(module).items():
+            if type(part) is object:
+                imported.setdefault(id(part), (module, name))
+    return imported, sent
+
+
+def _names_of(module: str) -> dict[str, Any]:
+    try:
+        # A lazy module would be imported by an ordinary look-up.
+        return dict(object.__getattribute__(sys.modules.get(module), "__dict__"))
+    except (AttributeError, TypeError):
+        return {}
