@@ -56,7 +56,7 @@ impl Pool {
                 continue;
             };
             job.needs_sample = false;
-            let sample = Sample {
+            let mut sample = Sample {
                 job: number,
                 at_ms: now,
                 host: job.host.clone(),
@@ -71,6 +71,11 @@ impl Pool {
             let alike = Vec::from_iter(
                 (0..self.samples.len()).filter(|at| self.samples[*at].host == sample.host),
             );
+            if definition.system.has_whole_hosts() {
+                // A worker offers only the devices that no other on its host has at that time.
+                let known = alike.iter().map(|at| self.samples[*at].limits.shape.gpus);
+                sample.limits.shape.gpus = known.fold(sample.limits.shape.gpus, u32::max);
+            }
             if alike.len() >= most {
                 self.samples.remove(alike[0]);
             }

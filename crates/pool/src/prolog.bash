@@ -23,10 +23,23 @@ muster_error() {
   case ${muster_last%% *} in . | source) if muster_is_test "$3"; then return 0; fi ;; esac
   muster_failed "$muster_last" "$1"
 }
-# The status of a command substitution is lost in `eval "$(a)"`.
+# Whether nothing handles the failure of the command $1, which the file $2 has on the line $3.
+muster_is_unguarded() {
+  case $muster_checked in *"\$($1 "* | *"\$($1)"*) return 0 ;; *"$muster_last"*) ;; *) return 1 ;; esac
+  if [ "$2" != "$0" ] && [ -f "$2" ]; then
+    local lines
+    mapfile -t -s $(($3 - 1)) -n 1 lines < "$2"
+    local guard='\|\||[2&]>|\\$|(^|[[:space:];])(if|elif|while|until|!) '
+    [[ ! ${lines[0]} =~ $guard ]]
+  else
+    local start=$'(^|\n|[{|&] |then |else |do )'
+    [[ $muster_checked =~ $start"$1"([[:space:]]|$) ]]
+  fi
+}
+# Its status is lost in a pipeline, in `eval "$(a)"`, and before the end of a function or file.
 command_not_found_handle() {
   echo "$1: command not found" >&2
-  case $muster_checked in *"\$($1 "* | *"\$($1)"*) kill -USR1 $$ ;; esac
+  if muster_is_unguarded "$1" "${BASH_SOURCE[1]-}" "${BASH_LINENO[0]}"; then kill -USR1 $$; fi
   return 127
 }
 muster_last= muster_inner=

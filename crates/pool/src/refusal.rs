@@ -45,6 +45,18 @@ impl Pool {
         }
     }
 
+    /// Returns why some or all jobs are not submitted again until the user resumes the pool.
+    pub fn final_refusal(&self) -> Option<&str> {
+        let mut holds = self
+            .request_holds
+            .iter()
+            .map(|(_, hold)| hold)
+            .chain([&self.hold]);
+        holds
+            .find(|hold| hold.is_final)
+            .map(|hold| hold.reason.as_str())
+    }
+
     /// Returns the job to submit for these tasks, or why its worker would take none of them.
     pub(crate) fn propose<'a>(
         &self,

@@ -42,8 +42,7 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     }
     // The worker has the identity in its file and no other.
     script += "unset MUSTER_KEYS MUSTER_CATALOG\n";
-    if job.shape.gpus > 0
-        && matches!(
+    if matches!(
             definition.system,
             BatchSystem::Local | BatchSystem::Ssh { .. }
         )

@@ -192,6 +192,8 @@ fn options_by_which_jobs_would_escape_the_pool_are_refused() {
     for options in [
         &["--array=1-9"][..],
         &["-a1-9"],
+        &["--arr=1-9"],
+        &["-va1-9"],
         &["-N", "4"],
         &["-M", "all"],
         &["--wrap", "x"],

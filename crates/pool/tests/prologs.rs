@@ -32,6 +32,10 @@ fn run(prolog: &str, checks_prolog: bool, has_bash: bool) -> Ran {
     fs::set_permissions(path("muster"), fs::Permissions::from_mode(0o755))
         .expect("a temporary directory works");
     fs::write(path("broken"), "[ -f absent ] || return 1\n").expect("a temporary directory works");
+    let probes = "absent 2> /dev/null\nabsent || :\nif absent; then :; fi\nexport LOADED=probes\n";
+    for (name, text) in [("probes", probes), ("site", "absent load\nexport X=1\n")] {
+        fs::write(path(name), text).expect("a temporary directory works");
+    }
     fs::create_dir(path("inherited")).expect("a temporary directory works");
     if has_bash {
         symlink("/bin/bash", path("inherited/bash")).expect("a temporary directory works");
@@ -104,6 +108,10 @@ fn false_tests_and_handled_failures_do_not_fail_a_job() {
         run(". ./setup", true, true).worker.unwrap(),
         "setup inherited"
     );
+    for prolog in [". ./probes", ". ./site || true", "f() { absent; true; }; f || true"] {
+        let ran = run(prolog, true, true);
+        assert!(ran.worker.is_some() && ran.failure.is_none(), "{prolog}: {ran:?}");
+    }
 }
 
 #[test]
@@ -118,6 +126,9 @@ fn a_command_that_fails_or_is_not_found_fails_the_job_and_is_named() {
         ),
         (". ./broken", "`. ./broken` ended with code 1"),
         (". ./absent", "`. ./absent` ended with code 1"),
+        (". ./site", "`. ./site` ended with code 127"),
+        ("f() { absent load; true; }; f", "`f` ended with code 127"),
+        ("absent load | cat; true", "ended with code 127"),
         ("eval \"$(absent shell hook)\"", "ended with code 127"),
     ] {
         let ran = run(prolog, true, true);

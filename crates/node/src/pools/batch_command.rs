@@ -98,6 +98,9 @@ fn try_run(
     }) {
         command.env_remove(name);
     }
+    for name in ESCAPES {
+        command.env_remove(name);
+    }
     let mut child = command
         .stdin(input)
         .stdout(stdout.try_clone()?)
@@ -136,6 +139,8 @@ fn text_of(file: &mut File) -> io::Result<String> {
 
 /// The variables that select or change what commands list and cancel begin with these.
 const FILTERS: [&str; 3] = ["SQUEUE_", "SCANCEL_", "SINFO_"];
+/// With these, `sbatch` would submit an array, or not return.
+const ESCAPES: [&str; 2] = ["SBATCH_ARRAY_INX", "SBATCH_WAIT"];
 /// Schedulers of large clusters may take long; one that takes longer has a fault.
 const TIMEOUT: Duration = Duration::from_secs(45);
 const STEP: Duration = Duration::from_millis(20);

@@ -53,16 +53,12 @@ pub(super) fn explain_starts(
         if let (JobChange::Ended { .. }, Some(job)) = (&event.change, ended.filter(has_failed)) {
             let output = job_output(dir, definition, event.job, job);
             let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
-            let silent = job
-                .host
-                .as_ref()
-                .map(|_| "the job has ended without a worker, and has written nothing");
-            if let Some(failure) = prolog_failure(&output).or(last).or(silent) {
-                pool.explain_failure(
-                    event.job,
-                    &String::from_iter(failure.chars().take(FAILURE_CHARS_MAX)),
-                );
-            }
+            let silent = "the job has ended without a worker, and has written nothing";
+            let failure = prolog_failure(&output).or(last).unwrap_or(silent);
+            pool.explain_failure(
+                event.job,
+                &String::from_iter(failure.chars().take(FAILURE_CHARS_MAX)),
+            );
         } else if let (JobChange::Connected, Some(job)) = (&event.change, pool.jobs.get(&event.job))
             && definition.prolog.is_some()
             && !definition.checks_prolog

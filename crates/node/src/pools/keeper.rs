@@ -111,6 +111,7 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
     };
     let mut failures = Failures::default();
     while !is_over() {
+        let had_pools = !keepers.is_empty();
         keepers.retain(|_, keeper| !keeper.is_finished());
         for dir in PoolDir::all(&parent.pools) {
             if !keepers.contains_key(dir.path()) {
@@ -120,7 +121,8 @@ pub fn keep_pools(parent: &PoolParent, mut link: impl ParentLink, is_over: impl 
                 keepers.insert(path, keeper);
             }
         }
-        if keepers.is_empty() {
+        // The parent also learns that the last pool is gone.
+        if keepers.is_empty() && !had_pools {
             link.disconnect();
         } else {
             let rules = parent.pools.parent().map(RulesFile::read);

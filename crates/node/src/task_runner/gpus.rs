@@ -32,8 +32,8 @@ impl Gpus {
     pub fn detect(wanted: Option<u32>) -> Gpus {
         let devices = Path::new("/dev");
         let all = Gpus::of(&variable, devices, None);
-        match variable(GROUP).zip(wanted).filter(|_| all.count() > 0) {
-            Some((group, wanted)) => all.claim(&group, wanted),
+        match variable(GROUP).filter(|_| all.count() > 0) {
+            Some(group) => all.claim(&group, wanted.unwrap_or(u32::MAX)),
             None => Gpus::of(&variable, devices, wanted),
         }
     }

@@ -116,7 +116,8 @@ impl Launchers {
 }
 
 /// Writes a wrapper of the real `srun`. Variables cannot name the node of a step, and those of the
-/// worker's own step would give it the size of the job. The task's options come later, and win.
+/// worker's own step would give it the size of the job. The task's options come later, and win,
+/// but the other nodes are excluded.
 /// A job that a task submits inherits the search path, and gets the real `srun` unchanged.
 fn write_srun(job: &str, node: &str) -> Option<TempDir> {
     let real = real_program("srun", None).ok()?;
@@ -125,7 +126,11 @@ fn write_srun(job: &str, node: &str) -> Option<TempDir> {
          [ \"${{SLURM_JOB_ID-}}\" = {job} ] || exec {real} \"$@\"\n\
          unset SLURM_CPUS_PER_TASK SLURM_TRES_PER_TASK SLURM_NTASKS_PER_NODE SLURM_DISTRIBUTION SLURM_NPROCS\n\
          unset SLURM_CPU_BIND SLURM_CPU_BIND_TYPE SLURM_CPU_BIND_LIST SLURM_CPU_BIND_VERBOSE\n\
-         SLURM_NNODES=1 SLURM_NTASKS=1 exec {real} --nodes=1 --nodelist={node} --cpu-bind=quiet,none \"$@\"\n",
+         export SLURM_NNODES=1 SLURM_NTASKS=1\n\
+         for word; do case $word in --ntasks-per-n* | --tasks-per-n*) unset SLURM_NTASKS ;; esac; done\n\
+         others=$({scontrol} show hostnames 2> /dev/null | grep -Fvx {node} | paste -sd, -)\n\
+         exec {real} --nodes=1 --nodelist={node} ${{others:+\"--exclude=$others\"}} --cpu-bind=quiet,none \"$@\"\n",
+        scontrol = quote(real.with_file_name("scontrol").to_str()?),
         job = quote(job),
         real = quote(real.to_str()?),
         node = quote(node)

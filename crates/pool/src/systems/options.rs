@@ -118,11 +118,25 @@ impl Definition {
             BatchSystem::Ssh { .. } | BatchSystem::Local | BatchSystem::Command { .. } => &[],
         };
         for (names, reason) in refused {
-            if let Some(name) = names.iter().find(|name| self.has_option(&[name])) {
+            if let Some(name) = names.iter().find(|name| self.has_option(&[name]) || self.has_shortened(name)) {
                 return Err(format!("a pool cannot pass on {name}: {reason}"));
             }
         }
         self.check_slurm_options()
+    }
+
+    /// Whether an option of Slurm is there as an abbreviation, or behind flags in one word.
+    fn has_shortened(&self, name: &str) -> bool {
+        let is_it = |word: &String| {
+            if word.starts_with("--") {
+                let given = word.split('=').next().unwrap_or_default();
+                given.len() > "--".len() && name.starts_with(given)
+            } else {
+                let flags = word.strip_prefix('-').unwrap_or_default();
+                flags.trim_start_matches(['H', 'O', 's', 'v']).starts_with(&name[1..])
+            }
+        };
+        self.system == BatchSystem::Slurm && self.options.iter().any(is_it)
     }
 
     fn check_slurm_options(&self) -> Result<(), String> {

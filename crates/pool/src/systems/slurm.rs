@@ -38,6 +38,8 @@ fn size_options(submission: &Submission<'_>) -> Vec<String> {
             "--ntasks-per-node=1".to_owned(),
             "--no-kill".to_owned(),
         ],
+        // The worker could not use the cores of these tasks on other nodes.
+        None if definition.has_option(&["-n", "--ntasks"]) => vec!["--nodes=1".to_owned()],
         None => vec!["--ntasks=1".to_owned()],
     };
     if shape.cores_milli > 0 {
