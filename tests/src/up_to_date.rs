@@ -1,6 +1,7 @@
 //! A rule of a workflow runs again whenever its result could differ.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, SystemTime};
 
 use crate::fixture::Fixture;
@@ -161,6 +162,148 @@ fn files_that_no_rule_has_made_survive_failures_and_collection() {
             .ended_with(1);
         assert_eq!([fixture.read("a"), fixture.read("d/notes")], ["mine"; 2]);
     }
+}
+
+#[test]
+fn a_directory_of_the_user_stays_where_a_rule_has_made_nothing_or_a_file() {
+    for (first, code) in [("false", 1), ("echo 1 > d", 0)] {
+        let fixture = Fixture::new();
+        fixture.write("Makeflow", format!("d:\n\t{first}\n"));
+        fixture.run("makeflow", LONG).ended_with(code);
+        fs::remove_file(fixture.work().join("d")).ok();
+        fixture.write("d/notes", "mine");
+        for (word, place) in [("one", ""), ("two", "--sandbox")] {
+            let rules = format!("d:\n\tmkdir -p d; echo {word} >> d/x\n");
+            fixture.write("Makeflow", rules);
+            fixture.run(format!("makeflow {place}"), LONG).ended_with(0);
+            assert_eq!(fixture.read("d/x"), format!("{word}\n"));
+            assert_eq!(fixture.read("d/notes"), "mine");
+        }
+    }
+}
+
+#[test]
+fn a_rule_sees_what_the_user_has_put_into_its_directory() {
+    for declared in ["d/settings", ""] {
+        let fixture = Fixture::new();
+        fixture.write("Makeflow", "d:\n\tmkdir -p d; touch d/x\n");
+        fixture.run("makeflow", LONG).ended_with(0);
+        fixture.write("d/settings", "mine\n");
+        let read = if declared.is_empty() {
+            "d/settings"
+        } else {
+            "d/s*"
+        };
+        let rules =
+            format!("d: {declared}\n\tmkdir -p d; cat {read} | sort > d/x\nb: d\n\tcp d/x b\n");
+        fixture.write("Makeflow", rules);
+        assert_eq!(make(&fixture), "mine\n");
+    }
+}
+
+#[test]
+fn an_output_may_become_a_directory_and_be_moved_behind_a_link() {
+    let fixture = Fixture::new();
+    fixture.write("Makeflow", "d:\n\techo 1 > d\n");
+    fixture.run("makeflow", LONG).ended_with(0);
+    fixture.write("Makeflow", "d/x:\n\techo 1 > d/x\n");
+    fixture.run("makeflow", LONG).ended_with(0);
+    let work = fixture.work();
+    for word in ["one", "two", "three"] {
+        fixture.write(
+            "Makeflow",
+            format!("e:\n\tmkdir -p e; echo {word} >> e/x\n"),
+        );
+        fixture.run("makeflow", LONG).ended_with(0);
+        if word == "one" {
+            fs::rename(work.join("e"), work.join("scratch")).expect("it is there");
+            std::os::unix::fs::symlink("scratch", work.join("e")).expect("a new link");
+        }
+        assert_eq!(fixture.read("scratch/x"), format!("{word}\n"));
+    }
+}
+
+#[test]
+fn wrappers_and_variables_reach_the_rules_of_nested_workflows() {
+    let fixture = Fixture::new();
+    fixture.write("inner", "m:\n\tprintenv V W X > m\nb: m\n\tcp m b\n");
+    let mut last_script = "";
+    for [variable, wrapper, script] in [
+        ["1", "1", "1"],
+        ["2", "1", "1"],
+        ["2", "2", "1"],
+        ["2", "2", "22"],
+    ] {
+        fixture.write(
+            "Makeflow",
+            format!("export V={variable}\nb: inner\n\tMAKEFLOW inner\n"),
+        );
+        if std::mem::replace(&mut last_script, script) != script {
+            fixture.write("wrap", format!("X={script} exec \"$@\""));
+        }
+        let line = format!("makeflow --wrapper 'env W={wrapper} sh wrap' --wrapper-input wrap");
+        fixture.run(line.as_str(), LONG).ended_with(0);
+        assert_eq!(
+            fixture.read("b"),
+            format!("{variable}\n{wrapper}\n{script}\n")
+        );
+        let again = fixture.run(line.as_str(), LONG).ended_with(0);
+        assert!(again.stderr.contains("nothing left to do"), "{again:?}");
+    }
+    fixture.run("makeflow --clean", LONG).ended_with(0);
+    for name in ["m", "b", "inner.makeflowlog"] {
+        assert!(!fixture.work().join(name).exists(), "{name}");
+    }
+}
+
+#[test]
+fn a_log_that_is_not_understood_is_refused() {
+    let fixture = Fixture::new();
+    fixture.write("Makeflow", "b:\n\techo 1 >> b\n");
+    make(&fixture);
+    let log = fixture.read("Makeflow.makeflowlog");
+    let wide = Vec::from_iter(log.encode_utf16().flat_map(u16::to_le_bytes));
+    for bytes in [wide, b"notes\n".to_vec()] {
+        fixture.write("Makeflow.makeflowlog", bytes);
+        fixture.run("makeflow", LONG).ended_with(2);
+        assert_eq!(fixture.read("b"), "1\n");
+    }
+}
+
+#[test]
+fn tables_are_computed_again_after_their_data_have_changed() {
+    let fixture = Fixture::new();
+    let earlier = SystemTime::UNIX_EPOCH + Duration::from_secs(1_000);
+    fixture.write("x", "1");
+    fixture.write("list", "x\ny\n");
+    fixture.write(
+        "add",
+        "#!/bin/sh\necho $(($(cat $3) + $(cat $4) + $(cat $5)))\n",
+    );
+    fs::set_permissions(fixture.work().join("add"), Permissions::from_mode(0o755))
+        .expect("it is ours");
+    for value in [1, 2] {
+        fixture.write("y", value.to_string());
+        fixture.write(
+            "borders",
+            format!("0 0 {value}\n0 1 {value}\n1 0 {value}\n"),
+        );
+        fixture
+            .run("allpairs -o pairs list list BITWISE", LONG)
+            .ended_with(0);
+        fixture
+            .run("wavefront ./add 1 1 borders cells", LONG)
+            .ended_with(0);
+        let pairs = fixture.read("pairs");
+        assert!(pairs.contains(&format!("x\ty\t{}\n", value - 1)), "{pairs}");
+        assert_eq!(pairs.lines().count(), 4);
+        assert_eq!(fixture.read("cells"), format!("1 1 {}\n", 3 * value));
+        // The next change is later, even if file times are coarse.
+        for name in ["x", "add", "pairs", "cells"] {
+            set_time(&fixture, name, earlier);
+        }
+    }
+    assert_eq!(fixture.read("cells.outdated"), "1 1 3\n");
 }
 
 /// Runs the workflow, and returns the file `b`.

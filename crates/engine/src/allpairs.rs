@@ -79,7 +79,14 @@ pub fn run(options: &AllPairsOptions, reporter: &dyn Reporter) -> Result<ExitCod
         (Some(output), Some(_)) => Some(lines_beside(output)),
         (output, _) => output.clone(),
     };
-    let (results, known) = ResultFile::open(lines.as_deref())?;
+    let (mut results, mut known) = ResultFile::open(lines.as_deref())?;
+    let common = options
+        .input_files
+        .iter()
+        .map(PathBuf::as_path)
+        .chain(comparison.program());
+    let sources = sets.files_with_results(&known).into_iter().chain(common);
+    results.restart_if_outdated(&mut known, sources, reporter)?;
     let [width, height] = sets.members.each_ref().map(Vec::len);
     if width.saturating_mul(height) > PAIRS_MAX {
         return Err(Unsupported(format!("a table of more than {PAIRS_MAX} pairs")).into());

@@ -11,6 +11,7 @@ mod file_log;
 mod host_files;
 mod job;
 mod local_load;
+mod nested_command;
 mod nesting;
 mod nesting_check;
 mod outputs;
@@ -29,7 +30,7 @@ use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::escape::escape_control;
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{
-    BATCH_OPTIONS, Collection, Graph, GraphError, Makeflow, Schedule, StorageError,
+    BATCH_OPTIONS, Collection, Graph, GraphError, Makeflow, RuleContext, Schedule, StorageError,
 };
 
 use crate::jobs::{LocalJobs, send_interrupts};
@@ -133,7 +134,17 @@ fn missing_text(files: &[(String, String)]) -> String {
 /// # Errors
 /// The workflow is invalid, a source file is missing, or the master cannot be reached.
 pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCode, CommandError> {
-    let (makeflow, graph) = read_workflow(&options.file, &options.language, &options.log)?;
+    let (mut makeflow, graph) = read_workflow(&options.file, &options.language, &options.log)?;
+    makeflow.context = RuleContext {
+        texts: Vec::from_iter(
+            options
+                .wrappers
+                .iter()
+                .cloned()
+                .chain(Nesting::context_above()),
+        ),
+        files: options.wrapper_inputs.clone(),
+    };
     for warning in &makeflow.warnings {
         reporter.message(&format!("warning: {}", escape_control(warning)));
     }
@@ -178,7 +189,7 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
             .rules
             .iter()
             .any(|rule| rule.variable(BATCH_OPTIONS).is_some()),
-        nested_uses: job::count_nested(&makeflow),
+        nested_uses: nested_command::count_nested(&makeflow),
         local,
         manager,
         received,

@@ -1,16 +1,23 @@
 //! A file of results to which lines are added as they come, and which a later run goes on with.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_client::FileError;
+use muster_proto::escape::escape_control;
+use muster_transport::clock::wall_ms;
+
+use crate::Reporter;
 
 /// A file of results, or standard output.
 #[derive(Debug)]
 pub struct ResultFile {
     file: Option<File>,
     path: PathBuf,
+    /// When an earlier run last wrote to it.
+    written: Option<SystemTime>,
 }
 
 impl ResultFile {
@@ -22,7 +29,14 @@ impl ResultFile {
     pub fn open(path: Option<&Path>) -> Result<(ResultFile, Vec<u8>), FileError> {
         let Some(path) = path else {
             let path = PathBuf::from("standard output");
-            return Ok((ResultFile { file: None, path }, Vec::new()));
+            return Ok((
+                ResultFile {
+                    file: None,
+                    path,
+                    written: None,
+                },
+                Vec::new(),
+            ));
         };
         let failed = |source| FileError::new(path, source);
         let mut options = File::options();
@@ -32,6 +46,7 @@ impl ResultFile {
             .append(true)
             .open(path)
             .map_err(failed)?;
+        let written = file.metadata().and_then(|found| found.modified()).ok();
         let mut text = Vec::new();
         file.read_to_end(&mut text).map_err(failed)?;
         let whole = text
@@ -44,7 +59,57 @@ impl ResultFile {
         }
         let path = path.to_owned();
         let file = Some(file);
-        Ok((ResultFile { file, path }, text))
+        Ok((
+            ResultFile {
+                file,
+                path,
+                written,
+            },
+            text,
+        ))
+    }
+
+    /// Begins again if a source of the `known` results has changed since the last one was written.
+    /// These move to `FILE.outdated`.
+    ///
+    /// # Errors
+    /// The file cannot be copied or emptied.
+    pub fn restart_if_outdated<'a>(
+        &mut self,
+        known: &mut Vec<u8>,
+        sources: impl IntoIterator<Item = &'a Path>,
+        reporter: &dyn Reporter,
+    ) -> Result<(), FileError> {
+        let Some(written) = self.written.filter(|_| !known.is_empty()) else {
+            return Ok(());
+        };
+        // A file from the future would void the results at each start.
+        let now = UNIX_EPOCH + Duration::from_millis(wall_ms() + 1);
+        let is_newer = |source: &&Path| {
+            let found = fs::metadata(source).ok().filter(fs::Metadata::is_file);
+            found
+                .and_then(|it| it.modified().ok())
+                .is_some_and(|at| written < at && at <= now)
+        };
+        let Some(changed) = sources.into_iter().find(is_newer) else {
+            return Ok(());
+        };
+        let failed = |source| FileError::new(&self.path, source);
+        let mut kept = self.path.clone().into_os_string();
+        kept.push(".outdated");
+        fs::copy(&self.path, &kept).map_err(failed)?;
+        self.file
+            .as_ref()
+            .map(|file| file.set_len(0))
+            .transpose()
+            .map_err(failed)?;
+        known.clear();
+        reporter.message(&escape_control(&format!(
+            "{} has changed, so all is computed again; the earlier results are in {}",
+            changed.display(),
+            kept.display()
+        )));
+        Ok(())
     }
 
     /// Adds text at the end.

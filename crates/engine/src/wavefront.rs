@@ -72,7 +72,8 @@ pub fn run(options: &WavefrontOptions, reporter: &dyn Reporter) -> Result<ExitCo
             Some(name.into())
         }
     };
-    let (file, known) = ResultFile::open(results.as_deref())?;
+    let (mut file, mut known) = ResultFile::open(results.as_deref())?;
+    file.restart_if_outdated(&mut known, [input.as_path(), &program], reporter)?;
     let table = Table::read(input, &known, size, options.start)?;
     compute(options, reporter, program, table, Some(file))
 }

@@ -42,6 +42,17 @@ pub struct Makeflow {
     pub sizes: BTreeMap<u32, u64>,
     /// What its text has that is accepted and has no effect.
     pub warnings: Vec<String>,
+    /// What the command that runs it adds to all rules.
+    pub context: RuleContext,
+}
+
+/// What may change the result of any rule, though the workflow does not say it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RuleContext {
+    /// The wrappers, and a hash of the variables and wrappers of the workflows above.
+    pub texts: Vec<String>,
+    /// The files of the wrappers; `%%` is the rule's number.
+    pub files: Vec<String>,
 }
 
 /// A rule.

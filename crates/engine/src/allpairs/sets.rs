@@ -88,6 +88,16 @@ impl Sets {
         })
     }
 
+    /// Returns the files of the members that have results in these lines.
+    pub fn files_with_results(&self, text: &[u8]) -> Vec<&Path> {
+        let mut has_result = self.members.each_ref().map(|set| vec![false; set.len()]);
+        for (first, second, _) in self.results(text) {
+            (has_result[0][first], has_result[1][second]) = (true, true);
+        }
+        let members = self.members.iter().flatten().zip(has_result.concat());
+        Vec::from_iter(members.filter_map(|(member, has)| has.then_some(member.path.as_path())))
+    }
+
     /// Returns for each member the first place of its file in the other set, if it is there too.
     pub fn places_in_other(&self) -> [Vec<Option<usize>>; 2] {
         [0, 1].map(|set| {

@@ -229,7 +229,7 @@ fn missing_output(started: &Started) -> Option<String> {
             let there = directory.path().join(&output.there);
             let moved = fs::symlink_metadata(&there)
                 .and_then(|_| make_parent(here))
-                .and_then(|()| move_path(&there, here));
+                .and_then(|()| merge_path(&there, here));
             if let Err(error) = moved {
                 missing.get_or_insert(format!("did not make {}: {error}", output.there));
             }
@@ -238,6 +238,18 @@ fn missing_output(started: &Started) -> Option<String> {
         }
     }
     missing
+}
+
+/// Moves a file, or the contents of a directory. Other files in the directory `to` stay.
+fn merge_path(from: &Path, to: &Path) -> io::Result<()> {
+    if !fs::symlink_metadata(from)?.is_dir() || !to.is_dir() {
+        return move_path(from, to);
+    }
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        merge_path(&from.join(&name), &to.join(&name))?;
+    }
+    Ok(())
 }
 
 /// Moves a file or directory, also to another file system.

@@ -1,18 +1,27 @@
 //! Removes what a workflow has made.
 
+use std::ffi::OsString;
 use std::fs;
 use std::io;
+use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use std::process::Command;
 
 use muster_client::FileError;
 use muster_client::sandbox_path::local_path;
+use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text;
 use muster_workflow::makeflow::jx::Decimals;
 use muster_workflow::makeflow::log::{self, LoggedTask};
-use muster_workflow::makeflow::{Graph, Makeflow};
+use muster_workflow::makeflow::{Action, Makeflow};
 
 use super::file_log::lock;
+use super::nested_command::{count_nested, nested_command, own_program};
+use super::nesting::Nesting;
+use super::nesting_check::is_too_deep;
+use super::{MakeflowOptions, read_workflow};
 
 /// What is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,14 +40,18 @@ pub enum CleanWhat {
 ///
 /// # Errors
 /// A file cannot be removed, or the workflow runs.
-pub fn clean(
-    makeflow: &Makeflow,
-    graph: &Graph,
-    log: &Path,
-    what: CleanWhat,
-) -> Result<usize, CommandError> {
+pub fn clean(options: &MakeflowOptions, what: CleanWhat) -> Result<usize, CommandError> {
+    let log = &options.log;
+    let (makeflow, graph) = &read_workflow(&options.file, &options.language, log)?;
+    let nesting = Nesting::of_this_process(&options.file, log, makeflow);
+    if nesting.shares_log() {
+        return Ok(0);
+    }
     let open_log = fs::File::options().append(true).open(log).ok();
     open_log.as_ref().map(|file| lock(file, log)).transpose()?;
+    if what == CleanWhat::All && !is_too_deep(makeflow, nesting.depth()) {
+        clean_nested(makeflow, &nesting)?;
+    }
     let mut is_needed = vec![false; makeflow.files.len()];
     for input in makeflow.rules.iter().flat_map(|rule| &rule.inputs) {
         is_needed[input.file as usize] = true;
@@ -68,6 +81,38 @@ pub fn clean(
         remove_log(log)?;
     }
     Ok(count)
+}
+
+/// Cleans the nested workflows whose files are there. Each reports its own errors.
+fn clean_nested(makeflow: &Makeflow, nesting: &Nesting) -> Result<(), CommandError> {
+    let uses = count_nested(makeflow);
+    for (number, rule) in (0..).zip(&makeflow.rules) {
+        let Action::Workflow {
+            file, directory, ..
+        } = &rule.action
+        else {
+            continue;
+        };
+        let directory = local_path(directory.as_deref().unwrap_or("."));
+        if !directory.join(local_path(file)).exists() {
+            continue;
+        }
+        let mut words = own_program().map_err(SystemError)?;
+        words.push("--clean=all".to_owned());
+        let command = nested_command(words, makeflow, number, &uses);
+        let bytes = |text: &str| OsString::from_vec(os_text::decode(text).into_owned());
+        let variables = rule.environment.iter().cloned().chain([nesting.variable()]);
+        let status = Command::new("/bin/sh")
+            .args(["-c".into(), bytes(&command)])
+            .envs(variables.map(|(name, value)| (bytes(&name), bytes(&value))))
+            .status()
+            .map_err(SystemError)?;
+        if !status.success() {
+            let reason = "this nested workflow cannot be cleaned";
+            return Err(super::invalid(&local_path(file), &reason).into());
+        }
+    }
+    Ok(())
 }
 
 /// Removes the log, except the tasks that may still be at a master. They lose their keys, so that

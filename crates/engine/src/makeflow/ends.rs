@@ -52,9 +52,9 @@ impl Engine<'_> {
         self.log_change(number, RuleState::Failed)
     }
 
-    /// Notes what a rule has put into directories, and moves back what was set aside for it.
-    pub fn close_outputs(&mut self, number: u32) -> Result<(), FileError> {
-        self.log.write(&self.outputs.end(number))?;
+    /// Notes what a rule has made, and moves back what was set aside for it.
+    pub fn close_outputs(&mut self, number: u32, has_succeeded: bool) -> Result<(), FileError> {
+        self.log.write(&self.outputs.end(number, has_succeeded))?;
         self.outputs.restore(number);
         Ok(())
     }
@@ -72,7 +72,7 @@ impl Engine<'_> {
     }
 
     fn log_change(&mut self, number: u32, state: RuleState) -> Result<(), CommandError> {
-        self.close_outputs(number)?;
+        self.close_outputs(number, false)?;
         Ok(self.log.add(number, (state, 0), self.counts(), "")?)
     }
 
@@ -110,7 +110,7 @@ impl Engine<'_> {
         if self.tries[number as usize] > 0 {
             remove(&failed_directory(number as usize))?;
         }
-        self.close_outputs(number)?;
+        self.close_outputs(number, true)?;
         let stamp = Stamp {
             inputs: running.inputs,
             directories: running.directories,

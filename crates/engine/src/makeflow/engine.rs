@@ -14,6 +14,7 @@ use super::MakeflowOptions;
 use super::file_log::FileLog;
 use super::host_files::HostFiles;
 use super::local_load::LocalLoad;
+use super::nested_command::NestedUses;
 use super::nesting::Nesting;
 use super::outputs::Outputs;
 use super::shared_directory::SharedDirectory;
@@ -38,8 +39,7 @@ pub struct Engine<'a> {
     pub shared: Option<SharedDirectory>,
     /// Whether any rule has options of its own for the batch system.
     pub has_batch_options: bool,
-    /// The number of rules that start each nested workflow, by its file and directory.
-    pub nested_uses: BTreeMap<(&'a str, Option<&'a str>), usize>,
+    pub nested_uses: NestedUses<'a>,
     pub local: LocalJobs,
     pub manager: Option<JobManager>,
     pub received: Receiver<JobEvent>,
@@ -179,13 +179,17 @@ impl Engine<'_> {
 
     fn interrupt(mut self) -> Result<ExitCode, CommandError> {
         self.stop_local_jobs();
+        if !self.has_project() {
+            // This ends the rules at workers.
+            self.manager = None;
+        }
         let local = self
             .running
             .keys()
             .copied()
             .filter(|number| self.is_local(*number));
         for number in Vec::from_iter(local) {
-            self.close_outputs(number)?;
+            self.close_outputs(number, false)?;
         }
         self.log.end("ABORTED")?;
         let [_, _, complete, _] = self.schedule.counts();

@@ -68,7 +68,12 @@ impl FileLog {
         if is_file {
             file.read_to_end(&mut bytes).map_err(failed)?;
         }
-        let mut logged = log::read(&String::from_utf8_lossy(&bytes));
+        let text = String::from_utf8_lossy(&bytes);
+        if !log::is_log(&text) {
+            let reason = "this is no log of a workflow in UTF-8; without it, all rules run again";
+            return Err(super::invalid(path, &reason).into());
+        }
+        let mut logged = log::read(&text);
         // In the log of a workflow above, the running jobs include this process.
         if !nesting.shares_log() {
             end_left_jobs(makeflow, &logged);

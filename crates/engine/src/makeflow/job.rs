@@ -1,17 +1,18 @@
 //! Makes jobs of rules.
 
-use std::collections::BTreeMap;
-
 use muster_client::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::shell::quote;
 use muster_proto::{Resources, Span};
 use muster_workflow::makeflow::directories::directories_above;
-use muster_workflow::makeflow::log::name_hash;
-use muster_workflow::makeflow::{Action, BATCH_OPTIONS, Makeflow, Rule, RuleFile, RuleResources};
+use muster_workflow::makeflow::up_to_date::context_below;
+use muster_workflow::makeflow::{Action, BATCH_OPTIONS, Rule, RuleFile, RuleResources};
 
 use super::engine::Engine;
+use super::host_files::HostFiles;
+use super::nested_command::{nested_command, own_program};
+use super::nesting::Nesting;
 use super::source::process_variable;
 use super::starts::RunningRule;
 use crate::Workers;
@@ -34,7 +35,7 @@ impl Engine<'_> {
             number: u64::from(number),
             command: self.command(number, rule, is_local || place.is_in_place)?,
             environment: self
-                .environment(rule, needs, is_local || place.is_in_place)
+                .environment(number, needs, is_local || place.is_in_place)
                 .into(),
             is_apart: is_local && place.has_sandbox,
             in_place: self
@@ -133,10 +134,11 @@ impl Engine<'_> {
     /// use, as workers tell a sandbox.
     fn environment(
         &self,
-        rule: &Rule,
+        number: u32,
         mut needs: RuleResources,
         is_here: bool,
     ) -> Vec<(String, String)> {
+        let rule = &self.makeflow.rules[number as usize];
         let mut variables = Vec::new();
         if is_here {
             let threads = needs
@@ -155,6 +157,9 @@ impl Engine<'_> {
         variables.extend(rule.environment.iter().cloned());
         if is_here || matches!(rule.action, Action::Workflow { .. }) {
             variables.push(self.nesting.variable());
+            let mut files = HostFiles::new(self.makeflow, &self.options.log);
+            let context = context_below(self.makeflow, self.graph, number, &mut files);
+            variables.extend(context.map(Nesting::context_variable));
         }
         variables
     }
@@ -226,34 +231,15 @@ impl Engine<'_> {
 
     /// Returns the command of a rule with what is around it.
     fn command(&self, number: u32, rule: &Rule, is_local: bool) -> Result<String, CommandError> {
-        let mut command = match &rule.action {
-            Action::Command(command) => command.clone(),
-            Action::Workflow {
-                file,
-                directory,
-                arguments,
-            } => {
-                let mut program = match is_local {
-                    true => {
-                        let program = std::env::current_exe().map_err(SystemError)?;
-                        let mut words = vec![program.display().to_string()];
-                        // The copy at a worker is the subcommand by its name.
-                        if !program.ends_with("makeflow") {
-                            words.push("makeflow".to_owned());
-                        }
-                        words
-                    }
-                    false => vec!["./makeflow".to_owned()],
-                };
-                // Two runs cannot have one log.
-                if self.nested_uses[&(file.as_str(), directory.as_deref())] > 1 {
-                    let own = rule.outputs.first().map_or(number.into(), |output| {
-                        name_hash(self.makeflow.name(output))
-                    });
-                    program.push(format!("--makeflow-log={file}.{own:x}.makeflowlog"));
-                }
-                nested(program, file, directory.as_deref(), arguments.as_deref())
-            }
+        let mut command = if matches!(rule.action, Action::Workflow { .. }) {
+            let program = if is_local {
+                own_program().map_err(SystemError)?
+            } else {
+                vec!["./makeflow".to_owned()]
+            };
+            nested_command(program, self.makeflow, number, &self.nested_uses)
+        } else {
+            rule.command().to_string()
         };
         for wrapper in &self.options.wrappers {
             let wrapper = wrapper.replace("%%", &number.to_string());
@@ -268,44 +254,4 @@ impl Engine<'_> {
     }
 }
 
-/// Counts the rules that start each nested workflow.
-pub fn count_nested(makeflow: &Makeflow) -> BTreeMap<(&str, Option<&str>), usize> {
-    let mut counts = BTreeMap::new();
-    for rule in &makeflow.rules {
-        if let Action::Workflow {
-            file, directory, ..
-        } = &rule.action
-        {
-            *counts
-                .entry((file.as_str(), directory.as_deref()))
-                .or_default() += 1;
-        }
-    }
-    counts
-}
-
 const THREADS: &str = "OMP_NUM_THREADS";
-
-/// Returns the command that runs another workflow.
-fn nested(
-    program: Vec<String>,
-    file: &str,
-    directory: Option<&str>,
-    arguments: Option<&str>,
-) -> String {
-    let mut words = program;
-    if let Some(directory) = directory {
-        words.extend(["-X".to_owned(), directory.to_owned()]);
-    }
-    if let Some(arguments) = arguments {
-        words.push("--jx".to_owned());
-        let fields: Option<serde_json::Map<String, serde_json::Value>> =
-            serde_json::from_str(arguments).ok();
-        for (name, value) in fields.into_iter().flatten() {
-            words.extend(["--jx-define".to_owned(), format!("{name}={value}")]);
-        }
-    }
-    words.push(file.to_owned());
-    let words: Vec<String> = words.iter().map(|word| quote(word)).collect();
-    words.join(" ")
-}

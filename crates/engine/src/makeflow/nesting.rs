@@ -63,6 +63,16 @@ impl Nesting {
         )
     }
 
+    /// Returns the variable that tells such a workflow the hash of its rule's variables and context.
+    pub fn context_variable(hash: u64) -> (String, String) {
+        (CONTEXT_VARIABLE.to_owned(), format!("{hash:x}"))
+    }
+
+    /// Returns that hash of the rule that has started this workflow.
+    pub fn context_above() -> Option<String> {
+        std::env::var(CONTEXT_VARIABLE).ok()
+    }
+
     /// Returns whether the standard error of a failed rule has the refusal of a workflow below.
     pub fn is_refusal(stderr: &[u8]) -> bool {
         String::from_utf8_lossy(stderr).contains(&WORKFLOW_DEPTH.message())
@@ -76,4 +86,5 @@ impl Nesting {
 }
 
 const PARENTS_VARIABLE: &str = "MUSTER_WORKFLOW_PARENTS";
+const CONTEXT_VARIABLE: &str = "MUSTER_WORKFLOW_CONTEXT";
 const HASHED_RULES_MAX: usize = 1_000;

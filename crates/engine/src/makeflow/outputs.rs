@@ -15,7 +15,7 @@ use muster_client::sandbox_path::local_path;
 use muster_workflow::makeflow::directories::{directories_above, plain_name};
 use muster_workflow::makeflow::log::{Owned, name_hash};
 use muster_workflow::makeflow::up_to_date::SLACK_US;
-use muster_workflow::makeflow::{Makeflow, Schedule};
+use muster_workflow::makeflow::{Graph, Makeflow, Schedule};
 
 use super::clean::make_writable;
 use super::host_files::{entries_below, modified_us, state_of};
@@ -23,6 +23,7 @@ use super::host_files::{entries_below, modified_us, state_of};
 /// What the rules of a workflow have made.
 pub struct Outputs<'a> {
     makeflow: &'a Makeflow,
+    graph: &'a Graph,
     /// By the hash of an output's name.
     pub owned: BTreeMap<u64, Owned>,
     /// The rule of each output. Only directories need it.
@@ -30,9 +31,14 @@ pub struct Outputs<'a> {
 }
 
 impl<'a> Outputs<'a> {
-    pub fn new(makeflow: &'a Makeflow, owned: BTreeMap<u64, Owned>) -> Outputs<'a> {
+    pub fn new(
+        makeflow: &'a Makeflow,
+        graph: &'a Graph,
+        owned: BTreeMap<u64, Owned>,
+    ) -> Outputs<'a> {
         Outputs {
             makeflow,
+            graph,
             owned,
             makers: OnceCell::new(),
         }
@@ -70,42 +76,57 @@ impl<'a> Outputs<'a> {
             let Ok(found) = fs::symlink_metadata(local_path(name)) else {
                 continue;
             };
-            let mut owned = Owned::default();
-            if !found.is_file() {
+            let owned = if found.is_file() || found.is_symlink() && is_within(&found) {
+                Owned::file()
+            } else {
                 let entries = self
                     .entries(rule, name)
                     .into_iter()
                     .chain([(name.to_owned(), found)]);
                 let names = entries.filter(|(_, found)| is_within(found) && !holds_workflow(name));
-                owned = Owned {
-                    levels: 0,
-                    is_listed: true,
-                    names: names.map(|(path, _)| name_hash(&path)).collect(),
-                };
-            }
+                Owned::only(0, names.map(|(path, _)| name_hash(&path)).collect())
+            };
             lines += &self.note(name, owned);
         }
         lines
     }
 
-    /// Removes what a rule has made.
-    pub fn remove(&self, rule: u32, schedule: &Schedule) -> Result<(), FileError> {
+    /// Removes what a rule has made. Returns a file that stays in one of its directories, though no
+    /// rule names it.
+    pub fn remove(&self, rule: u32, schedule: &Schedule) -> Result<Option<String>, FileError> {
+        let mut other = None;
         for name in self.names(rule) {
+            self.remove_former_file_above(name)?;
             let Some(owned) = self.owned.get(&name_hash(name)) else {
                 continue;
             };
             let top = top_of(name, owned);
             let path = local_path(top);
             let failed = |source| FileError::new(&path, source);
-            match fs::symlink_metadata(&path) {
-                Ok(found) if found.is_dir() || path.is_dir() && !owned.has(top) => self
-                    .remove_directory(rule, top, owned, schedule)
-                    .map_err(failed)?,
-                Ok(found) if is_untouched(top, &found, owned) => {}
-                Ok(found) if owned.has(top) && (found.is_file() || found.is_symlink()) => {
-                    fs::remove_file(&path).map_err(failed)?
-                }
-                Ok(_) | Err(_) => {}
+            let Ok(found) = fs::symlink_metadata(&path) else {
+                continue;
+            };
+            if is_own_file(top, &found, owned) {
+                fs::remove_file(&path).map_err(failed)?;
+            } else if path.is_dir() {
+                let left = self.remove_directory(rule, top, owned, schedule);
+                other = other.or(left.map_err(failed)?);
+            }
+        }
+        Ok(other)
+    }
+
+    /// Removes a former output that is a file where the directory of an output has to be.
+    fn remove_former_file_above(&self, name: &str) -> Result<(), FileError> {
+        for above in directories_above(name) {
+            let path = local_path(above);
+            let is_former = self
+                .owned
+                .get(&name_hash(above))
+                .is_some_and(|it| it.is_file)
+                && self.makeflow.files.find(above).is_none();
+            if is_former && path.is_file() {
+                fs::remove_file(&path).map_err(|source| FileError::new(&path, source))?;
             }
         }
         Ok(())
@@ -117,12 +138,12 @@ impl<'a> Outputs<'a> {
         top: &str,
         owned: &Owned,
         schedule: &Schedule,
-    ) -> io::Result<()> {
+    ) -> io::Result<Option<String>> {
         let mut is_in_use = false;
         let mut is_of_other = |path: &str| {
-            let other = self.other_maker(rule, path);
-            is_in_use |= other.is_some_and(|other| !schedule.is_waiting(other));
-            other.is_some()
+            let (other, is_source) = (self.other_maker(rule, path), self.is_source(path));
+            is_in_use |= is_source || other.is_some_and(|other| !schedule.is_waiting(other));
+            is_source || other.is_some()
         };
         let entries = entries_below(top, |path| !is_of_other(path));
         let directories = entries.iter().filter(|(_, found)| found.is_dir());
@@ -131,21 +152,25 @@ impl<'a> Outputs<'a> {
                 make_writable(&local_path(path));
             }
         }
+        let (command, mut other) = (self.makeflow.rules[rule as usize].command(), None);
         for (path, found) in entries.into_iter().rev() {
             if owned.has(&path) && found.is_dir() {
                 // It stays if it has other files.
                 fs::remove_dir(local_path(&path)).ok();
             } else if owned.has(&path) {
                 fs::remove_file(local_path(&path))?;
+            } else if !found.is_dir() {
+                is_in_use |= command.contains(&path);
+                other = Some(path);
             }
         }
         let path = local_path(top);
         move_back(&aside(&path), &path);
-        if owned.has(top) && fs::remove_dir(&path).is_err() && !is_in_use && !aside(&path).exists()
-        {
+        let is_own = owned.has(top) && !path.is_symlink();
+        if is_own && fs::remove_dir(&path).is_err() && !is_in_use && !aside(&path).exists() {
             fs::rename(&path, aside(&path))?;
         }
-        Ok(())
+        Ok(other.filter(|_| is_own))
     }
 
     /// Notes that a rule begins. `own_directory` returns the directory above an output that the rule
@@ -165,7 +190,7 @@ impl<'a> Outputs<'a> {
                     owned.names.insert(state_of(&found).hashes(name)[0]);
                 }
                 Ok(_) if holds_workflow(name) => owned.is_listed = true,
-                Ok(_) => {
+                Ok(found) => {
                     let paths = self
                         .entries(rule, name)
                         .into_iter()
@@ -173,7 +198,7 @@ impl<'a> Outputs<'a> {
                     let was_own = self
                         .owned
                         .get(&name_hash(name))
-                        .is_some_and(|it| it.has(name));
+                        .is_some_and(|it| it.has(name) && found.is_dir());
                     owned.names = paths.chain((!was_own).then(|| name_hash(name))).collect();
                 }
                 Err(_) => {
@@ -188,35 +213,33 @@ impl<'a> Outputs<'a> {
         lines
     }
 
-    /// Notes what a rule that has ended has put into directories, and moves back what was set aside.
+    /// Notes what a rule that has ended has made, so that later files do not count as its own.
     /// Returns lines for the log.
-    pub fn end(&mut self, rule: u32) -> String {
+    pub fn end(&mut self, rule: u32, has_succeeded: bool) -> String {
         let mut lines = String::new();
         for name in self.names(rule) {
             let Some(owned) = self.owned.get(&name_hash(name)).filter(|it| !it.is_listed) else {
                 continue;
             };
-            let (top, levels) = (top_of(name, owned), owned.levels);
+            let top = top_of(name, owned);
             let path = local_path(top);
-            if path.is_dir() || aside(&path).exists() {
-                let paths = self
-                    .entries(rule, top)
-                    .into_iter()
-                    .map(|(path, _)| path)
-                    .chain([top.to_owned()]);
-                let names = paths
-                    .filter(|path| owned.has(path))
-                    .map(|path| name_hash(&path))
-                    .collect();
-                lines += &self.note(
-                    name,
-                    Owned {
-                        levels,
-                        is_listed: true,
-                        names,
-                    },
-                );
-            }
+            let made = match fs::symlink_metadata(&path) {
+                Ok(found) if owned.levels == 0 && is_own_file(top, &found, owned) => Owned::file(),
+                Ok(found) if found.is_file() => Owned::only(owned.levels, BTreeSet::new()),
+                Ok(_) => {
+                    let entries = self.entries(rule, top).into_iter().map(|(path, _)| path);
+                    let paths = entries.chain([top.to_owned()]).filter(|it| owned.has(it));
+                    Owned::only(owned.levels, paths.map(|it| name_hash(&it)).collect())
+                }
+                // A shared file system may show it later.
+                Err(_) if has_succeeded => continue,
+                // What was set aside comes back as the rule's directory.
+                Err(_) => {
+                    let names = aside(&path).exists().then(|| name_hash(top));
+                    Owned::only(owned.levels, BTreeSet::from_iter(names))
+                }
+            };
+            lines += &self.note(name, made);
         }
         lines
     }
@@ -275,6 +298,12 @@ impl<'a> Outputs<'a> {
         entries_below(directory, |path| self.other_maker(rule, path).is_none())
     }
 
+    /// Whether rules read a file that none makes.
+    fn is_source(&self, path: &str) -> bool {
+        let file = self.makeflow.files.find(path);
+        file.is_some_and(|file| self.graph.maker_of(self.makeflow, file).is_none())
+    }
+
     fn other_maker(&self, rule: u32, path: &str) -> Option<u32> {
         self.makers()
             .get(path)
@@ -290,6 +319,12 @@ impl<'a> Outputs<'a> {
                 .collect()
         })
     }
+}
+
+/// Whether what is at the place of an output is a file or link that its rule has made.
+fn is_own_file(name: &str, found: &Metadata, owned: &Owned) -> bool {
+    let is_open = !owned.is_listed && owned.has(name) && !is_untouched(name, found, owned);
+    (found.is_file() || found.is_symlink()) && (owned.is_file || is_open)
 }
 
 /// Whether a file was there before its rule began, and has not changed.

@@ -20,13 +20,13 @@ use super::outputs::Outputs;
 /// The log cannot be read or written, or another run has it.
 pub fn open_log<'a>(
     path: &Path,
-    (makeflow, graph): (&'a Makeflow, &Graph),
+    (makeflow, graph): (&'a Makeflow, &'a Graph),
     nesting: &Nesting,
 ) -> Result<(FileLog, Outputs<'a>, Vec<RuleStatus>), CommandError> {
     let (mut log, mut logged) = FileLog::open(path, makeflow, nesting)?;
     let mut files = HostFiles::new(makeflow, path);
     let statuses = up_to_date(makeflow, graph, &logged, &mut files);
-    let mut outputs = Outputs::new(makeflow, std::mem::take(&mut logged.owned));
+    let mut outputs = Outputs::new(makeflow, graph, std::mem::take(&mut logged.owned));
     let lines = inherit(
         (makeflow, graph),
         &logged,
@@ -84,7 +84,7 @@ fn inherit(
         }
         if success.is_some() && statuses[number as usize] != RuleStatus::Outdated {
             let stamp = Stamp {
-                inputs: stamp_of_inputs(makeflow, graph, rule, files),
+                inputs: stamp_of_inputs(makeflow, graph, number, files),
                 outputs: stamp_of_outputs(makeflow, rule, &outputs.owned, files),
                 directories: stamp_of_directories(makeflow, graph, rule, files),
                 read_us: now_us(),

@@ -6,6 +6,7 @@ use muster_client::FileError;
 use muster_client::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::escape::escape_control;
 use muster_workflow::makeflow::directories::{directories_above, made_directory};
 use muster_workflow::makeflow::log::{RuleState, begin_line};
 use muster_workflow::makeflow::up_to_date::{RuleStatus, stamp_of_directories, stamp_of_inputs};
@@ -93,7 +94,7 @@ impl<'a> Engine<'a> {
         let rule = &self.makeflow.rules[number as usize];
         RunningRule {
             read_us: now_us(),
-            inputs: stamp_of_inputs(self.makeflow, self.graph, rule, &mut self.files),
+            inputs: stamp_of_inputs(self.makeflow, self.graph, number, &mut self.files),
             directories: stamp_of_directories(self.makeflow, self.graph, rule, &mut self.files),
             ..self.place_of(number)
         }
@@ -126,7 +127,13 @@ impl<'a> Engine<'a> {
         running: &mut RunningRule<'a>,
     ) -> Result<(), FileError> {
         let rule = &self.makeflow.rules[number as usize];
-        self.outputs.remove(number, &self.schedule)?;
+        if let Some(other) = self.outputs.remove(number, &self.schedule)? {
+            self.reporter.message(&format!(
+                "warning: {} runs again, but did not make {}; such files stay as they are",
+                self.describe(number),
+                escape_control(&other)
+            ));
+        }
         let (command, is_other_way) = (rule.command(), self.other_way.contains(&number));
         let is_missing = |directory: &&str| {
             running.has_sandbox && !directory.starts_with('/') || !local_path(directory).exists()

@@ -6,7 +6,7 @@ mod other_options;
 mod viz;
 
 use muster_client::FileError;
-use muster_engine::makeflow::{clean, read_workflow, run};
+use muster_engine::makeflow::{clean, run};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::output::TerminalReporter;
@@ -25,8 +25,7 @@ pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
     let Some(what) = args.clean else {
         return run(&options, &TerminalReporter::default());
     };
-    let (makeflow, graph) = read_workflow(&options.file, &options.language, &options.log)?;
-    let count = clean(&makeflow, &graph, &options.log, what.into())?;
+    let count = clean(&options, what.into())?;
     eprintln!("muster: removed {count} file(s)");
     Ok(ExitCode::Success)
 }

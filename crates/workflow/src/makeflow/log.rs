@@ -11,7 +11,7 @@
 //! |---|---|
 //! | `# MUSTER <decimals>` | a run begins; what the original has logged before is taken over or void |
 //! | `# BEGIN <name>...` | a rule begins to make these outputs; earlier successes with them, and of their readers, are void |
-//! | `# OWN <name> <levels> only\|except <name>...` | what the rule of an output has made; see [`Owned`] |
+//! | `# OWN <name> <levels> only\|except\|file <name>...` | what the rule of an output has made; see [`Owned`] |
 //! | `# DONE <rule> <fingerprint>` | what the rule was when it succeeded |
 //! | `# STAMP <fingerprint> <inputs> <coarse> <outputs> <coarse> <directories> <coarse> <time>` | follows `# DONE`; see [`Stamp`] |
 //! | `# TASK <fingerprint> <task> <incarnation> <key>` | which task a rule is at a running master; the key is a digest of all that the task was made from |
@@ -108,6 +108,8 @@ pub struct Owned {
     pub levels: usize,
     /// Whether it has made just `names`, or everything there except them.
     pub is_listed: bool,
+    /// Whether it has made a file or link. A directory that takes its place is not the rule's.
+    pub is_file: bool,
     /// Paths, as the workflow would write them. A file that was there before the rule is listed by the
     /// hash of its state, so that it becomes the rule's when it changes.
     pub names: BTreeSet<u64>,
@@ -139,6 +141,24 @@ impl Stamp {
 }
 
 impl Owned {
+    /// Returns that of a rule that has made just these paths.
+    pub fn only(levels: usize, names: BTreeSet<u64>) -> Owned {
+        Owned {
+            levels,
+            is_listed: true,
+            is_file: false,
+            names,
+        }
+    }
+
+    /// Returns that of a rule that has made a file or link.
+    pub fn file() -> Owned {
+        Owned {
+            is_file: true,
+            ..Owned::only(0, BTreeSet::new())
+        }
+    }
+
     /// Whether the rule has made this path.
     pub fn has(&self, path: &str) -> bool {
         self.names.contains(&name_hash(path)) == self.is_listed
@@ -146,7 +166,13 @@ impl Owned {
 
     /// Returns its line, for this output.
     pub fn line(&self, output: &str) -> String {
-        let kind = if self.is_listed { "only" } else { "except" };
+        let kind = if self.is_file {
+            "file"
+        } else if self.is_listed {
+            "only"
+        } else {
+            "except"
+        };
         format!(
             "# OWN {:x} {:x} {kind}{}\n",
             name_hash(output),
@@ -230,13 +256,26 @@ pub const FORGET_TASKS: &str = "# FORGET TASKS\n";
 /// What ends a line that was cut, so that it stays void.
 pub const CUT: &str = " (this line was cut)\n";
 
+/// Whether a text is empty or has a line of a log.
+pub fn is_log(text: &str) -> bool {
+    let is_known = |line: &str| {
+        let mut words = line.split_ascii_whitespace();
+        line.starts_with("# ")
+            || words.clone().count() == 10 && words.all(|it| it.parse::<u64>().is_ok())
+    };
+    let mut lines = whole_lines(text).peekable();
+    lines.peek().is_none() || lines.any(is_known)
+}
+
+fn whole_lines(text: &str) -> impl Iterator<Item = &str> {
+    text.split_inclusive('\n')
+        .filter(|line| line.ends_with('\n') && !line.ends_with(CUT))
+}
+
 /// Reads a log. A line that is cut or unknown is passed over.
 pub fn read(text: &str) -> Logged {
     let mut reader = Reader::default();
-    for line in text
-        .split_inclusive('\n')
-        .filter(|line| line.ends_with('\n') && !line.ends_with(CUT))
-    {
+    for line in whole_lines(text) {
         reader.line += 1;
         // A line that cannot be parsed says nothing.
         let _parsed = reader.read_line(line.trim_end_matches(['\r', '\n']));
@@ -281,6 +320,7 @@ impl Reader {
                 let owned = Owned {
                     levels: head[1].try_into().ok()?,
                     is_listed: kind != "except",
+                    is_file: kind == "file",
                     names,
                 };
                 logged.owned.insert(head[0], owned);

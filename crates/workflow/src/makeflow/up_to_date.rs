@@ -55,7 +55,8 @@ pub enum RuleStatus {
 /// 1. The log has a success of a rule with the same command, inputs and outputs.
 /// 2. The rules that make its inputs are up to date.
 /// 3. Since that success, no rule has begun to make one of its outputs or inputs.
-/// 4. Its variables and arguments are the same. Those that only size or place its job do not count.
+/// 4. Its variables, arguments and [context](super::RuleContext) are the same. Variables that only
+///    size or place its job do not count.
 /// 5. The inputs that no rule makes have the sizes and times that they had when it began. In a
 ///    directory among them this holds for every file, or else no inode has changed since it read them.
 /// 6. Its outputs have the sizes and times that they had when it ended, or were removed to save
@@ -94,7 +95,7 @@ pub fn up_to_date(
         };
         if begun < Some(success.line)
             && graph.needed[number as usize].iter().all(is_made_before)
-            && has_same_inputs(makeflow, graph, rule, &success, files)
+            && has_same_inputs(makeflow, graph, number, &success, files)
             && has_same_outputs(makeflow, logged, rule, &success, files)
         {
             statuses[number as usize] = RuleStatus::UpToDate;
@@ -136,10 +137,11 @@ pub fn last_success(makeflow: &Makeflow, logged: &Logged, number: u32) -> Option
 fn has_same_inputs(
     makeflow: &Makeflow,
     graph: &Graph,
-    rule: &Rule,
+    number: u32,
     success: &Success,
     files: &mut dyn Files,
 ) -> bool {
+    let rule = &makeflow.rules[number as usize];
     let directories = directory_states(makeflow, graph, rule, files);
     let Some(stamp) = success.stamp else {
         let mut states = rule
@@ -154,7 +156,7 @@ fn has_same_inputs(
     let is_untouched = |it: &DirectoryState| it.changed_us.is_some_and(|at| at <= stamp.read_us);
     stamp
         .inputs
-        .contains(&stamp_of_inputs(makeflow, graph, rule, files)[0])
+        .contains(&stamp_of_inputs(makeflow, graph, number, files)[0])
         && (stamp
             .directories
             .contains(&stamp_of_directories(makeflow, graph, rule, files)[0])
@@ -184,50 +186,80 @@ fn has_same_outputs(
     })
 }
 
-/// Returns the hashes of a rule's variables, arguments and source files.
+/// Returns the hashes of a rule's variables, context, arguments and source files.
 pub fn stamp_of_inputs(
     makeflow: &Makeflow,
     graph: &Graph,
-    rule: &Rule,
+    number: u32,
     files: &mut dyn Files,
 ) -> [u64; 2] {
-    let mut hash = TextHash::default();
-    let is_about_job = |name: &str| {
-        RuleResources::NAMES.contains(&name) || ["CATEGORY", BATCH_OPTIONS].contains(&name)
-    };
-    for (name, value) in rule
-        .environment
-        .iter()
-        .filter(|(name, _)| !is_about_job(name))
-    {
-        hash.add(&format!("{name}={value}"));
-    }
-    let mut nested = None;
+    let rule = &makeflow.rules[number as usize];
+    let mut hashes = hashes_of_context(makeflow, graph, number, files);
     if let Action::Workflow {
         file,
         directory,
         arguments,
     } = &rule.action
     {
-        hash.add(arguments.as_deref().unwrap_or_default());
-        let is_made = makeflow
-            .files
-            .find(file)
-            .is_some_and(|file| graph.maker_of(makeflow, file).is_some());
+        for hash in &mut hashes {
+            hash.add(arguments.as_deref().unwrap_or_default());
+        }
         let path = directory
             .as_ref()
             .filter(|_| !file.starts_with('/'))
             .map_or(file.clone(), |above| format!("{above}/{file}"));
-        nested = (!is_made).then_some(path);
+        if !is_made(makeflow, graph, file) {
+            add_state(&mut hashes, files.state(&path));
+        }
     }
-    let mut hashes = [hash; 2];
     for name in sources(makeflow, graph, rule) {
         add_state(&mut hashes, files.state(name));
     }
-    if let Some(path) = nested {
-        add_state(&mut hashes, files.state(&path));
-    }
     hashes.map(|hash| hash.0)
+}
+
+/// Returns a hash of the variables and the context of a rule, if it has any. It becomes part of the
+/// context of a workflow that the rule starts.
+pub fn context_below(
+    makeflow: &Makeflow,
+    graph: &Graph,
+    number: u32,
+    files: &mut dyn Files,
+) -> Option<u64> {
+    let [_, coarse] = hashes_of_context(makeflow, graph, number, files);
+    Some(coarse.0).filter(|hash| *hash != TextHash::default().0)
+}
+
+fn hashes_of_context(
+    makeflow: &Makeflow,
+    graph: &Graph,
+    number: u32,
+    files: &mut dyn Files,
+) -> [TextHash; 2] {
+    let mut hash = TextHash::default();
+    let is_about_job = |name: &str| {
+        RuleResources::NAMES.contains(&name) || ["CATEGORY", BATCH_OPTIONS].contains(&name)
+    };
+    let variables = makeflow.rules[number as usize].environment.iter();
+    for (name, value) in variables.filter(|(name, _)| !is_about_job(name)) {
+        hash.add(&format!("{name}={value}"));
+    }
+    for text in &makeflow.context.texts {
+        hash.add(text);
+    }
+    let mut hashes = [hash; 2];
+    for name in &makeflow.context.files {
+        let name = name.replace("%%", &number.to_string());
+        if !is_made(makeflow, graph, &name) {
+            add_state(&mut hashes, files.state(&name));
+        }
+    }
+    hashes
+}
+
+fn is_made(makeflow: &Makeflow, graph: &Graph, name: &str) -> bool {
+    let file = makeflow.files.find(name);
+    file.is_some_and(|file| graph.maker_of(makeflow, file).is_some())
 }
 
 /// Returns the hashes of the files in a rule's source directories.

@@ -184,9 +184,12 @@ async fn follow(
         }
         let pool = dir.state().unwrap_or_default();
         let has_jobs = !pool.jobs.is_empty();
-        if args.end_with_input && pool.hold.is_final && !has_jobs {
+        if let Some(reason) = pool
+            .final_refusal()
+            .filter(|_| args.end_with_input && !has_jobs)
+        {
             // No user can resume this pool, and its workflow would wait for ever.
-            return Err(SystemError(std::io::Error::other(pool.hold.reason)).into());
+            return Err(SystemError(std::io::Error::other(reason)).into());
         }
         // The tasks of a workflow's other factories need what only those have.
         let is_for_other = args.fit_tasks && pool.misfit.contains(OPTIONS_RESOURCE);

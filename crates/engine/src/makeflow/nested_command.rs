@@ -1,0 +1,76 @@
+//! The command by which a rule runs another workflow.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use muster_proto::shell::quote;
+use muster_workflow::makeflow::log::name_hash;
+use muster_workflow::makeflow::{Action, Makeflow};
+
+/// The number of rules that start each nested workflow, by its file and directory.
+pub type NestedUses<'a> = BTreeMap<(&'a str, Option<&'a str>), usize>;
+
+/// Counts the rules that start each nested workflow.
+pub fn count_nested(makeflow: &Makeflow) -> NestedUses<'_> {
+    let mut counts = BTreeMap::new();
+    for rule in &makeflow.rules {
+        if let Action::Workflow {
+            file, directory, ..
+        } = &rule.action
+        {
+            *counts
+                .entry((file.as_str(), directory.as_deref()))
+                .or_default() += 1;
+        }
+    }
+    counts
+}
+
+/// Returns the words that start this command on this host.
+pub fn own_program() -> io::Result<Vec<String>> {
+    let program = std::env::current_exe()?;
+    let mut words = vec![program.display().to_string()];
+    // The copy at a worker is the subcommand by its name.
+    if !program.ends_with("makeflow") {
+        words.push("makeflow".to_owned());
+    }
+    Ok(words)
+}
+
+/// Returns the command of a rule. One that runs a workflow begins with `words`.
+pub fn nested_command(
+    mut words: Vec<String>,
+    makeflow: &Makeflow,
+    number: u32,
+    uses: &NestedUses<'_>,
+) -> String {
+    let rule = &makeflow.rules[number as usize];
+    let (file, directory, arguments) = match &rule.action {
+        Action::Command(command) => return command.clone(),
+        Action::Workflow {
+            file,
+            directory,
+            arguments,
+        } => (file, directory, arguments),
+    };
+    // Two runs cannot have one log.
+    if uses[&(file.as_str(), directory.as_deref())] > 1 {
+        let first = rule.outputs.first();
+        let own = first.map_or(number.into(), |output| name_hash(makeflow.name(output)));
+        words.push(format!("--makeflow-log={file}.{own:x}.makeflowlog"));
+    }
+    if let Some(directory) = directory {
+        words.extend(["-X".to_owned(), directory.to_owned()]);
+    }
+    if let Some(arguments) = arguments {
+        words.push("--jx".to_owned());
+        let fields: Option<serde_json::Map<String, serde_json::Value>> =
+            serde_json::from_str(arguments).ok();
+        for (name, value) in fields.into_iter().flatten() {
+            words.extend(["--jx-define".to_owned(), format!("{name}={value}")]);
+        }
+    }
+    words.push(file.to_owned());
+    let words: Vec<String> = words.iter().map(|word| quote(word)).collect();
+    words.join(" ")
+}
