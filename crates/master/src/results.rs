@@ -226,20 +226,26 @@ impl Master {
     }
 
     /// Whether the result of an attempt that is not the current lease counts. It does if the task has no outcome, the
-    /// attempt succeeded or saved more than the task has (a failure says little while another attempt is under way), and no other result is arriving.
+    /// attempt succeeded or saved more than the task has (a failure says little while another attempt is under way), and no other result
+    /// is arriving but an interruption that has saved less.
     fn counts_late(&self, now: Time, attempt: AttemptId, child: ChildId, ran: &RunResult) -> bool {
         let task = attempt.key.task;
         let arriving = match self.live_tasks.get(&task).map(|live| &live.stage) {
-            Some(TaskStage::Arriving { attempt_no, result }) => Some((*attempt_no, result.child)),
+            Some(TaskStage::Arriving { attempt_no, result }) => Some((*attempt_no, result)),
             Some(TaskStage::Ready | TaskStage::Leased { .. }) | None => None,
         };
-        let is_repeated = arriving == Some((attempt.attempt_no, child));
+        let is_repeated =
+            arriving.is_some_and(|(number, it)| (number, it.child) == (attempt.attempt_no, child));
+        let saved = |ran: &RunResult| ran.checkpoint().map(|it| it.run_time);
+        let is_behind = |other: &RunResult| {
+            self.is_interruption(task, other) && (ran.result.is_ok() || saved(other) < saved(ran))
+        };
         // An input that was missing may be at a site, which only a current attempt waits for.
         let is_unclaimed = !self.live_tasks.contains_key(&task)
             && !matches!(ran.result, Err(Failure::InputMissing(_)));
         self.state.open.contains_key(&task)
             && self.may_exist(attempt)
-            && (is_repeated || arriving.is_none())
+            && (is_repeated || arriving.is_none_or(|(_, other)| is_behind(&other.ran)))
             && (is_repeated
                 || is_unclaimed
                 || ran.result.is_ok()

@@ -8,10 +8,10 @@ use muster_proto::task::{
     Checkpoint, GO_ON, OutputFile, OutputLocation, OutputNeed, ReturnWhen, Template,
 };
 use muster_proto::wire::StopTasks;
-use muster_proto::{LinkId, RelPath, Span, TaskId};
+use muster_proto::{LinkId, RelPath, Role, Span, TaskId};
 use muster_testkit::samples::{first, input};
 
-use crate::harness::{Harness, TaskAttempt, ran, template};
+use crate::harness::{Harness, TaskAttempt, peer, ran, template};
 
 #[test]
 fn m13_a_snapshot_replaces_the_one_before_and_survives_a_restart() {
@@ -39,6 +39,25 @@ fn a_late_snapshot_does_not_replace_a_later_one() {
     harness.save(worker, first(1), 10);
 
     harness.lose(worker, second, muster_proto::outcome::Loss::Evicted);
+    assert_eq!(
+        harness.take_tasks(worker)[0].body.saved_time(),
+        Span::secs(20)
+    );
+}
+
+#[test]
+fn a_late_snapshot_wins_over_an_earlier_one_whose_files_are_arriving() {
+    let (mut harness, worker) = with_task(saving(0));
+    harness.lose(worker, first(1), muster_proto::outcome::Loss::Evicted);
+    let second = harness.take_assigned(worker)[0];
+    let mut harness = harness.restart();
+    let worker = harness.connect(&peer(Role::Worker, "w1"));
+
+    harness.end(worker, first(1), interrupted(Some(snapshot(10))));
+    harness.save(worker, second, 20);
+
+    harness.offer(worker, 1);
+    harness.list_held(worker, &[]);
     assert_eq!(
         harness.take_tasks(worker)[0].body.saved_time(),
         Span::secs(20)
