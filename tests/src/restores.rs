@@ -99,6 +99,8 @@ fn a_project_that_is_created_again_gives_no_result_for_a_former_task() {
     submit(&fixture, "echo old");
     let waiting = Running::start(fixture.muster("run --on p --joblog log echo old"));
     until_true("the run has submitted its task", SOON, || submitted() == 2);
+    // The status counts a task before it is acknowledged. Without that, the run would submit it again.
+    submit(&fixture, "echo later");
     master.kill();
     fs::remove_dir_all(master.state_dir().join("journal")).expect("the project is deleted");
     fs::remove_file(master.state_dir().join("events.jsonl")).expect("the project is deleted");
