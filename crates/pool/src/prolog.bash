@@ -1,4 +1,5 @@
 # Runs "$muster_prolog" in bash. A command that fails calls muster_failed; a false test does not.
+# Any sh must be able to parse this.
 muster_is_test() {
   case ${1%% *} in '[' | '[[' | '(('* | '!' | test | command | type | which | hash | grep) return 0 ;; esac
   return 1
@@ -26,20 +27,24 @@ muster_error() {
 # Whether nothing handles the failure of the command $1, which the file $2 has on the line $3.
 muster_is_unguarded() {
   case $muster_checked in *"\$($1 "* | *"\$($1)"*) return 0 ;; *"$muster_last"*) ;; *) return 1 ;; esac
+  case $muster_prolog in *"$muster_last ||"* | *"if $muster_last"*) return 1 ;; esac
   if [ "$2" != "$0" ] && [ -f "$2" ]; then
     local lines
     mapfile -t -s $(($3 - 1)) -n 1 lines < "$2"
     local guard='\|\||[2&]>|\\$|(^|[[:space:];])(if|elif|while|until|!) '
     [[ ! ${lines[0]} =~ $guard ]]
   else
-    local start=$'(^|\n|[{|&] |then |else |do )'
-    [[ $muster_checked =~ $start"$1"([[:space:]]|$) ]]
+    local start=$'(^|\n|[{|&] |then |else |do )' end='([[:space:]]|$)'
+    [[ $muster_checked =~ $start"$1"$end ]]
   fi
 }
 # Its status is lost in a pipeline, in `eval "$(a)"`, and before the end of a function or file.
 command_not_found_handle() {
   echo "$1: command not found" >&2
-  if muster_is_unguarded "$1" "${BASH_SOURCE[1]-}" "${BASH_LINENO[0]}"; then kill -USR1 $$; fi
+  if muster_is_unguarded "$1" "${BASH_SOURCE[1]-}" "${BASH_LINENO[0]}"; then
+    (muster_failed "$*" 127)
+    kill -USR1 $$
+  fi
   return 127
 }
 muster_last= muster_inner=

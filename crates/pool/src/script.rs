@@ -43,10 +43,9 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
     // The worker has the identity in its file and no other.
     script += "unset MUSTER_KEYS MUSTER_CATALOG\n";
     if matches!(
-            definition.system,
-            BatchSystem::Local | BatchSystem::Ssh { .. }
-        )
-    {
+        definition.system,
+        BatchSystem::Local | BatchSystem::Ssh { .. }
+    ) {
         script += &format!("export MUSTER_GPU_GROUP={}\n", quote(&definition.id));
     }
     if let Some(prolog) = &definition.prolog {

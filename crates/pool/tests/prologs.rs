@@ -108,9 +108,16 @@ fn false_tests_and_handled_failures_do_not_fail_a_job() {
         run(". ./setup", true, true).worker.unwrap(),
         "setup inherited"
     );
-    for prolog in [". ./probes", ". ./site || true", "f() { absent; true; }; f || true"] {
+    for prolog in [
+        ". ./probes",
+        ". ./site || true",
+        "f() { absent; true; }; f || true",
+    ] {
         let ran = run(prolog, true, true);
-        assert!(ran.worker.is_some() && ran.failure.is_none(), "{prolog}: {ran:?}");
+        assert!(
+            ran.worker.is_some() && ran.failure.is_none(),
+            "{prolog}: {ran:?}"
+        );
     }
 }
 
@@ -126,9 +133,15 @@ fn a_command_that_fails_or_is_not_found_fails_the_job_and_is_named() {
         ),
         (". ./broken", "`. ./broken` ended with code 1"),
         (". ./absent", "`. ./absent` ended with code 1"),
-        (". ./site", "`. ./site` ended with code 127"),
-        ("f() { absent load; true; }; f", "`f` ended with code 127"),
-        ("absent load | cat; true", "ended with code 127"),
+        (". ./site", "`absent load` ended with code 127"),
+        (
+            "f() { absent load; true; }; f",
+            "`absent load` ended with code 127",
+        ),
+        (
+            "absent load | cat; true",
+            "`absent load` ended with code 127",
+        ),
         ("eval \"$(absent shell hook)\"", "ended with code 127"),
     ] {
         let ran = run(prolog, true, true);

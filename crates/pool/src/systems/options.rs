@@ -118,7 +118,10 @@ impl Definition {
             BatchSystem::Ssh { .. } | BatchSystem::Local | BatchSystem::Command { .. } => &[],
         };
         for (names, reason) in refused {
-            if let Some(name) = names.iter().find(|name| self.has_option(&[name]) || self.has_shortened(name)) {
+            if let Some(name) = names
+                .iter()
+                .find(|name| self.has_option(&[name]) || self.has_shortened(name))
+            {
                 return Err(format!("a pool cannot pass on {name}: {reason}"));
             }
         }
@@ -133,7 +136,9 @@ impl Definition {
                 given.len() > "--".len() && name.starts_with(given)
             } else {
                 let flags = word.strip_prefix('-').unwrap_or_default();
-                flags.trim_start_matches(['H', 'O', 's', 'v']).starts_with(&name[1..])
+                flags
+                    .trim_start_matches(['H', 'O', 's', 'v'])
+                    .starts_with(&name[1..])
             }
         };
         self.system == BatchSystem::Slurm && self.options.iter().any(is_it)
