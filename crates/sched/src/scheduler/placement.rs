@@ -58,6 +58,8 @@ impl Scheduler {
         out: &mut Vec<Placement>,
     ) -> PlacementProgress {
         self.blocked_classes.clear();
+        // A search for a speculative run may have left entries, whose children and classes may be gone.
+        self.handed_over.clear();
         self.project.clear_awaited();
         self.held_until = None;
         self.group_new_tasks(inputs);
