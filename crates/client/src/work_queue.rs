@@ -9,6 +9,7 @@
 //! | statistics, and their log | [`Stats`] |
 //! | calls that have no effect here | [`limitation`] |
 
+mod fixed_inputs;
 mod limitations;
 mod listener;
 mod logs;

@@ -782,6 +782,31 @@ def test_subclasses_may_use_names_with_an_underscore(home: Path) -> None:
         assert {manager._executor, manager._name, manager._queue, manager._inbox, manager._ended} == {"mine"}
 
 
+@pytest.mark.parametrize("size", [1, 1_000_000])
+def test_an_input_may_be_reused_or_deleted_after_submit(working: WorkQueue, tmp_path: Path, size) -> None:
+    (tmp_path / "parts").mkdir()
+    path = tmp_path / "parts" / "part"
+    for digit in "012345":
+        path.write_text(digit * size)
+        task = Task("head -c 1 input" if digit < "3" else "head -c 1 input/part")
+        task.specify_input_file(str(path if digit < "3" else path.parent), "input")
+        working.submit(task)
+    path.unlink()
+    assert sorted(working.wait(60).output for _ in range(6)) == list("012345")
+
+
+def test_an_open_file_in_an_input_directory_is_warned_of(working: WorkQueue, tmp_path: Path, capfd, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("parts").mkdir()
+    task = Task("true")
+    task.specify_input_file("parts")
+    with open("parts/late", "w") as late:
+        late.write("t=300")
+        working.submit(task)
+    monkeypatch.chdir("/")
+    assert working.wait(60) is task and "parts/late changed after submit" in capfd.readouterr().err
+
+
 def test_an_input_that_was_still_being_written_is_warned_of(working: WorkQueue, tmp_path: Path, capfd) -> None:
     def submit(name: str) -> None:
         task = Task("cat input")

@@ -11,6 +11,7 @@ use muster_proto::escape::escape_control;
 use muster_proto::task::Template;
 use muster_transport::clock::{Clock, wall_ms};
 
+use super::fixed_inputs::FixedInputs;
 use super::listener::Listener;
 use super::logs::Logs;
 use super::open_inputs::OpenInputs;
@@ -56,6 +57,7 @@ pub struct Manager {
     pub(super) ids: BTreeMap<u64, u64>,
     next_id: u64,
     open_inputs: OpenInputs,
+    fixed_inputs: FixedInputs,
     outcomes: (Sender<EndedTask>, Receiver<EndedTask>),
     received_count: u64,
 }
@@ -91,6 +93,7 @@ impl SharedManager {
             ids: BTreeMap::new(),
             next_id: 1,
             open_inputs: OpenInputs::default(),
+            fixed_inputs: FixedInputs::default(),
             outcomes: channel(),
             received_count: 0,
         };
@@ -151,7 +154,8 @@ impl Manager {
             .template(wall_ms(), id, &spec, &entry.allocated)?;
         let template = self.listener.queue.share_template(template)?;
         self.open_inputs.add(&spec);
-        let placed = spec.translate().and_then(|(task, watched)| {
+        let placed = spec.translate().and_then(|(mut task, watched)| {
+            let must_wait = self.fixed_inputs.fix(wall_ms(), &mut task.inputs);
             let ready = ReadyTask {
                 template,
                 task,
@@ -162,6 +166,9 @@ impl Manager {
                 _ => {
                     entry.stage = Stage::Sent {
                         number: self.send(id, ready)?,
+                    };
+                    if must_wait {
+                        self.listener.queue.request(QueueRequest::Flush)?;
                     }
                 }
             }

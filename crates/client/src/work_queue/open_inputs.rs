@@ -15,18 +15,24 @@ pub(super) struct OpenInputs(BTreeMap<PathBuf, (u64, i64, i64)>);
 impl OpenInputs {
     /// Notes those inputs of a task that this process has open for writing.
     pub fn add(&mut self, spec: &TaskSpec) {
-        let mut open = None;
+        let mut written = None;
         for file in &spec.files {
-            if let FileSpec::Input(path) | FileSpec::Piece(path, ..) = &file.spec
-                && let Ok(found) = fs::metadata(path)
-                && found.is_file()
-                && open
-                    .get_or_insert_with(written_files)
-                    .contains(&(found.dev(), found.ino()))
-            {
-                self.0
-                    .entry(path.clone())
-                    .or_insert_with(|| state_of(&found));
+            let (FileSpec::Input(path) | FileSpec::Piece(path, ..)) = &file.spec else {
+                continue;
+            };
+            let Ok((input, path)) =
+                fs::metadata(path).and_then(|it| Ok((it, fs::canonicalize(path)?)))
+            else {
+                continue;
+            };
+            for (open_path, found) in written.get_or_insert_with(written_files) {
+                let is_same = (found.dev(), found.ino()) == (input.dev(), input.ino());
+                if is_same || open_path.starts_with(&path) {
+                    let name = if is_same { &path } else { &*open_path };
+                    self.0
+                        .entry(name.clone())
+                        .or_insert_with(|| state_of(found));
+                }
             }
         }
     }
@@ -43,8 +49,8 @@ fn state_of(found: &Metadata) -> (u64, i64, i64) {
     (found.len(), found.mtime(), found.mtime_nsec())
 }
 
-/// Returns the device and inode of each file that this process has open for writing.
-fn written_files() -> Vec<(u64, u64)> {
+/// Returns the files that this process has open for writing.
+fn written_files() -> Vec<(PathBuf, Metadata)> {
     let descriptors = fs::read_dir("/proc/self/fd")
         .into_iter()
         .flatten()
@@ -53,7 +59,12 @@ fn written_files() -> Vec<(u64, u64)> {
     let written =
         descriptors.filter(|link| link.metadata().is_ok_and(|link| link.mode() & 0o200 != 0));
     written
-        .filter_map(|link| fs::metadata(link.path()).ok())
-        .map(|file| (file.dev(), file.ino()))
+        .filter_map(|link| {
+            Some((
+                fs::metadata(link.path()).ok().filter(Metadata::is_file)?,
+                link,
+            ))
+        })
+        .filter_map(|(found, link)| Some((fs::read_link(link.path()).ok()?, found)))
         .collect()
 }

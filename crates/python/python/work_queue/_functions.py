@@ -105,6 +105,16 @@ for _name in [*_OF_QUEUES, *(name for name in dir(WorkQueue) if name.startswith(
     globals()[f"work_queue_{_name}"] = _method(_name)
 for _name in (name for name in dir(Task) if name.startswith("specify_")):
     globals()[f"work_queue_task_{_name}"] = _method(_name)
-globals()["work_queue_unblock_all"] = _method("unblock_host")
+for _name, _its_method in (
+    ("unblock_all", "unblock_host"),
+    ("shut_down_workers", "shutdown_workers"),
+    ("get_worker_summary", "workers_summary"),
+    ("invalidate_cached_file", "invalidate_cache_file"),
+    ("manager_preferred_connection", "specify_manager_preferred_connection"),
+    ("task_specify_input_file_do_not_cache", "specify_input_file"),
+    ("task_specify_output_file_do_not_cache", "specify_output_file"),
+    ("task_specify_enviroment_variable", "specify_environment_variable"),
+):
+    globals()[f"work_queue_{_name}"] = _method(_its_method)
 
 __all__ = [name for name in globals() if name.startswith("work_queue_")]
