@@ -167,6 +167,43 @@ def test_own_modules_are_as_in_the_program_however_a_call_reaches_them(run):
         """)
 
 
+def test_values_of_own_modules_reach_lambdas_defaults_and_relative_imports(run):
+    run("""
+        import os, pathlib
+        os.mkdir("pack")
+        pathlib.Path("pack/__init__.py").touch()
+        pathlib.Path("pack/settings.py").write_text("T = 1")
+        pathlib.Path("pack/model.py").write_text('''if True:
+            from pack import settings
+            OPTIONS = {"T": 1}
+            anonymous = lambda: settings.T
+            def default(options=OPTIONS): return options["T"]
+            class Model:
+                def __init__(self, options=OPTIONS): self.T = options["T"]
+            def relative():
+                from .settings import T
+                return T
+            ''')
+        from pack import model, settings
+
+        for value, function in enumerate([lambda: model.Model().T, model.default, model.anonymous, model.relative] * 2, 2):
+            settings.T = model.OPTIONS["T"] = value
+            assert at(function) == value, function
+        """)
+
+
+def test_a_sweep_over_a_small_part_of_a_large_global_is_seen_while_calls_are_open(run):
+    run("""
+        import numpy
+
+        class Model: pass
+        model = Model()
+        model.grid, model.parameters = numpy.zeros(50_000), {}
+        futures = [executor.submit(lambda: model.parameters["T"]) for model.parameters["T"] in range(20)]
+        assert [future.result(60) for future in futures] == list(range(20))
+        """)
+
+
 def test_an_initializer_gets_the_objects_of_handles(run):
     run("""
         import os

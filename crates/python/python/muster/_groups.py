@@ -8,13 +8,15 @@ from typing import Any, Iterator, Mapping
 from ._references import Key, key_of
 from ._snapshot import Snapshot
 
+_DEFAULTS = ("__defaults__", "__kwdefaults__")
+
 
 def groups_of(snapshots: Mapping[Key, Snapshot]) -> list[list[Key]]:
     """Returns the sets of two or more names that share parts, directly or through others, each in order."""
     groups: dict[Key, list[Key]] = {}
     owners: dict[int, Key] = {}
     for key, snapshot in snapshots.items():
-        if not snapshot.mutable_parts or snapshot.has_shared_memory or isinstance(snapshot.value, type):
+        if not snapshot.mutable_parts or snapshot.has_shared_memory:
             continue
         groups[key] = [key]
         for other in {owners[number] for number in snapshot.mutable_parts.keys() & owners.keys()}:
@@ -27,9 +29,13 @@ def groups_of(snapshots: Mapping[Key, Snapshot]) -> list[list[Key]]:
 
 
 def assignments(key: Key, value: Any) -> Iterator[tuple[str, Any]]:
-    """Yields the names to set for a member of a group, with their values. A plain function stays, and gets its defaults."""
-    if type(value) is types.FunctionType and key_of(value) == key and not value.__closure__:
-        for part in ("__defaults__", "__kwdefaults__", "__dict__"):
+    """Yields the names to set for a member of a group, with their values. A plain function or class stays, and gets its defaults."""
+    if isinstance(value, type):
+        for name, method in vars(value).items():
+            if type(method) is types.FunctionType and set(method.__code__.co_freevars) <= {"__class__"}:
+                yield from ((f"{key[1]}.{name}.{part}", getattr(method, part)) for part in _DEFAULTS if getattr(method, part))
+    elif type(value) is types.FunctionType and key_of(value) == key and not value.__closure__:
+        for part in (*_DEFAULTS, "__dict__"):
             yield f"{key[1]}.{part}", getattr(value, part)
     else:
         yield key[1], value

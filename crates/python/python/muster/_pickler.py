@@ -132,11 +132,11 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         return reduced
 
     def _dynamic_function_reduce(self, function: types.FunctionType) -> Any:
-        """As in cloudpickle, but the function uses the globals of its module in the other process."""
+        """As in cloudpickle, but the function uses the globals of its module in the other process, if that is sure to have the module."""
         make, (code, names, *rest), (state, slots), *more = super()._dynamic_function_reduce(function)
         module = module_of_globals(function)
+        self.references.add_code(function)
         if module is not None and (self._dumper.is_fork or goes_along(module)):
-            self.references.add_code(function)
             names = _Reduced(_runner.globals_of, module)
             slots["__globals__"] = {}
         return make, (code, names, *rest), (state, slots), *more

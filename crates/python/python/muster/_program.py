@@ -246,6 +246,10 @@ class Definitions:
             known.attribute_names.update(present)
             deleted = sorted(known.attribute_names.difference(present)) if "." not in key[1] else []
             attributes += [(key[0], f"{key[1]}.{name}") for name in deleted]
+        if isinstance(snapshot.value, CODE_TYPES) and snapshot.mutable_parts and not goes_along(key[0]):
+            # An import makes its defaults of the first values of these.
+            names = list(vars(sys.modules[key[0]]).items())
+            attributes += [(key[0], name) for name, value in names if id(value) in snapshot.mutable_parts]
         yield from (*attributes, *snapshot.references.names, *snapshot.references.globals_read(), *known.references.globals_read())
 
     def _must_send(self, known: _Global, waiting: set[Key]) -> bool:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import dis
 import enum
 import functools
+import importlib.util
 import sys
 import sysconfig
 import types
@@ -63,7 +65,7 @@ class References:
         """Yields the globals that the functions use, and the attributes that they may use of the program's modules among these."""
         for module, code in self.codes:
             names, attributes, imports = _used_by(code)
-            imported = [name for name in imports if name != module and is_own(name)]
+            imported = [name for name in _absolute(imports, module) if name != module and is_own(name)]
             waiting, seen = [(module, name) for name in names], {module, *imported}
             waiting += [(other, name) for other in imported for name in attributes]
             while waiting:
@@ -73,6 +75,14 @@ class References:
                 if isinstance(value, types.ModuleType) and value.__name__ not in seen and is_own(value.__name__):
                     seen.add(value.__name__)
                     waiting += [(value.__name__, name) for name in attributes]
+
+
+def _absolute(imports: tuple[str, ...], module: str) -> Iterator[str]:
+    """Yields the names of the modules that a module imports, and of the packages at their top."""
+    for name in imports:
+        with contextlib.suppress(ImportError):
+            name = importlib.util.resolve_name(name, getattr(sys.modules.get(module), "__package__", None))
+            yield from (name, name.partition(".")[0])
 
 
 def value_of(key: Key) -> Any:
@@ -143,8 +153,9 @@ def _used_by(code: types.CodeType) -> tuple[tuple[str, ...], tuple[str, ...], tu
     """Returns the globals that a code and the functions in it use, all names that may be attributes, and the modules that they import."""
     steps = list(dis.get_instructions(code))
     names = [step.argval for step in steps if step.opname in ("LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL")]
-    imports = [step.argval for step in steps if step.opname == "IMPORT_NAME"]
-    imports += [name.partition(".")[0] for name in imports]
+    # The level of an import is loaded two steps before it.
+    steps = [step for step in steps if step.opname != "EXTENDED_ARG"]
+    imports = ["." * level.argval + step.argval for level, step in zip(steps, steps[2:]) if step.opname == "IMPORT_NAME"]
     attributes = list(code.co_names)
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):

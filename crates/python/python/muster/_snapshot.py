@@ -22,6 +22,8 @@ from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attri
 SMALL_BYTES_MAX = 16 << 10
 #: Of a larger container with at most so many elements, their identities are compared at each call.
 _ELEMENTS_MAX = 64
+#: So are those of the containers within it, up to about so many in all.
+_DEEP_ELEMENTS_MAX = 256
 #: Comparing a large value may take this many seconds, and this share of the time since the snapshot.
 _FREE_SECONDS, _TIME_SHARE = 2.0, 0.1
 
@@ -228,8 +230,20 @@ def _is_shared_memory(value: Any) -> bool:
 
 
 def _elements(value: Any) -> tuple[Any, ...]:
+    """Returns the elements of the small containers in a value, the outer ones first."""
+    found = list(_own_elements(value))
+    for part in found:
+        if len(found) >= _DEEP_ELEMENTS_MAX:
+            break
+        if type(part) not in ATOMS:
+            found += _own_elements(part)
+    return tuple(found)
+
+
+def _own_elements(value: Any) -> tuple[Any, ...]:
     kind = type(value)
-    if kind in (list, set, deque):
+    if kind in (list, tuple, set, deque):
         return tuple(value) if len(value) <= _ELEMENTS_MAX else ()
-    inner = value if kind is dict else getattr(value, "__dict__", {}) if is_own(kind.__module__) else {}
+    has_attributes = kind is types.SimpleNamespace or is_own(kind.__module__) and not isinstance(value, type)
+    inner = value if isinstance(value, dict) else getattr(value, "__dict__", {}) if has_attributes else {}
     return (*inner, *inner.values()) if len(inner) <= _ELEMENTS_MAX else ()
