@@ -4,8 +4,8 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::{Duration, SystemTime};
 
-use crate::fixture::Fixture;
-use crate::wait::LONG;
+use crate::fixture::{Fixture, Running};
+use crate::wait::{LONG, until_true};
 
 const YEAR_2200_SECONDS: u64 = 7_258_118_400;
 
@@ -254,6 +254,57 @@ fn wrappers_and_variables_reach_the_rules_of_nested_workflows() {
     for name in ["m", "b", "inner.makeflowlog"] {
         assert!(!fixture.work().join(name).exists(), "{name}");
     }
+}
+
+#[test]
+fn collection_leaves_a_file_of_the_user_in_an_output_directory() {
+    let fixture = Fixture::new();
+    fixture.write("d/notes", "mine\n");
+    fixture.write(
+        "Makeflow",
+        "d:\n\techo 1 > d/x\nb: d/notes d/x\n\tcat d/notes d/x > b\n",
+    );
+    fixture.run("makeflow --gc ref_cnt", LONG).ended_with(0);
+    assert_eq!(
+        [fixture.read("b"), fixture.read("d/notes")],
+        ["mine\n1\n", "mine\n"]
+    );
+    assert!(!fixture.work().join("d/x").exists());
+}
+
+#[test]
+fn an_output_may_change_between_a_directory_and_a_file_in_it() {
+    for outputs in [["d", "d/x"], ["d/x", "d"]] {
+        let fixture = Fixture::new();
+        for output in outputs {
+            fixture.write(
+                "Makeflow",
+                format!("{output}:\n\tmkdir d && echo 1 >> d/x\n"),
+            );
+            fixture.run("makeflow", LONG).ended_with(0);
+            assert_eq!(fixture.read("d/x"), "1\n");
+        }
+    }
+}
+
+#[test]
+fn the_rule_of_a_killed_run_ends_though_its_command_was_edited() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "Makeflow",
+        "b:\n\techo \\$\\$ > new; mv new pid; exec sleep 600\n",
+    );
+    let mut killed = Running::start(fixture.muster("makeflow"));
+    let log =
+        || fs::read_to_string(fixture.work().join("Makeflow.makeflowlog")).unwrap_or_default();
+    until_true("the log has the rule's process", LONG, || {
+        fixture.work().join("pid").exists()
+            && log().contains(&format!(" {} ", fixture.read("pid").trim()))
+    });
+    killed.child().kill().expect("it runs");
+    killed.child().wait().expect("it is ours");
+    fixture.write("Makeflow", "b:\n\tcat /proc/`cat pid`/cmdline > b; true\n");
+    assert_eq!(make(&fixture), "");
 }
 
 #[test]

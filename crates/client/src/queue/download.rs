@@ -140,6 +140,11 @@ impl Downloader {
                 bytes: output.file.bytes,
             });
         }
+        let special = ran
+            .outputs
+            .iter()
+            .filter(|it| it.location == OutputLocation::Special);
+        files.left_out = special.map(|it| it.name.to_string()).collect();
         if files.pack.is_none() {
             let missing = destinations.iter().zip(is_returned);
             let missing = missing.filter(|(wanted, is_returned)| wanted.required && !is_returned);

@@ -59,6 +59,8 @@ pub struct DownloadedFiles {
     pub site_outputs: Vec<(String, String)>,
     /// Declared outputs that were not returned.
     pub missing: Vec<String>,
+    /// Sockets, pipes, devices and links that lead elsewhere. They are among the outputs, and are not sent.
+    pub left_out: Vec<String>,
     /// Patterns of outputs that match nothing that was returned.
     pub unmatched: Vec<String>,
     /// Standard output.

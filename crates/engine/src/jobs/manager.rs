@@ -437,6 +437,14 @@ fn end_of(ended: EndedTask) -> JobEnd {
     };
     // What cannot be read any more is lost with the job's directory.
     let read = |stream: &muster_client::StreamContents| stream.read().unwrap_or_default();
+    let mut stderr = read(&ended.downloaded.stderr);
+    for name in &ended.downloaded.left_out {
+        let warning = format!(
+            "muster: warning: {} stays at the worker: it is a socket, pipe, device or a link that leads elsewhere\n",
+            muster_proto::escape::escape_control(name)
+        );
+        stderr.extend(warning.as_bytes());
+    }
     JobEnd {
         number: ended.record.number - 1,
         task: (ended.task > 0).then_some(TaskId(ended.task)),
@@ -448,7 +456,7 @@ fn end_of(ended: EndedTask) -> JobEnd {
         },
         is_cancelled: ended.kind == "cancelled",
         stdout: read(&ended.downloaded.stdout),
-        stderr: read(&ended.downloaded.stderr),
+        stderr,
         wall: ended.usage.wall,
     }
 }

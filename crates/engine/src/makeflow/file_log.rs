@@ -14,7 +14,7 @@ use muster_transport::clock::wall_ms;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::jx::Decimals;
 use muster_workflow::makeflow::log::{self, Logged, LoggedTask, RuleState};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, getpgid, kill_process_group};
 
 use super::MakeflowError;
 use super::nesting::Nesting;
@@ -76,7 +76,7 @@ impl FileLog {
         let mut logged = log::read(&text);
         // In the log of a workflow above, the running jobs include this process.
         if !nesting.shares_log() {
-            end_left_jobs(makeflow, &logged);
+            end_left_jobs(makeflow, &logged, nesting);
         }
         let mut log = FileLog {
             path: path.to_owned(),
@@ -137,19 +137,17 @@ pub fn now_us() -> u64 {
 }
 
 /// Ends processes of rules that a killed run has left.
-fn end_left_jobs(makeflow: &Makeflow, logged: &Logged) {
+fn end_left_jobs(makeflow: &Makeflow, logged: &Logged, nesting: &Nesting) {
     for (rule, job) in &logged.running {
-        let Some(rule) = makeflow.rules.get(*rule as usize) else {
-            continue;
-        };
-        let is_its = || {
-            let words = fs::read(format!("/proc/{job}/cmdline")).unwrap_or_default();
-            let command = rule.command();
-            let wanted = [b"/bin/sh\0-c\0", &*os_text::decode(&command), b"\0"].concat();
-            words == wanted
-        };
+        let read = |name: &str| fs::read(format!("/proc/{job}/{name}")).unwrap_or_default();
+        // Earlier releases gave no variable to a rule.
+        let words = makeflow
+            .rules
+            .get(*rule as usize)
+            .map(|rule| [b"/bin/sh\0-c\0", &*os_text::decode(&rule.command()), b"\0"].concat());
+        let is_its = || nesting.is_of_own_rule(&read("environ")) || Some(read("cmdline")) == words;
         let process = i32::try_from(*job).ok().and_then(Pid::from_raw);
-        if let Some(process) = process.filter(|_| is_its()) {
+        if let Some(process) = process.filter(|it| is_its() && getpgid(Some(*it)) == Ok(*it)) {
             // It may end by itself.
             kill_process_group(process, Signal::KILL).ok();
             while is_its() {

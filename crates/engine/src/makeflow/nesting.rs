@@ -55,6 +55,16 @@ impl Nesting {
             .any(|parent| parent.split('.').next() == self.own.split('.').next())
     }
 
+    /// Returns whether the environment of a process is that of a rule of a run with this log.
+    pub fn is_of_own_rule(&self, environment: &[u8]) -> bool {
+        let text = String::from_utf8_lossy(environment);
+        let mut values = text
+            .split('\0')
+            .filter_map(|it| it.strip_prefix(PARENTS_VARIABLE)?.strip_prefix('='));
+        let parent = values.next().and_then(|it| it.split_whitespace().last());
+        parent.is_some_and(|it| it.split('.').next() == self.own.split('.').next())
+    }
+
     /// Returns the environment variable for rules that may start a workflow.
     pub fn variable(&self) -> (String, String) {
         (

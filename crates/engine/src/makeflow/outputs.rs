@@ -98,6 +98,7 @@ impl<'a> Outputs<'a> {
         for name in self.names(rule) {
             self.remove_former_file_above(name)?;
             let Some(owned) = self.owned.get(&name_hash(name)) else {
+                self.remove_former_outputs(rule, name)?;
                 continue;
             };
             let top = top_of(name, owned);
@@ -127,6 +128,43 @@ impl<'a> Outputs<'a> {
                 && self.makeflow.files.find(above).is_none();
             if is_former && path.is_file() {
                 fs::remove_file(&path).map_err(|source| FileError::new(&path, source))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the files at the place of a new output that a rule has made under another name: as
+    /// part of a directory above it, or as an output below it.
+    fn remove_former_outputs(&self, rule: u32, name: &str) -> Result<(), FileError> {
+        let Ok(found) = fs::symlink_metadata(local_path(name)) else {
+            return Ok(());
+        };
+        let is_former = |path: &str| {
+            let mut former = directories_above(path)
+                .chain([path])
+                .filter(|it| !self.makers().contains_key(it));
+            former.any(|output| {
+                let owned = self.owned.get(&name_hash(output));
+                owned.is_some_and(|it| it.is_file && output == path || it.is_listed && it.has(path))
+            })
+        };
+        let mut entries = self.entries(rule, name);
+        entries.insert(0, (name.to_owned(), found));
+        entries.retain(|(path, _)| is_former(path) && !self.is_source(path));
+        let has_any = !entries.is_empty() && !holds_workflow(name);
+        for (path, found) in entries.iter().rev().filter(|_| has_any) {
+            let path = local_path(path);
+            if found.is_dir() {
+                // It stays if it has other files.
+                fs::remove_dir(&path).ok();
+            } else {
+                fs::remove_file(&path).map_err(|source| FileError::new(&path, source))?;
+            }
+        }
+        if has_any {
+            let above = directories_above(name).rev().take_while(|it| is_former(it));
+            for directory in [name].into_iter().chain(above) {
+                fs::remove_dir(local_path(directory)).ok();
             }
         }
         Ok(())
@@ -270,13 +308,16 @@ impl<'a> Outputs<'a> {
             && below.all(|(other, maker)| *maker == rule || !other[name.len()..].starts_with('/'))
     }
 
-    /// Whether an output is a directory with files that no rule is known to have made.
+    /// Whether a file is, or has below it, something that no rule is known to have made.
     pub fn has_other_files(&self, name: &str) -> bool {
         let name = plain_name(name);
-        self.owned.get(&name_hash(name)).is_some_and(|owned| {
-            let entries = entries_below(name, |path| !self.makers().contains_key(path));
-            entries.iter().any(|(path, _)| !owned.has(path))
-        })
+        let mut outputs = directories_above(name).chain([name]).rev();
+        let output = outputs.find(|it| self.makers().contains_key(it));
+        let Some(owned) = output.and_then(|it| self.owned.get(&name_hash(it))) else {
+            return output != Some(name);
+        };
+        let entries = entries_below(name, |path| !self.makers().contains_key(path));
+        output != Some(name) && !owned.has(name) || entries.iter().any(|(path, _)| !owned.has(path))
     }
 
     /// Returns the directory above an output that its rule made the last time.
