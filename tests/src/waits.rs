@@ -275,6 +275,25 @@ fn a_retry_keeps_an_input_that_is_gone_and_runs_a_dependent_task_once() {
 }
 
 /// Starts a master and a worker.
+#[test]
+fn a_wait_keeps_its_timeout_when_the_master_is_gone() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    fixture
+        .run(
+            "submit --project p --output 'o{}' 'sleep {}; touch o{}' ::: 0 600",
+            SOON,
+        )
+        .ended_with(0);
+    let waiting = Running::start(fixture.muster("wait --project p --timeout 8s last"));
+    until_true("the wait has its first result", SOON, || {
+        fixture.work().join("o0").exists()
+    });
+    master.leave();
+    waiting.finish(SOON).ended_with(4);
+}
+
 fn start(fixture: &Fixture) -> (Daemon<'_>, Daemon<'_>) {
     let mut master = Daemon::master(fixture, "p");
     let worker = Daemon::worker(fixture, "w", &master.address(), 2);

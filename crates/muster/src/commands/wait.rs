@@ -1,5 +1,7 @@
 //! `muster wait`: waits for the outcomes of tasks and brings their outputs back.
 
+use std::time::Duration;
+
 use clap::Args;
 use muster_client::result_places::ResultPlaces;
 use muster_client::submitted_tasks::SubmittedTasks;
@@ -8,6 +10,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::KnownState;
 use muster_proto::{Role, TaskId};
+use tokio::time::timeout;
 
 use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_reissued};
 use crate::output::run_on_done;
@@ -56,7 +59,12 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
         };
         let selection = Selection::find(&client, (&text, &filter), &name, people);
         let exit = receive(&args.receive, &client, selection, places).await;
-        client.close().await;
+        if matches!(exit, Ok(ExitCode::Interrupted | ExitCode::TimedOut)) {
+            // The master may be gone.
+            timeout(CLOSE_TIMEOUT, client.close()).await.ok();
+        } else {
+            client.close().await;
+        }
         exit
     });
     runtime.shutdown_background();
@@ -121,3 +129,6 @@ async fn discard(
     client.numbering().await?;
     Ok(ExitCode::Success)
 }
+
+/// The time that a wait which was given up has to tell the master what it has received.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
