@@ -71,7 +71,7 @@ def test_steps_run_within_their_job():
 
 def test_exclusive_steps_wait_for_free_cores():
     step = "mkdir one || mkdir two || touch third; sleep 0.5; rmdir two || rmdir one; echo >> ended"
-    submit(f"""--wait -n 2 --mem-per-cpu=10 --wrap 'for i in 1 2 3 4; do srun --exclusive -n 1 sh -c "{step}" & done; wait; wc -l ended'""")
+    submit(f"""--wait -n 2 --mem-per-cpu=500 --wrap 'for i in 1 2 3 4; do srun --exclusive -n 1 sh -c "{step}" & done; wait; wc -l ended'""")
     assert read("ended") == "" and Path("ended").stat().st_size == 4 and not Path("third").exists()
 
 
@@ -114,7 +114,7 @@ def test_muster_keeps_site_options_and_needs_no_wait():
     assert sh("muster wait") == ""
 
 
-@pytest.mark.parametrize("option, named", [("--nodes 2", "node"), ("--switches 1", "option '--switches'\n"), ("-a 1-999999999", "4096")])
+@pytest.mark.parametrize("option, named", [("--nodes 2", "node"), ("--bbf 1", "option '--bbf'\n"), ("-a 1-999999999", "4096")])
 def test_muster_refuses_by_name(option, named):
     assert named in sh(f"! sbatch {option} --wrap true 2>&1")
 
