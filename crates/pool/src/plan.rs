@@ -33,7 +33,8 @@ impl Pool {
         let mut waiting = waiting.to_vec();
         let unneeded = self.cover(now, definition, &mut waiting);
         let mut plan = Plan::default();
-        self.cancel_jobs(now, definition, &unneeded, &mut plan);
+        let displaced = self.displaced_job(now, definition, &waiting);
+        self.cancel_jobs(now, definition, (&unneeded, displaced), &mut plan);
         if definition.desired == Desired::Running && !self.hold.is_on(now) {
             self.submit_jobs(now, definition, waiting, &mut plan);
         }
@@ -77,11 +78,48 @@ impl Pool {
         unneeded
     }
 
+    /// Returns an idle job that keeps a full pool from starting a worker for `waiting`, which its own
+    /// workers cannot run.
+    fn displaced_job(
+        &self,
+        now: WallMs,
+        definition: &Definition,
+        waiting: &[WaitingTasks],
+    ) -> Option<u64> {
+        let is_wanted = |tasks: &&WaitingTasks| {
+            tasks.count > 0
+                && self
+                    .propose(now, definition, tasks)
+                    .is_ok_and(|it| !it.is_guess)
+        };
+        if self.jobs.len() < definition.max_jobs()
+            || self.hold.is_on(now)
+            || self.jobs.values().any(|job| job.cancelled_ms.is_some())
+        {
+            return None;
+        }
+        let mut wanted = Vec::from_iter(waiting.iter().filter(is_wanted).cloned());
+        let mut is_in_the_way = |job: &Job| {
+            let is_idle = job
+                .live
+                .idle_since_ms
+                .is_some_and(|since| since + SETTLE_MS <= now);
+            is_idle
+                && job.connected_ms.is_some()
+                && !job.is_lasting
+                && self.take(now, definition, job, 1, &mut wanted) == 0
+                && wanted.iter().any(|tasks| tasks.count > 0)
+        };
+        let mut jobs = self.jobs.iter();
+        jobs.find(|(_, job)| is_in_the_way(job))
+            .map(|(number, _)| *number)
+    }
+
     fn cancel_jobs(
         &mut self,
         now: WallMs,
         definition: &Definition,
-        unneeded: &[u64],
+        (unneeded, displaced): (&[u64], Option<u64>),
         plan: &mut Plan,
     ) {
         let mut spare = self.jobs.len().saturating_sub(definition.min_jobs());
@@ -103,6 +141,7 @@ impl Pool {
                 Desired::Paused => job.is_queued(),
                 Desired::Running => {
                     is_late
+                        || displaced == Some(*number)
                         || job.is_useless(now, definition)
                         || is_unneeded && spare > 0 && !job.is_lasting
                 }

@@ -202,3 +202,29 @@ fn options_by_which_jobs_would_escape_the_pool_are_refused() {
     }
     assert_eq!(check(&["-N1", "--job-name", "mine", "--account=a"]), Ok(()));
 }
+
+#[test]
+fn an_idle_worker_that_is_too_small_makes_way_in_a_full_pool() {
+    for (cores, cancelled) in [(1, 0), (2, 1)] {
+        let mut kept = Kept::new(&[]);
+        kept.submit("7\n");
+        kept.list(&[(None, "7", "muster-p-0a-1")]);
+        let idle = BTreeMap::from([("muster-p-0a-1".to_owned(), WorkerUse { slots: 1, tasks: 0 })]);
+        let tasks = [WaitingTasks {
+            resources: Resources::cores(cores),
+            count: 9,
+            ..WaitingTasks::default()
+        }];
+        let mut count = 0;
+        for _ in 0..5 {
+            kept.now += 2_000;
+            kept.pool.observe(kept.now, &kept.definition, &idle);
+            count += kept
+                .pool
+                .plan(kept.now, &kept.definition, &tasks)
+                .cancel
+                .len();
+        }
+        assert_eq!(count, cancelled, "{cores} cores");
+    }
+}

@@ -127,7 +127,27 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
         system.job_id("Job <31> is submitted"),
         Some("31".to_owned().into())
     );
+    assert_eq!(
+        system.job_id("Memory reservation is (MB): 2048\nJob <7> is submitted"),
+        Some("7".to_owned().into())
+    );
     let mut gone = Job::new(0, request(1), None);
+    (gone.id, gone.reason) = (Some("7".to_owned()), "7 me muster-p-0a-1".to_owned());
+    let (jobs, pool) = (
+        BTreeMap::from([(1, gone.clone())]),
+        definition(system.clone()),
+    );
+    let ids = |printed| {
+        Vec::from_iter(
+            system
+                .listed(&pool, &jobs, printed)
+                .unwrap()
+                .into_iter()
+                .map(|it| it.id),
+        )
+    };
+    assert!(ids("7 me thesis\n").is_empty());
+    assert_eq!(ids("7 me thesis\n8 me muster-p-0a-1\n"), ["muster-p-0a-1"]);
     gone.id = Some("$(reboot)".to_owned());
     let cancel = system.cancel(
         &definition(system.clone()),

@@ -58,7 +58,7 @@ fn select(
 
 /// Returns whether a variable describes the process that has it.
 fn is_own(name: &str) -> bool {
-    const OWN: [&str; 13] = [
+    const OWN: [&str; 12] = [
         "PWD",
         "OLDPWD",
         "SHLVL",
@@ -66,14 +66,16 @@ fn is_own(name: &str) -> bool {
         "TMPDIR",
         "XDG_RUNTIME_DIR",
         "HOSTNAME",
-        "OMP_NUM_THREADS",
         "CORES",
         "MEMORY",
         "DISK",
         "GPUS",
         "WORK_QUEUE_SANDBOX",
     ];
-    OWN.contains(&name) || name.starts_with("MUSTER_")
+    const OWN_ENDS: [&str; 3] = ["_NUM_THREADS", "_VISIBLE_DEVICES", "GPU_DEVICE_ORDINAL"];
+    OWN.contains(&name)
+        || name.starts_with("MUSTER_")
+        || OWN_ENDS.iter().any(|end| name.ends_with(end))
 }
 
 /// Returns whether `name` matches a pattern in which `*` stands for any characters.
@@ -106,6 +108,8 @@ mod tests {
             pair("PYTHONPATH", "lib"),
             pair("PYTHONHASHSEED", "0"),
             pair("TMPDIR", "/scratch"),
+            pair("CUDA_VISIBLE_DEVICES", "0"),
+            pair("MKL_NUM_THREADS", "64"),
             pair("LANG", "C"),
         ];
         let names = |options: &[&str], passed| {
@@ -125,6 +129,6 @@ mod tests {
             names(&["LANG=de"], PassedVariables::AllButOwn),
             "PYTHONPATH=lib PYTHONHASHSEED=0 LANG=de"
         );
-        assert_eq!(names(&[], PassedVariables::All).split(' ').count(), 4);
+        assert_eq!(names(&[], PassedVariables::All).split(' ').count(), 6);
     }
 }

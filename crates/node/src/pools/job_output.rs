@@ -38,6 +38,20 @@ pub(super) fn explain_starts(
             pool.explain_failure(number, failure);
         }
     }
+    if definition.prolog.is_some() && definition.checks_prolog && definition.nodes.is_some() {
+        let lacks_worker = |job: &Job| {
+            job.has_connected && job.connected_workers() < definition.nodes.unwrap_or(1)
+        };
+        let mut partial = pool.jobs.iter().filter(|(_, job)| lacks_worker(job));
+        let warning = partial.find_map(|(number, _)| {
+            let output = local_output(dir, definition, *number);
+            Some(format!(
+                "a node of job {number} has no worker: {}",
+                prolog_failure(&output)?
+            ))
+        });
+        pool.warning = warning.unwrap_or_default();
+    }
     for event in events {
         let ended = pool
             .ended

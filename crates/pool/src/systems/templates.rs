@@ -61,9 +61,15 @@ fn fill(template: &str, values: &[(&str, String)]) -> String {
 }
 
 /// The first word with a digit: `123.head`, `Submitted batch job 123`, `Job <123> is submitted`.
+/// Among several lines, one that has only a number or speaks of a job comes first.
 pub(super) fn job_id(printed: &str) -> Option<JobNumber> {
-    let mut words = printed.split_whitespace();
-    let word = words.find(|word| word.contains(|c: char| c.is_ascii_digit()))?;
+    let has_digit = |text: &&str| text.contains(|c: char| c.is_ascii_digit());
+    let rank = |line: &&str| {
+        let is_about_job = line.to_lowercase().split_whitespace().any(|it| it == "job");
+        (line.split_whitespace().count() > 1, !is_about_job)
+    };
+    let line = printed.lines().filter(has_digit).min_by_key(rank)?;
+    let word = line.split_whitespace().find(has_digit)?;
     let id = word.trim_matches(|c: char| !c.is_ascii_alphanumeric());
     Some(id.to_owned())
 }
@@ -79,22 +85,36 @@ pub(super) fn listed(
         .lines()
         .flat_map(|line| line.split(is_end).map(move |word| (word, line)))
         .collect();
+    let lines_with = |id: &str| {
+        // `qstat` of PBS cuts `123.head.example.org`.
+        let short = id.split('.').next().unwrap_or(id);
+        let lines = words
+            .iter()
+            .filter(move |(word, _)| word.split('.').next() == Some(short));
+        Vec::from_iter(lines.map(|(_, line)| *line))
+    };
     let by_name = words.iter().filter_map(|(word, line)| {
         let number = definition.job_number(word)?;
-        let id = jobs.get(&number).and_then(|job| job.id.clone());
+        let is_of_other = |id: &String| {
+            let lines = lines_with(id);
+            !lines.is_empty() && !lines.contains(line)
+        };
+        let id = jobs
+            .get(&number)
+            .and_then(|job| job.id.clone())
+            .filter(|id| !is_of_other(id));
         // Without a number it is cancelled by its name.
         Some((number, id.unwrap_or_else(|| (*word).to_owned()), *line))
     });
-    let by_id = jobs.iter().filter_map(|(number, job)| {
+    // Once a list has shown the name of a job, its number alone is that of another job.
+    let is_unnamed =
+        |(number, job): &(&u64, &Job)| !job.reason.contains(&definition.job_name(**number));
+    let by_id = jobs.iter().filter(is_unnamed).filter_map(|(number, job)| {
         let id = job.id.as_deref()?;
-        // `qstat` of PBS cuts `123.head.example.org`.
-        let short = id.split('.').next().unwrap_or(id);
-        let is_it = |word: &str| word == id || word.split('.').next() == Some(short);
-        let (_, line) = words.iter().find(|(word, _)| is_it(word))?;
-        Some((*number, id.to_owned(), *line))
+        Some((*number, id.to_owned(), *lines_with(id).first()?))
     });
-    let found: BTreeMap<u64, (String, &str)> = by_name
-        .chain(by_id)
+    let found: BTreeMap<u64, (String, &str)> = by_id
+        .chain(by_name)
         .map(|(number, id, line)| (number, (id, line)))
         .collect();
     let job = |(number, (id, line)): (u64, (String, &str))| ListedJob {
