@@ -121,9 +121,9 @@ impl Master {
         match self.live_tasks.get(&task) {
             None => self.adopt(now, child, held, out),
             Some(LiveTask {
-                aborted: Some(aborted),
+                closed: Some(closed),
                 ..
-            }) if *aborted == attempt.attempt_no => self.outbox.cancel(link, attempt),
+            }) if *closed == attempt.attempt_no => self.outbox.cancel(link, attempt),
             Some(LiveTask {
                 stage: TaskStage::Ready,
                 ..

@@ -34,8 +34,8 @@ pub(crate) struct LiveTask {
     pub losses: u32,
     /// Workers that have ended with it.
     pub worker_ends: WorkerEnds,
-    /// The last attempt that was aborted as a straggler: its holder was told to end it, so it is not adopted.
-    pub aborted: Option<AttemptNo>,
+    /// The last attempt that was aborted as a straggler, or whose result was acknowledged. No run of it is adopted.
+    pub closed: Option<AttemptNo>,
     pub stage: TaskStage,
 }
 

@@ -176,6 +176,7 @@ impl Master {
         } else if !self.counts_late(now, attempt, child, &ran) {
             self.repeat_retention(link, child, &ran);
             self.outbox.acknowledge(link, attempt);
+            self.close_attempt(attempt);
             return None;
         }
         self.children.mark_held(child, key);
@@ -329,9 +330,11 @@ impl Master {
             } else {
                 self.continue_task(now, attempt, &ran, out)
             };
+            self.close_attempt(attempt);
             Arc::make_mut(&mut ran).result = Err(continued.err()?);
         }
         if ran.result.is_err() && self.repeat_failed(now, child, attempt, &ran, out) {
+            self.close_attempt(attempt);
             return None;
         }
         if ran.interruption.is_some() {
@@ -364,6 +367,17 @@ impl Master {
             output_dir: None,
             mixed_input: None,
         })
+    }
+
+    /// Notes that the result of an attempt is acknowledged while its task waits. The attempt may have
+    /// another run at a child that is away.
+    fn close_attempt(&mut self, attempt: AttemptId) {
+        if self.may_exist(attempt)
+            && let Some(live) = self.live_tasks.get_mut(&attempt.key.task)
+            && matches!(live.stage, TaskStage::Ready)
+        {
+            live.closed = live.closed.max(Some(attempt.attempt_no));
+        }
     }
 
     /// Lets a task whose attempt has failed run again, if it gets more or has retries left.

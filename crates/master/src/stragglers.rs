@@ -58,7 +58,7 @@ impl Master {
             self.outbox.cancel(link, self.attempt(task, attempt_no));
             self.lose_attempt(now, task, Loss::FastAbort, out);
             if let Some(live) = self.live_tasks.get_mut(&task) {
-                live.aborted = Some(attempt_no);
+                live.closed = Some(attempt_no);
             }
         }
     }

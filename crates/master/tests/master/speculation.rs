@@ -61,6 +61,20 @@ fn a_task_is_tried_again_after_both_runs_are_lost_only() {
 }
 
 #[test]
+fn no_run_is_adopted_of_an_attempt_whose_late_failure_was_acknowledged() {
+    let (mut harness, slow, quick, late) = run_twice();
+    harness.disconnect(slow);
+    harness.disconnect(quick);
+    harness.advance(WORKER_GRACE);
+    let slow = harness.connect(&peer(Role::Worker, "slow"));
+    harness.fail(slow, late);
+
+    let quick = harness.return_with(&peer(Role::Worker, "quick"), late, Span::ZERO);
+
+    assert_eq!(cancelled(&harness.take_frames(quick)), [late]);
+}
+
+#[test]
 fn a_worker_that_was_away_brings_the_result_of_its_speculative_run() {
     let (mut harness, slow, quick, late) = run_twice();
     harness.disconnect(quick);
