@@ -204,6 +204,63 @@ def test_a_sweep_over_a_small_part_of_a_large_global_is_seen_while_calls_are_ope
         """)
 
 
+def test_methods_that_are_replaced_added_or_changed_in_place_are_seen(run):
+    run("""
+        import pathlib
+        pathlib.Path("mine.py").write_text("def f(): return 1\\nclass Imported:\\n    def m(self): return 1")
+        import mine
+
+        class Own:
+            def m(self): return 1
+        mine.Imported.early = lambda self: 5
+        own, imported = Own(), mine.Imported()
+        def read(): return own.m(), imported.m(), mine.f()
+
+        assert at(read) == (1, 1, 1) and at(lambda: imported.early()) == 5
+        Own.m.__code__ = mine.Imported.m.__code__ = (lambda self: 2).__code__
+        mine.f.__code__ = (lambda: 2).__code__
+        assert [at(read) for _ in range(4)] == [(2, 2, 2)] * 4
+        Own.m = mine.Imported.m = lambda self: 3
+        Own.late = property(lambda self: 4)
+        assert [at(read) for _ in range(4)] == [(3, 3, 2)] * 4 and at(lambda: own.late) == 4
+        """)
+
+
+def test_a_module_that_goes_along_is_as_in_the_program(run):
+    run("""
+        import cloudpickle, importlib, pathlib, sys
+        sys.dont_write_bytecode = True
+        pathlib.Path("mine.py").write_text("K = 1\\ndef f(): return K")
+        import mine
+        cloudpickle.register_pickle_by_value(mine)
+        assert at(lambda: mine.f()) == 1
+        pathlib.Path("mine.py").write_text("K = 20\\ndef f(): return K + 2")
+        importlib.reload(mine)
+        pathlib.Path("mine.py").unlink()
+        assert at(lambda: mine.f()) == at(lambda module: module.f(), mine) == 22
+        """)
+
+
+def test_enumerations_registries_and_names_in_expressions_arrive(run):
+    run("""
+        import enum
+        at(abs, 1)
+
+        class Planet(enum.Enum):
+            EARTH = HOME = (5.97, 6.37)
+            def __init__(self, mass, radius): self.mass = mass
+        UNITS = {}
+        class Length:
+            def __init_subclass__(cls, unit): cls.unit, UNITS[unit] = unit, cls
+        class Distance(Length, unit="km"): pass
+
+        assert at(lambda: (Planet["HOME"].mass, Planet.HOME)) == (5.97, Planet.EARTH)
+        assert at(lambda: (Distance().unit, UNITS["km"] is Distance)) == ("km", True)
+        for LIMIT in (1, 2):
+            assert at(lambda: eval("LIMIT + 1")) == LIMIT + 1
+        """)
+
+
 def test_an_initializer_gets_the_objects_of_handles(run):
     run("""
         import os

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import enum
 import functools
 import io
 import marshal
@@ -22,6 +23,8 @@ from ._unsendable import unsendable
 #: The process-wide random generators: the name of each one's class, with its module and its name there.
 _GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
 _NO_REFERENCES = References()
+#: The attributes of a module that describe its import.
+_OF_IMPORT = ("__builtins__", "__cached__", "__loader__", "__spec__")
 
 #: Reduces a ``numpy.memmap`` in the place of its own method, which copies it.
 reduce_memmap: contextvars.ContextVar[Callable[[Any], Any] | None] = contextvars.ContextVar("reduce_memmap", default=None)
@@ -94,6 +97,9 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             self.references.handles[value] = None
             self.references.update(value._references)
             return _runner.stored, (value._name, value._path if self._dumper.is_fork else None, releases())
+        if kind is types.ModuleType and goes_along(value.__name__) and not value.__name__.startswith("__"):
+            self.references.names.update(dict.fromkeys((value.__name__, name) for name in vars(value) if name not in _OF_IMPORT))
+            return _runner.module_of, (value.__name__, True)
         if kind is object:
             return reduce_sentinel(value)
         if kind is types.CodeType:
@@ -129,7 +135,12 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             # Without them, its instances would have a dictionary there, and none here. Named tuples bring their own.
             _, (_, _, _, namespace, *_), *_ = reduced
             namespace["__slots__"] = vars(value)["__slots__"]
-        return reduced
+        if reduced is NotImplemented or not isinstance(value, type) or len(reduced) <= 2:
+            return reduced
+        if issubclass(value, enum.Enum):
+            return _with_whole_members(value, reduced)
+        make, arguments, *more = reduced
+        return _runner.new_class, (make, value.__bases__, arguments), *more
 
     def _dynamic_function_reduce(self, function: types.FunctionType) -> Any:
         """As in cloudpickle, but the function uses the globals of its module in the other process, if that is sure to have the module."""
@@ -140,6 +151,16 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             names = _Reduced(_runner.globals_of, module)
             slots["__globals__"] = {}
         return make, (code, names, *rest), (state, slots), *more
+
+
+def _with_whole_members(kind: type[enum.Enum], reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+    """Adds to the reduction of an enumeration its aliases and the attributes of its members, which cloudpickle leaves out."""
+    make, (bases, name, qualname, _, *rest), (state, slots), *_, set_state = reduced
+    members = kind.__members__
+    values = {label: member.value for label, member in members.items()}
+    state = {label: part for label, part in state.items() if label not in members}
+    own = {label: {key: part for key, part in vars(member).items() if not key.endswith("_")} for label, member in members.items()}
+    return make, (bases, name, qualname, values, *rest), (set_state, (state, slots), own), None, None, _runner.set_enum_state
 
 
 class _Reduced:

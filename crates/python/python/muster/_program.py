@@ -20,7 +20,7 @@ import cloudpickle
 from ._groups import assignments, groups_of
 from ._handles import Handle
 from ._pickler import Dumper
-from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, goes_along, is_own, key_of, value_of
+from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, goes_along, is_method, is_own, key_of, value_of
 from ._runner import GROUP, RELOAD
 from ._sentinels import keep_sentinel
 from ._snapshot import SMALL_BYTES_MAX, Snapshot
@@ -173,7 +173,7 @@ class Definitions:
                 self._unused[key] = _weak(value)
 
     def _take_attributes(self, key: Key, value: Any) -> None:
-        """Notes that the processes have the data of a class as they are now."""
+        """Notes that the processes have the attributes of a class as they are now."""
         for inner in _attribute_keys(key, value):
             self._globals[inner] = _Global(inner, Snapshot(inner, value_of(inner), is_quick=True))
 
@@ -278,10 +278,13 @@ class Definitions:
             return known
         if self._is_in_fork(known):
             return known
-        if not is_along and self._is_imported(key, value):
-            if not is_same or type(value) is not types.FunctionType:
-                return known
-            name, value = f"{name}.__defaults__", value.__defaults__
+        is_imported = not is_along and self._is_imported(key, value)
+        if is_same and type(value) is types.FunctionType and (is_imported or "." in name):
+            # The function was changed in place, as IPython's autoreload does.
+            parts = [(is_along, module, f"{name}.{part}", getattr(value, part)) for part in ("__code__", "__defaults__")]
+            module, name, value = GROUP, f"{module}:{name}", parts
+        elif is_imported:
+            return known
         by_value = {key, *waiting}
         try:
             data, known.references = self.dumper.dump_plainly(value, by_value)
@@ -304,6 +307,9 @@ class Definitions:
         """Whether a value of a module that is not sent is the right one after an import."""
         if isinstance(value, types.ModuleType) or type(value) is object or key_of(value) == key:
             return True
+        if "." in key[1] and is_method(value):
+            function = getattr(value, "__func__", None) or getattr(value, "fget", value)
+            return not goes_along(str(getattr(function, "__module__", None)))
         is_code = isinstance(value, (*CODE_TYPES, types.BuiltinFunctionType))
         is_set_by_program = goes_along(str(value.__module__)) or key_of(value) is not None and is_own(value.__module__) if is_code else True
         return not is_set_by_program and not self.dumper.is_fork
@@ -342,8 +348,11 @@ def _is_class_of(key: Key, value: Any) -> bool:
 
 
 def _attribute_keys(key: Key, value: Any) -> list[Key]:
-    """Returns the names of the data of a class."""
-    return [(key[0], f"{key[1]}.{name}") for name in data_attributes(value)] if _is_class_of(key, value) else []
+    """Returns the names of the data and the methods of a class."""
+    if not _is_class_of(key, value) or "." in key[1]:
+        return []
+    methods = [name for name, part in list(vars(value).items()) if is_method(part)]
+    return [(key[0], f"{key[1]}.{name}") for name in (*data_attributes(value), *methods)]
 
 
 def _is_small_atom(value: Any) -> bool:

@@ -7,6 +7,7 @@ import dis
 import enum
 import functools
 import importlib.util
+import re
 import sys
 import sysconfig
 import types
@@ -72,7 +73,7 @@ class References:
                 key = waiting.pop()
                 yield key
                 value = value_of(key)
-                if isinstance(value, types.ModuleType) and value.__name__ not in seen and is_own(value.__name__):
+                if isinstance(value, types.ModuleType) and value.__name__ not in seen and (is_own(value.__name__) or goes_along(value.__name__)):
                     seen.add(value.__name__)
                     waiting += [(value.__name__, name) for name in attributes]
 
@@ -123,6 +124,11 @@ def data_attributes(owner: type) -> list[str]:
     return [name for name, value in attributes if not name.startswith("__") and not callable(value) and not hasattr(value, "__get__")]
 
 
+def is_method(value: Any) -> bool:
+    """Whether an attribute of a class is code."""
+    return type(value) in (types.FunctionType, staticmethod, classmethod, property)
+
+
 def goes_along(module: str) -> bool:
     """Whether the functions and classes of a module are sent, so that processes need not have it."""
     return module in ("__main__", "__mp_main__") or any(
@@ -163,5 +169,8 @@ def _used_by(code: types.CodeType) -> tuple[tuple[str, ...], tuple[str, ...], tu
                 outer += inner
         elif isinstance(constant, str) and "getattr" in names and constant.isidentifier():
             attributes.append(constant)
+        elif isinstance(constant, str) and not {"eval", "query"}.isdisjoint(code.co_names):
+            # The methods of pandas mark a variable by `@`.
+            names += re.findall(r"[^\W\d]\w*" if "eval" in names else r"(?<=@)\w+", constant)
     attributes = [name for name in attributes if name != RELOAD]
     return tuple(dict.fromkeys(names)), tuple(dict.fromkeys(attributes)), tuple(dict.fromkeys(imports))

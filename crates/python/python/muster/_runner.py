@@ -142,6 +142,30 @@ def sentinel(number: int, key: tuple[str, str] | None) -> object:
     return sentinels.setdefault(number, object())
 
 
+def new_class(make: Callable[..., type], bases: tuple[type, ...], arguments: tuple[Any, ...]) -> type:
+    """Makes an empty class. An ``__init_subclass__`` that fails is left out: its effects are sent with the class and the globals."""
+    try:
+        return make(*arguments)
+    except Exception:
+        above = {owner: vars(owner).get("__init_subclass__") for base in bases for owner in base.__mro__}
+        hooks = {owner: hook for owner, hook in above.items() if isinstance(hook, classmethod)}
+    try:
+        for owner in hooks:
+            delattr(owner, "__init_subclass__")
+        return make(*arguments)
+    finally:
+        for owner, hook in hooks.items():
+            type.__setattr__(owner, "__init_subclass__", hook)
+
+
+def set_enum_state(kind: Any, parts: tuple[Any, Any, dict[str, dict[str, Any]]]) -> None:
+    """Sets the attributes of an enumeration, and those of its members."""
+    set_state, state, members = parts
+    set_state(kind, state)
+    for name, attributes in members.items():
+        vars(kind[name]).update(attributes)
+
+
 def cached(function: Callable[..., Any], maxsize: int | None, typed: bool) -> Any:
     """Makes a function with ``functools.lru_cache`` on it."""
     return functools.lru_cache(maxsize, typed)(function)

@@ -16,7 +16,7 @@ from importlib.machinery import ModuleSpec
 from typing import Any
 
 from ._handles import Handle
-from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, is_own, key_of
+from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, is_method, is_own, key_of
 
 #: A value whose pickle has at most so many bytes is compared at each call.
 SMALL_BYTES_MAX = 16 << 10
@@ -41,7 +41,7 @@ class Snapshot:
     def __init__(self, key: Key, value: Any, is_quick: bool = False) -> None:
         self.value = value
         self._key = key
-        self._is_fixed = _is_fixed(value)
+        self._is_fixed = _is_fixed(value) or "." in key[1] and is_method(value)
         self._is_changed = False
         self._function_parts = (value.__code__, value.__defaults__) if type(value) is types.FunctionType else None
         self._taken, self._spent = time.monotonic(), 0.0
