@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import base64
+import binascii
 import functools
 import multiprocessing
 import os
 import pickle
 import threading
+import types
 from pathlib import Path
 from typing import Any, Callable, NamedTuple
 
@@ -17,7 +18,7 @@ from ._handles import Handle, mark_as_final
 from ._interpreter import VERSION
 from ._pickler import Dumper
 from ._program import Definition, Definitions, Needs
-from ._references import References
+from ._references import Key, References, key_of
 
 #: The greatest length of a pickle that is sent as an argument; longer ones are files, which a site gets once.
 _WORD_BYTES_MAX = 16 << 10
@@ -57,6 +58,8 @@ class Packer:
         self._lock = threading.RLock()
         #: The last argument with definitions, what it was made of, and its files.
         self._defined: tuple[Needs | None, str, list[Any]] = None, "", []
+        #: The last function that was pickled by its name. That pickle does not change.
+        self._named: tuple[Any, Key | None, Prepared | None] = None, None, None
         #: Whether the next call compares the contents of large globals.
         self.is_thorough = True
 
@@ -65,9 +68,16 @@ class Packer:
 
         :raises Unsendable: if something cannot be pickled.
         """
+        key = key_of(function) if type(function) is types.FunctionType else None
+        last, last_key, prepared = self._named
+        if prepared is not None and function is last and key == last_key and not self.is_thorough:
+            return prepared
         data, references = self.dumper.dump(function)
         files: list[Any] = []
-        return Prepared(_name_of(function), _word(data, role, files), files, references)
+        prepared = Prepared(_name_of(function), _word(data, role, files), files, references)
+        if key is not None:
+            self._named = function, key, prepared
+        return prepared
 
     def words(
         self, function: Prepared, args: Any, kwargs: Any, call_context: str, is_many: bool = False, initializer: Prepared | None = None
@@ -91,8 +101,9 @@ class Packer:
                 entries = [self._entry(definition, more) for definition in needs.definitions]
                 self._defined = needs, self._lasting_word(pickle.dumps(entries), more), more
             _, defined, files = self._defined
-        handles = [*references.handles, *needs.handles]
-        files = [*files, *function.files, *[(handle._path, handle._name, "data") for handle in handles]]
+        handles, files = [*references.handles, *needs.handles], files + function.files
+        for handle in handles:
+            files.append((handle._path, handle._name, "data"))
         words = [function.name, _runner.UNLISTED, VERSION, defined, call_context, "*" * is_many + function.word]
         words.append(_word(data, "arguments", files))
         if initializer is not None:
@@ -173,7 +184,7 @@ class CallContext:
 
 
 def _base64(pickled: bytes) -> str:
-    return base64.b64encode(pickled).decode()
+    return binascii.b2a_base64(pickled, newline=False).decode()
 
 
 #: The environment of a call that runs in a directory of its own.

@@ -329,6 +329,9 @@ class _Unpickler(pickle.Unpickler):
 
 def loads(pickled: bytes) -> Any:
     """Loads what the program or :func:`returned` has pickled."""
+    if pickle.BINPERSID not in pickled and b"muster._runner" not in pickled:
+        # This is faster for the short pickles of most calls.
+        return pickle.loads(pickled)
     return _Unpickler(io.BytesIO(pickled)).load()
 
 
@@ -458,7 +461,7 @@ def run(words: list[str], known: Server) -> bytes:
             known.begin(initializer)
         is_many = words[3].startswith("*")
         function = known.function_of(words[3][is_many:])
-        with variables_set(variables):
+        with variables_set(variables) if variables else contextlib.nullcontext():
             return returned(("value", call(function, is_many, *load(words[4])), ""))
     except BaseException as error:
         return returned(("raised", raised(error), ""))
