@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{Definition, Job, JobChange, JobNumber, JobRequest, JobState, Pool, WallMs};
+use crate::{Definition, Desired, Job, JobChange, JobNumber, JobRequest, JobState, Pool, WallMs};
 
 /// An answer of the batch system about all jobs of a pool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -153,7 +153,9 @@ impl Pool {
         let mut gone = Vec::new();
         for (number, job) in &mut self.jobs {
             let is_silent = job.host.as_ref().is_some_and(|host| silent.contains(host));
-            if present.contains(number) || job.connected_ms.is_some() {
+            // Without a foreman, nobody says that the worker of a removed pool has left.
+            let is_unknown = job.was_unobserved && definition.desired == Desired::Removed;
+            if present.contains(number) || job.connected_ms.is_some() && !is_unknown {
                 continue;
             }
             job.missing += 1;
