@@ -156,3 +156,25 @@ fn what_is_no_daemon_or_has_wrong_options_is_no_service() {
     }
     assert!(!host.fixture.path("crontab").exists());
 }
+
+#[test]
+fn a_worker_that_outlives_its_foreman_does_not_hold_the_lock_of_the_service() {
+    let host = Host::new(&[("systemctl", "exit 1"), ("crontab", CRONTAB)]);
+    host.run("service install foreman --site campus --listen 127.0.0.1:0 --parent 127.0.0.1:9")
+        .ended_with(0);
+    let foreman = until("the service runs", SOON, || host.process());
+    until_true("it takes a pool", SOON, || {
+        host.run("pool add local --min-workers 1").code == Some(0)
+    });
+    until_true("the worker runs", SOON, || {
+        host.run("pool show local").stdout.contains("connected")
+    });
+    let killed = Command::new("kill").args(["-9", &foreman]).status();
+    assert!(killed.expect("POSIX has it").success());
+
+    until_true("the service counts as stopped", SOON, || {
+        let list = host.run("service list").ended_with(0).stdout;
+        !list.contains("runs")
+    });
+    host.run("pool remove local").ended_with(0);
+}

@@ -17,7 +17,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use rustix::fs::{FlockOperation, OFlags, Timespec, Timestamps, UTIME_NOW, flock, futimens};
-use rustix::io::{Errno, FdFlags, fcntl_setfd};
+use rustix::io::Errno;
 
 /// The exclusive right to a directory, held until dropped.
 ///
@@ -129,12 +129,12 @@ impl DirLock {
 }
 
 impl DirLock {
-    /// Lets the program that this process executes next hold the lock until it ends.
+    /// Returns a second descriptor of the lock, which holds it until it is closed too.
     ///
     /// # Errors
     /// The system refuses.
-    pub fn keep_at_exec(&self) -> io::Result<()> {
-        Ok(fcntl_setfd(&*self.file, FdFlags::empty())?)
+    pub fn duplicate(&self) -> io::Result<File> {
+        self.file.try_clone()
     }
 }
 

@@ -182,15 +182,17 @@ impl Definition {
         if !self.place.join(FILE).exists() {
             std::process::exit(0);
         }
-        // The service keeps the lock until it ends.
-        if let Err(error) = lock.keep_at_exec() {
-            return DaemonError::System(error).into();
-        }
+        // The service keeps the lock as its standard input. Any other descriptor would pass on to the
+        // workers of its pools, which outlive it.
+        let input = match lock.duplicate() {
+            Ok(file) => file,
+            Err(error) => return DaemonError::System(error).into(),
+        };
         // This fails for the leader of a session, which has what it needs.
         let _ = rustix::process::setsid();
         let mut command = Command::new(&self.program);
         command.args(&self.words).envs(&self.environment);
-        command.current_dir(&self.directory);
+        command.current_dir(&self.directory).stdin(input);
         DaemonError::System(command.exec()).into()
     }
 
