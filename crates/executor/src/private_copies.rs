@@ -4,7 +4,7 @@
 //! copies, but copying a large file for every run would take longer than most runs. A sandbox gets a hard link to a copy
 //! that no other sandbox uses. After the run the copy is kept only if all its attributes are unchanged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{CStr, CString};
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -28,6 +28,8 @@ pub(super) struct PrivateCopies {
     slot: OwnedFd,
     dir: OwnedFd,
     copies: BTreeMap<CopyKey, PrivateCopy>,
+    /// The copies that were removed after a single run.
+    used_once: BTreeSet<CopyKey>,
     runs: u64,
 }
 
@@ -57,6 +59,8 @@ struct PrivateCopy {
     bytes: u64,
     /// The last run that used it.
     last_run: u64,
+    /// Whether an earlier run has needed it too.
+    is_reused: bool,
     state: CopyState,
 }
 
@@ -77,6 +81,7 @@ impl PrivateCopies {
             dir: create_directory(slot.as_fd())?,
             slot,
             copies: BTreeMap::new(),
+            used_once: BTreeSet::new(),
             runs: 0,
         })
     }
@@ -97,6 +102,7 @@ impl PrivateCopies {
         input: &InputFile,
     ) -> Result<(), ContentError> {
         let name = CopyKey::of(input);
+        let is_reused = self.copies.contains_key(&name) || self.used_once.remove(&name);
         if !self.is_unchanged(name) {
             self.remove(name)?;
             self.create_copy(store, name, input.file.bytes)?;
@@ -113,6 +119,7 @@ impl PrivateCopies {
         let copy = PrivateCopy {
             bytes: input.file.bytes,
             last_run: self.runs,
+            is_reused,
             state: CopyState::InUse(self.stat(name).map_err(io::Error::from)?),
         };
         self.copies.insert(name, copy);
@@ -138,6 +145,7 @@ impl PrivateCopies {
             }
         }
         touched.into_iter().try_for_each(|name| self.remove(name))?;
+        self.remove_used_once()?;
         if sandbox::free_bytes(self.dir.as_fd())? < self.bytes() {
             // Where space is scarce, it is not for copies.
             let copies: Vec<CopyKey> = self.copies.keys().copied().collect();
@@ -152,6 +160,21 @@ impl PrivateCopies {
                 break;
             };
             let name = *name;
+            self.remove(name)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the copies that only one run before the last has used. Most tasks have inputs of their own, and
+    /// memory that is freed at once is cheaper to fill again.
+    fn remove_used_once(&mut self) -> io::Result<()> {
+        if self.used_once.len() > USED_ONCE_MAX {
+            self.used_once.clear();
+        }
+        let copies = self.copies.iter();
+        let unused = copies.filter(|(_, it)| !it.is_reused && it.last_run < self.runs);
+        for name in Vec::from_iter(unused.map(|(name, _)| *name)) {
+            self.used_once.insert(name);
             self.remove(name)?;
         }
         Ok(())
@@ -301,5 +324,7 @@ fn is_same(a: &Stat, b: &Stat) -> bool {
 pub(super) const COPIES_DIR: &CStr = c"copies";
 /// Greatest number of copies in a slot, beyond those of the current run.
 const COUNT_MAX: usize = 256;
+/// Removed copies that a slot remembers.
+const USED_ONCE_MAX: usize = 4 * COUNT_MAX;
 /// Greatest size of these copies in bytes: a large database for each slot.
 const BYTES_MAX: u64 = 4 << 30;

@@ -248,6 +248,27 @@ fn a_private_copy_is_reused_until_a_task_changes_it() {
 }
 
 #[test]
+fn a_slot_keeps_only_the_private_copies_that_several_runs_have_used() {
+    let world = World::new("kept");
+    let mut supervisor = world.supervisor(0);
+    let mut count_copies = |input: u8| {
+        let mut run = sh("ls ../copies | wc -l");
+        let mut file = world.input("large", &input.to_string().repeat(128 << 10));
+        file.kind = InputKind::File(muster_proto::task::FileAttributes {
+            mode: 0o644,
+            modified_ns: 1,
+        });
+        run.inputs = vec![file];
+        text(&supervisor.run(&run).stdout).trim().to_owned()
+    };
+
+    let counts = [1, 2, 3, 1, 4, 5, 6].map(&mut count_copies);
+
+    assert_eq!(counts, ["1", "2", "2", "2", "2", "3", "3"]);
+    world.close();
+}
+
+#[test]
 fn tasks_of_root_get_the_file_of_the_store_one_at_a_time() {
     if !require_root("exclusive links") {
         return;
