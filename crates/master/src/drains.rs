@@ -12,7 +12,8 @@ impl Master {
         let mut windows = self.state.drains.clone();
         change.apply_to(&mut windows);
         if windows != self.state.drains {
-            self.record(MasterEvent::Drained(windows), out);
+            // A site would refuse a task that overtakes the end of its drain.
+            self.record_before_assignments(MasterEvent::Drained(windows), out);
             self.sched
                 .set_drains(self.state.master, &self.state.drains, self.config.wall);
             for link in self.children.foreman_links() {
