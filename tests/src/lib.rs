@@ -28,6 +28,8 @@ mod discovery;
 #[cfg(test)]
 mod disk_full;
 #[cfg(test)]
+mod distant_site;
+#[cfg(test)]
 mod ensembles;
 #[cfg(test)]
 mod exec;

@@ -71,6 +71,7 @@ pub async fn download(
                     packs.extend(pack.map(|pack| (at, outcome.task, pack, dir())));
                 }
                 OutputLocation::Site
+                | OutputLocation::AttributedAtSite(_)
                 | OutputLocation::Unnamed
                 | OutputLocation::Special
                 | OutputLocation::LowerLimit

@@ -33,7 +33,7 @@ use child_process::{ChildProcess, ProcessSpec};
 pub struct FederationPlan {
     /// Number of foremen, each with its own site. Without any, workers connect to the master.
     pub sites: u32,
-    /// Number of workers in total, distributed round-robin over the sites; at least one.
+    /// Number of workers in total, distributed round-robin over the sites.
     pub workers: u32,
     /// Cores of each worker.
     pub cores_per_worker: u32,
@@ -117,7 +117,7 @@ impl Federation {
     /// Outside a tokio runtime.
     pub async fn start(plan: FederationPlan) -> Result<Federation, EmbeddedError> {
         create_private_dir(&plan.dir)?;
-        let keys = plan.dir.join("keys");
+        let keys = plan.keys();
         let authority = Authority::open_or_create(&keys)?;
         let credentials = authority.issue(&Peer {
             role: Role::User,
@@ -138,7 +138,7 @@ impl Federation {
             ChildProcess::start(ProcessSpec::new(&plan.dir, "master", args).with_listener())?;
         let address = loopback_address(master.port().await?);
         children.supervise(master);
-        children.start_sites(&plan, &keys, address).await?;
+        children.start_sites(&plan, &keys, address, true).await?;
         let client = Client::connect(ClientOptions {
             role: Role::Master,
             address,
@@ -185,7 +185,8 @@ impl ChildProcesses {
         }
     }
 
-    /// Starts foremen and workers for the master at `address`, with the authority in `keys`.
+    /// Starts foremen and workers for the master at `address`, with the authority in `keys`. Unless `shares_files`, they
+    /// send all files over the network, as separate hosts do.
     ///
     /// # Errors
     /// The directory cannot be used, or a child does not become ready.
@@ -196,10 +197,13 @@ impl ChildProcesses {
         address: SocketAddr,
         keys: &Path,
         plan: &FederationPlan,
+        shares_files: bool,
     ) -> Result<ChildProcesses, EmbeddedError> {
         create_private_dir(&plan.dir)?;
         let mut children = ChildProcesses::new();
-        children.start_sites(plan, keys, address).await?;
+        children
+            .start_sites(plan, keys, address, shares_files)
+            .await?;
         Ok(children)
     }
 
@@ -208,10 +212,15 @@ impl ChildProcesses {
         plan: &FederationPlan,
         keys: &Path,
         address: SocketAddr,
+        shares_files: bool,
     ) -> Result<(), EmbeddedError> {
+        let share_dir = |site: &str| {
+            let dir = shares_files.then(|| plan.share_dir(site));
+            dir.unwrap_or_else(|| "none".to_owned())
+        };
         let mut foremen = Vec::new();
         for site in (0..plan.sites).map(site_name) {
-            let share_dir = plan.share_dir(&site);
+            let share_dir = share_dir(&site);
             let args = [
                 "foreman",
                 "--site",
@@ -237,7 +246,8 @@ impl ChildProcesses {
             parents.push((address, HOME_SITE.to_owned()));
         }
         for (n, (parent, site)) in (1..=plan.workers).zip(parents.iter().cycle()) {
-            let worker = ChildProcess::start(plan.worker(n, *parent, site).with_keys(keys))?;
+            let worker = plan.worker(n, *parent, site, &share_dir(site));
+            let worker = ChildProcess::start(worker.with_keys(keys))?;
             self.kill_signals.push(worker.kill_signal());
             self.supervise(worker);
         }
@@ -262,6 +272,11 @@ impl ChildProcesses {
 }
 
 impl FederationPlan {
+    /// Returns the directory of the federation's keys.
+    pub fn keys(&self) -> PathBuf {
+        self.dir.join("keys")
+    }
+
     /// Returns the directory in which processes of a site share files. The master shares it with an only site. Several
     /// sites use the network, as separate campuses would.
     fn share_dir(&self, site: &str) -> String {
@@ -269,7 +284,7 @@ impl FederationPlan {
         share_dir_of(&self.dir, site).to_string_lossy().into_owned()
     }
 
-    fn worker(&self, n: u32, parent: SocketAddr, site: &str) -> ProcessSpec {
+    fn worker(&self, n: u32, parent: SocketAddr, site: &str, share_dir: &str) -> ProcessSpec {
         let name = format!("w{n}");
         let mut args: Vec<String> = [
             "worker",
@@ -281,7 +296,7 @@ impl FederationPlan {
             "--cores",
             &self.cores_per_worker.to_string(),
             "--share",
-            &self.share_dir(site),
+            share_dir,
             "--inherit-environment",
         ]
         .map(str::to_owned)

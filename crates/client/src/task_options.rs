@@ -86,6 +86,8 @@ pub struct TaskOptions {
     pub fast_abort_percent: Option<u32>,
     /// The run time after which a second attempt starts, in percent of the category's mean.
     pub speculate_percent: Option<u32>,
+    /// Whether the tasks change something other than their outputs.
+    pub side_effects: bool,
     /// The algorithm that chooses workers.
     pub algorithm: Option<Algorithm>,
     /// Preferred hosts or sites, best first.
@@ -229,6 +231,7 @@ impl TaskOptions {
             allocation: self.allocation,
             speculation: self.speculate_percent.is_some(),
             keep_failed: self.keep_failed,
+            side_effects: self.side_effects,
             ..Template::default()
         }
     }

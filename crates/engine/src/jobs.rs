@@ -36,6 +36,10 @@ pub struct Job {
     pub inputs: Vec<JobFile>,
     /// The files that it must make.
     pub outputs: Vec<JobFile>,
+    /// The names at workers of those outputs that stay at their site if it succeeds.
+    pub staying: Vec<String>,
+    /// Whether it writes files that are not among its outputs.
+    pub has_side_effects: bool,
     /// Whether it runs in a directory of its own even on this host.
     pub is_apart: bool,
     /// The user's directory, if it runs there at a worker.
@@ -138,6 +142,10 @@ pub struct JobEnd {
     pub failure: Option<String>,
     /// Whether it has not run.
     pub skipped: Option<Skipped>,
+    /// Whether it has failed because its outputs are too many or too large.
+    pub has_too_much_output: bool,
+    /// The checksum of the outputs that stay at its site, if any do.
+    pub site_checksum: Option<String>,
     /// Whether it was cancelled.
     pub is_cancelled: bool,
     /// What it wrote to standard output.

@@ -18,6 +18,7 @@ mod outputs;
 mod project;
 mod resume;
 mod shared_directory;
+mod site_files;
 mod source;
 mod starts;
 
@@ -42,6 +43,7 @@ use host_files::HostFiles;
 use local_load::LocalLoad;
 use nesting::Nesting;
 use shared_directory::SharedDirectory;
+use site_files::SiteFiles;
 pub use source::{Language, read_workflow};
 
 /// The options of a run.
@@ -153,11 +155,39 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     if nesting_check::is_too_deep(&makeflow, nesting.depth()) {
         return Err(nesting.refusal().into());
     }
-    let (log, outputs, statuses) = resume::open_log(&options.log, (&makeflow, &graph), &nesting)?;
+    let mut too_many = BTreeSet::new();
+    loop {
+        let mut site_files = SiteFiles::default();
+        site_files.too_many = too_many;
+        let workflow = (&makeflow, &graph);
+        if let Some(exit) = run_pass(
+            options,
+            workflow,
+            nesting.clone(),
+            &mut site_files,
+            reporter,
+        )? {
+            return Ok(exit);
+        }
+        too_many = site_files.too_many;
+    }
+}
+
+/// Runs the rules that the log does not have as complete. Returns no exit code if rules have become
+/// outdated meanwhile.
+fn run_pass(
+    options: &MakeflowOptions,
+    (makeflow, graph): (&Makeflow, &Graph),
+    nesting: Nesting,
+    site_files: &mut SiteFiles,
+    reporter: &dyn Reporter,
+) -> Result<Option<ExitCode>, CommandError> {
+    let (mut log, outputs, statuses) = resume::open_log(&options.log, (makeflow, graph), &nesting)?;
+    site_files.tasks = log.take_site_tasks();
     let complete = Vec::from_iter(statuses.iter().map(|it| *it == RuleStatus::UpToDate));
-    let mut schedule = Schedule::new(&makeflow, &graph, &complete, options.collection);
+    let mut schedule = Schedule::new(makeflow, graph, &complete, options.collection);
     if let Some(limit) = options.storage_limit {
-        let limited = schedule.limit_storage(&makeflow, &graph, limit);
+        let limited = schedule.limit_storage(makeflow, graph, limit);
         limited.map_err(MakeflowError::Storage)?;
     }
     let (events, received) = mpsc::channel();
@@ -175,21 +205,21 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     };
     let engine = Engine {
         options,
-        makeflow: &makeflow,
-        graph: &graph,
+        makeflow,
+        graph,
         nesting,
         schedule,
         log,
         outputs,
         statuses,
-        files: HostFiles::new(&makeflow, &options.log),
+        files: HostFiles::new(makeflow, &options.log),
         load: LocalLoad::new(options.local_cores, options.local_memory),
         shared: SharedDirectory::open(options, manager.is_some(), reporter),
         has_batch_options: makeflow
             .rules
             .iter()
             .any(|rule| rule.variable(BATCH_OPTIONS).is_some()),
-        nested_uses: nested_command::count_nested(&makeflow),
+        nested_uses: nested_command::count_nested(makeflow),
         local,
         manager,
         received,
@@ -200,6 +230,7 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
         running: BTreeMap::new(),
         other_way: BTreeSet::new(),
         task_keys: BTreeMap::new(),
+        site_files,
         reporter,
     };
     engine.run()

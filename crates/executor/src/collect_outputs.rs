@@ -481,9 +481,10 @@ impl Collector<'_> {
         output: &OutputFile,
     ) -> ReturnedFile {
         let attributes = self.attributes_of(found);
-        let location = match output.location == OutputLocation::Master {
-            true => OutputLocation::Attributed(attributes),
-            false => output.location,
+        let location = if output.location == OutputLocation::Site {
+            OutputLocation::AttributedAtSite(attributes)
+        } else {
+            OutputLocation::Attributed(attributes)
         };
         ReturnedFile {
             name: name.clone(),

@@ -79,6 +79,11 @@ impl Arrivals {
         !self.complete.is_empty()
     }
 
+    /// Returns the attempts whose results may be complete.
+    pub fn complete(&self) -> impl Iterator<Item = &AttemptId> {
+        self.complete.iter()
+    }
+
     /// Returns whether the complete results fill a batch or have waited long enough. Starts the delay.
     pub fn is_batch_due(&mut self, now: Time) -> bool {
         self.linger.is_over(now, self.complete.len()) || self.complete.len() >= SPOOL_BATCH

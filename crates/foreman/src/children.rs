@@ -27,16 +27,13 @@ impl Foreman {
                 if held.run_time > Span::ZERO {
                     self.note_start(now, attempt);
                 }
+            } else if self.is_forwarded(attempt, child) {
+                self.children.mark_held(child, attempt.key);
             } else if self.may_adopt(attempt) {
                 // The child may have been away for so long that it is no recorded lessee any more.
                 self.record_lessee(child, out);
                 self.children.mark_held(child, attempt.key);
-                self.adopt(
-                    child,
-                    attempt,
-                    held.resources,
-                    RunClock::start(now, held.run_time),
-                );
+                self.adopt(child, held, RunClock::start(now, held.run_time));
             } else if self.is_ahead(now, held) {
                 self.take_back_run(now, child, held, out);
             } else {
@@ -89,11 +86,12 @@ impl Foreman {
         }
         // The child may have reported another attempt on its present link.
         if !current.is_empty() {
-            self.children.add_arriving(child, key);
+            self.children.hold_without_slot(child, key);
         }
         let lease = self.leases.get(&key);
         let is_held = match lease.map(|lease| (&lease.stage, lease.attempt_no)) {
             Some((LeaseStage::Leased { child: holder }, _)) => *holder == child,
+            Some((LeaseStage::Waiting { child: holder }, _)) => *holder == Some(child),
             Some((LeaseStage::Arriving, attempt_no)) => {
                 !self.arrivals.contains(AttemptId { key, attempt_no })
             }

@@ -72,11 +72,16 @@ impl Foreman {
         for key in streamed_to {
             match self.leases.get_mut(&key).map(|lease| &mut lease.stage) {
                 Some(LeaseStage::Staging { missing }) => *missing += 1,
-                Some(stage @ LeaseStage::Ready) => {
+                Some(stage @ (LeaseStage::Ready | LeaseStage::Waiting { child: None })) => {
                     *stage = LeaseStage::Staging { missing: 1 };
                     self.sched.forget(key);
                 }
-                Some(LeaseStage::Parked | LeaseStage::Leased { .. } | LeaseStage::Arriving)
+                Some(
+                    LeaseStage::Parked
+                    | LeaseStage::Waiting { .. }
+                    | LeaseStage::Leased { .. }
+                    | LeaseStage::Arriving,
+                )
                 | None => {}
             }
         }
@@ -122,14 +127,19 @@ impl Foreman {
         let Some(lease) = self.leases.get(&key) else {
             return;
         };
-        let is_unplaced = matches!(lease.stage, LeaseStage::Staging { .. } | LeaseStage::Ready);
+        let is_unplaced = matches!(
+            lease.stage,
+            LeaseStage::Staging { .. } | LeaseStage::Waiting { .. } | LeaseStage::Ready
+        );
         let Some(task) = lease.assigned().filter(|_| is_unplaced) else {
             return;
         };
         let (attempt_no, name) = (lease.attempt_no, task.input_name(digest));
+        // The master may not have the outputs of predecessors yet.
+        let is_final = result == FetchResult::Absent && !lease.is_ahead();
         self.sched.forget(key);
         match name {
-            Some(name) if result == FetchResult::Absent => {
+            Some(name) if is_final => {
                 self.end_lease(key);
                 let failure = Err(Failure::InputMissing(name));
                 let ran = RunResult::without_run(self.config.name.clone(), failure);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use muster_proto::counted::Counted;
 use muster_proto::limits::PLACEMENTS_PER_CALL_MAX;
 use muster_proto::outcome::{AttemptEnd, Loss};
-use muster_proto::task::{FileRef, Policy, TaskBody, Template};
+use muster_proto::task::{Basis, Dependency, FileRef, Policy, TaskBody, Template};
 use muster_proto::wire::{Assigned, HeldAttempt};
 use muster_proto::{
     AttemptId, AttemptNo, Capabilities, Digest, MasterId, RelPath, Resources, Span, TaskKey,
@@ -14,7 +14,7 @@ use muster_proto::{
 };
 use muster_sched::cache::inputs;
 use muster_sched::{
-    Assignment, ChildId, ClassSpec, PlacementProgress, QueueEnd, RunClock, TaskInputs,
+    Assignment, ChildId, ClassId, ClassSpec, PlacementProgress, QueueEnd, RunClock, TaskInputs,
 };
 use rustc_hash::FxHashMap;
 
@@ -41,8 +41,8 @@ pub(crate) struct Lease {
 pub(crate) enum LeasedTask {
     /// Everything: a parent assigned it.
     Assigned(AssignedTask),
-    /// Only what it occupies: a child's inventory listed it after a restart.
-    Adopted(Resources),
+    /// Only what it occupies and has followed: a child's inventory listed it after a restart.
+    Adopted(Resources, Basis),
 }
 
 /// A task as a parent assigned it.
@@ -61,6 +61,8 @@ pub(crate) enum LeaseStage {
     Parked,
     /// Waiting for inputs that are being fetched.
     Staging { missing: u32 },
+    /// Waiting for predecessors, here or at the foreman below that holds them.
+    Waiting { child: Option<ChildId> },
     /// In the scheduler's queue.
     Ready,
     /// Held by a child.
@@ -74,8 +76,31 @@ impl Lease {
     pub fn assigned(&self) -> Option<&AssignedTask> {
         match &self.task {
             LeasedTask::Assigned(task) => Some(task),
-            LeasedTask::Adopted(_) => None,
+            LeasedTask::Adopted(..) => None,
         }
+    }
+
+    /// Returns what it still waits for.
+    pub fn dependencies(&self) -> &[Dependency] {
+        self.assigned().map_or(&[], |task| &task.body.dependencies)
+    }
+
+    /// Returns the child that holds it.
+    pub fn holder(&self) -> Option<ChildId> {
+        match self.stage {
+            LeaseStage::Leased { child } => Some(child),
+            LeaseStage::Waiting { child } => child,
+            LeaseStage::Parked
+            | LeaseStage::Staging { .. }
+            | LeaseStage::Ready
+            | LeaseStage::Arriving => None,
+        }
+    }
+
+    /// Whether it was given before its predecessors had their outcomes.
+    pub fn is_ahead(&self) -> bool {
+        let lease = self.assigned().and_then(|task| task.body.lease_ahead());
+        lease.is_some_and(|it| it.attempt_no == self.attempt_no)
     }
 
     /// Returns the run time with that of its checkpoint; zero unless a child has it.
@@ -96,6 +121,10 @@ impl Lease {
             },
             resources: self.resources(),
             run_time: self.run_time(now),
+            basis: match &self.task {
+                LeasedTask::Assigned(task) => task.body.basis(),
+                LeasedTask::Adopted(_, basis) => *basis,
+            },
         }
     }
 
@@ -115,7 +144,7 @@ impl Lease {
     pub fn resources(&self) -> Resources {
         match &self.task {
             LeasedTask::Assigned(task) => task.template.resources,
-            LeasedTask::Adopted(resources) => *resources,
+            LeasedTask::Adopted(resources, _) => *resources,
         }
     }
 }
@@ -149,14 +178,16 @@ impl Foreman {
         }
         let known = self.masters.get(&master);
         let template = known.and_then(|known| known.templates.get(&template_id).cloned());
+        let is_ahead = !body.dependencies.is_empty();
+        let refusal = |loss| AttemptEnd::Lost(if is_ahead { Loss::Returned } else { loss });
         let Some(template) = template else {
-            return self.report(key, attempt_no, AttemptEnd::Lost(Loss::Forgotten));
+            return self.report(key, attempt_no, refusal(Loss::Forgotten));
         };
         if !self.serves(master, &template) {
-            return self.report(key, attempt_no, AttemptEnd::Lost(Loss::NotServed));
+            return self.report(key, attempt_no, refusal(Loss::NotServed));
         }
         if !self.is_open() {
-            return self.report(key, attempt_no, AttemptEnd::Lost(Loss::Evicted));
+            return self.report(key, attempt_no, refusal(Loss::Evicted));
         }
         let task = AssignedTask {
             template_id,
@@ -173,7 +204,11 @@ impl Foreman {
                 is_revoked: false,
             },
         );
-        self.stage_or_park(key, out);
+        if is_ahead {
+            self.await_predecessors(now, key, out);
+        } else {
+            self.stage_or_park(key, out);
+        }
     }
 
     /// Puts a lease whose inputs are all here into the scheduler's queue. It goes to `avoid` only if no other child could run it.
@@ -182,15 +217,22 @@ impl Foreman {
             return;
         };
         let Some(task) = lease.assigned() else { return };
+        if !task.body.dependencies.is_empty() {
+            lease.stage = LeaseStage::Waiting { child: None };
+            return self.successors.note_staged(key);
+        }
         let known = self.masters.entry(key.master).or_default();
-        let sched = &mut self.sched;
-        let class = *known
-            .classes
-            .entry(task.template_id)
-            .or_insert_with(|| sched.acquire_class(ClassSpec::of(key.master, &task.template)));
+        let class = known.class_of(key.master, task, &mut self.sched);
         lease.stage = LeaseStage::Ready;
         self.may_have_stranded = true;
         self.sched.enqueue(key, class, end, avoid);
+    }
+
+    /// Returns the scheduler's class of a lease, unless it was adopted.
+    pub(crate) fn class_of(&mut self, key: TaskKey) -> Option<ClassId> {
+        let task = self.leases.get(&key)?.assigned()?;
+        let known = self.masters.entry(key.master).or_default();
+        Some(known.class_of(key.master, task, &mut self.sched))
     }
 
     /// Leases ready tasks to children with free slots.
@@ -217,6 +259,7 @@ impl Foreman {
                     self.report_started(AttemptId { key, attempt_no });
                 }
                 self.attempts.add_lease();
+                self.successors.note_placed(key);
                 batches.entry((child, key.master)).or_default().push(key);
             }
         }
@@ -238,11 +281,15 @@ impl Foreman {
         let assigned = |key: &TaskKey| {
             let lease = leases.get(key)?;
             let task = lease.assigned()?;
+            let mut body = task.body.clone();
+            if self.successors.is_awaited(*key) {
+                body.progress.get_or_insert_default().is_awaited = true;
+            }
             Some(Assigned {
                 task: key.task,
                 attempt_no: lease.attempt_no,
                 template: task.template_id,
-                body: task.body.clone(),
+                body,
             })
         };
         let assignment = Assignment {
@@ -273,14 +320,8 @@ impl Foreman {
     }
 
     /// Leases an attempt to the child that runs it already.
-    pub(crate) fn adopt(
-        &mut self,
-        child: ChildId,
-        attempt: AttemptId,
-        resources: Resources,
-        clock: RunClock,
-    ) {
-        let AttemptId { key, attempt_no } = attempt;
+    pub(crate) fn adopt(&mut self, child: ChildId, held: &HeldAttempt, clock: RunClock) {
+        let (AttemptId { key, attempt_no }, resources) = (held.attempt, held.resources);
         let class = self.sched.acquire_class(ClassSpec {
             owner: key.master,
             request: resources.into(),
@@ -305,7 +346,7 @@ impl Foreman {
             key,
             Lease {
                 attempt_no,
-                task: LeasedTask::Adopted(resources),
+                task: LeasedTask::Adopted(resources, held.basis),
                 stage: LeaseStage::Leased { child },
                 clock,
                 is_revoked: false,
@@ -319,8 +360,9 @@ impl Foreman {
         let Some(lease) = self.end_lease(key) else {
             return;
         };
-        if let LeaseStage::Leased { child } = lease.stage
-            && let Some(link) = self.children.link_of(child)
+        if let Some(link) = lease
+            .holder()
+            .and_then(|child| self.children.link_of(child))
         {
             let attempt_no = lease.attempt_no;
             self.outbox.cancel(link, AttemptId { key, attempt_no });
@@ -329,7 +371,7 @@ impl Foreman {
 
     /// Keeps the leases with this template number from being sent to a child again. Those that a
     /// child holds go on as after a restart, and the others are returned.
-    pub(crate) fn forget_tasks_of(&mut self, master: MasterId, number: TemplateId) {
+    pub(crate) fn forget_tasks_of(&mut self, now: Time, master: MasterId, number: TemplateId) {
         let has_number = |lease: &Lease| {
             lease
                 .assigned()
@@ -343,16 +385,15 @@ impl Foreman {
             match self.leases.get(&key).map(|lease| &lease.stage) {
                 Some(&LeaseStage::Leased { child }) => {
                     if let Some(lease) = self.end_lease(key) {
-                        let attempt_no = lease.attempt_no;
-                        self.adopt(
-                            child,
-                            AttemptId { key, attempt_no },
-                            lease.resources(),
-                            lease.clock,
-                        );
+                        self.adopt(child, &lease.to_held(now, key), lease.clock);
                     }
                 }
-                Some(LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Ready) => {
+                Some(
+                    LeaseStage::Parked
+                    | LeaseStage::Staging { .. }
+                    | LeaseStage::Waiting { .. }
+                    | LeaseStage::Ready,
+                ) => {
                     self.lose_lease(key, Loss::Evicted);
                 }
                 Some(LeaseStage::Arriving) | None => {}
@@ -366,6 +407,10 @@ impl Foreman {
         self.end_speculative_run(key);
         let lease = self.leases.remove(&key)?;
         self.admission.unpark(key);
+        self.end_waits(key, &lease);
+        if let LeaseStage::Waiting { child: Some(child) } = lease.stage {
+            self.end_arrival(child, key);
+        }
         if let Some(task) = lease.assigned()
             && lease.stage != LeaseStage::Parked
         {
@@ -374,12 +419,28 @@ impl Foreman {
         Some(lease)
     }
 
-    /// Ends a lease whose attempt was lost, and reports that to the parent.
-    pub(crate) fn lose_lease(&mut self, key: TaskKey, loss: Loss) {
-        if let Some(lease) = self.end_lease(key) {
-            self.attempts.add_loss(loss);
-            self.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
+    /// Ends a lease whose attempt was lost, and reports that to the parent. A lease ahead that has
+    /// not begun is no loss.
+    pub(crate) fn lose_lease(&mut self, key: TaskKey, mut loss: Loss) {
+        if let Some(&LeaseStage::Waiting { child: Some(child) }) =
+            self.leases.get(&key).map(|it| &it.stage)
+        {
+            self.cancel_at(child, key);
         }
+        let Some(lease) = self.end_lease(key) else {
+            return;
+        };
+        let has_begun = matches!(
+            lease.stage,
+            LeaseStage::Leased { .. } | LeaseStage::Arriving
+        );
+        if lease.is_ahead() && !has_begun {
+            loss = Loss::Returned;
+        }
+        if loss != Loss::Returned {
+            self.attempts.add_loss(loss);
+        }
+        self.report(key, lease.attempt_no, AttemptEnd::Lost(loss));
     }
 
     /// Whether a lease that one child has given back may go to another. One that was adopted after a
@@ -430,7 +491,10 @@ impl Foreman {
         let holder = self.sched.child_of(key);
         match lease.stage {
             LeaseStage::Leased { child } => assert_eq!(holder, Some(child), "{key} is leased"),
-            LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Ready => {
+            LeaseStage::Parked
+            | LeaseStage::Staging { .. }
+            | LeaseStage::Waiting { .. }
+            | LeaseStage::Ready => {
                 assert_eq!(holder, None, "{key} is not leased")
             }
             LeaseStage::Arriving => {

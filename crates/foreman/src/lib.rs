@@ -12,6 +12,8 @@
 //!                        └───────> Parked ─────┘
 //! ```
 //!
+//! A lease ahead is Waiting between Staging and Ready, until its predecessors have succeeded here.
+//!
 //! Only the [`Spool`] is durable: results that were acknowledged to workers. Leases live as long as the process. After a
 //! crash the workers' inventories tell which attempts still run, and the masters lease the other tasks again. A foreman
 //! without a link to its masters goes on working.
@@ -24,6 +26,7 @@ mod demand;
 mod event;
 mod inputs;
 mod leases;
+mod leases_ahead;
 mod legacy;
 mod long_runs;
 mod master_copies;
@@ -62,6 +65,7 @@ use muster_sched::{
 
 use crate::arrivals::Arrivals;
 use crate::leases::LeaseMap;
+use crate::leases_ahead::Successors;
 use crate::master_copies::MasterCopies;
 use crate::offers::ChildOffers;
 use crate::parent_links::ParentLinks;
@@ -112,6 +116,7 @@ pub struct Foreman {
     pools: PoolTracker,
 
     leases: LeaseMap,
+    successors: Successors,
     /// Whether a lease may have lost its last child that could run it, or has become ready.
     may_have_stranded: bool,
     /// Whether a lease may be of a project that was replaced.
@@ -173,6 +178,7 @@ impl Foreman {
             awaited: (awaited.count() > 0).then_some(awaited),
             pools: PoolTracker::default(),
             leases: LeaseMap::default(),
+            successors: Successors::default(),
             may_have_stranded: false,
             has_refused: false,
             may_have_replaced: true,
@@ -256,8 +262,10 @@ impl Foreman {
             self.handle_stragglers(now, out);
             self.recall_tasks(now, out);
         }
-        self.return_recalled();
+        self.return_recalled(out);
         self.spool_complete(now, out);
+        self.return_orphaned();
+        self.forward_waiting(out);
         self.send_pools(out);
         self.outbox.flush(self.journal.gates(), out);
         self.parents.end_turn(self.journal.gates().recorded);
@@ -463,5 +471,6 @@ impl Machine for Foreman {
         self.sched.check();
         self.cache.check();
         self.check_leases();
+        self.check_successors();
     }
 }

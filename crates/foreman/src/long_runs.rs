@@ -85,12 +85,7 @@ impl Foreman {
         }
         self.record_lessee(child, out);
         self.children.mark_held(child, key);
-        self.adopt(
-            child,
-            held.attempt,
-            held.resources,
-            RunClock::start(now, held.run_time),
-        );
+        self.adopt(child, held, RunClock::start(now, held.run_time));
         self.list_for_parent(*held, out);
     }
 

@@ -106,8 +106,15 @@ impl ChildOffers {
             .children
             .values()
             .filter(|child| child.is_connected && !child.shapes.is_empty());
-        let of_children = offering.map(|child| child.capabilities);
-        Capabilities::ALL.within(of_children.collect())
+        let mut of_children = offering.map(|child| child.capabilities);
+        let some = Capabilities::ALL.within(of_children.clone().collect());
+        // Any child may get a lease ahead, and one of an earlier release would run it in vain.
+        let ahead = Capabilities::LEASES_AHEAD;
+        if of_children.all(|it| it.contains(ahead)) {
+            some
+        } else {
+            some.without(ahead)
+        }
     }
 
     /// Notes that a child's link was made or lost.

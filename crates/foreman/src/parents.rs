@@ -14,9 +14,9 @@ use muster_proto::wire::{
 use muster_proto::{
     AttemptId, AttemptNo, Digest, Epoch, LinkId, MasterId, Peer, TaskKey, TemplateId, Time,
 };
-use muster_sched::{ClassId, send_inventory, send_now, send_results};
+use muster_sched::{ClassId, ClassSpec, Scheduler, send_inventory, send_now, send_results};
 
-use crate::leases::LeaseStage;
+use crate::leases::{AssignedTask, LeaseStage};
 use crate::{Effect, Foreman, SpoolEvent};
 
 /// A master whose tasks are brought here, directly or by a foreman.
@@ -30,6 +30,19 @@ pub(crate) struct KnownMaster {
     pub classes: BTreeMap<TemplateId, ClassId>,
     /// Hosts that its tasks are kept away from, as it has told.
     pub drains: Option<Drains>,
+}
+
+impl KnownMaster {
+    /// Returns the scheduler's class of one of its tasks.
+    pub fn class_of(
+        &mut self,
+        master: MasterId,
+        task: &AssignedTask,
+        sched: &mut Scheduler,
+    ) -> ClassId {
+        let class = self.classes.entry(task.template_id);
+        *class.or_insert_with(|| sched.acquire_class(ClassSpec::of(master, &task.template)))
+    }
 }
 
 impl Foreman {
@@ -126,7 +139,7 @@ impl Foreman {
             return out.push(Output::Close { link, code });
         }
         for (number, template) in templates {
-            self.add_template(master, number, template);
+            self.add_template(now, master, number, template);
         }
         if let Some(peer) = new_bringer {
             self.parents.set_route(master, &peer);
@@ -144,7 +157,13 @@ impl Foreman {
 
     /// Adds a template. A restarted master of wire version 8 gives old numbers to new variants, so
     /// whatever refers to another template by this number is dropped.
-    fn add_template(&mut self, master: MasterId, number: TemplateId, template: Arc<Template>) {
+    fn add_template(
+        &mut self,
+        now: Time,
+        master: MasterId,
+        number: TemplateId,
+        template: Arc<Template>,
+    ) {
         let known = self.masters.entry(master).or_default();
         let before = known.templates.insert(number, Arc::clone(&template));
         if before.is_none_or(|before| before == template) {
@@ -155,7 +174,7 @@ impl Foreman {
         }
         // The children get the new template before its first task.
         self.children.retire_template((master, number));
-        self.forget_tasks_of(master, number);
+        self.forget_tasks_of(now, master, number);
     }
 
     /// Drops results that a parent has acknowledged.
@@ -244,6 +263,7 @@ impl Foreman {
         attempts.sort_unstable();
         attempts.dedup();
         for attempt in &attempts {
+            self.successors.take_followers(attempt.key);
             if let Some(ran) = self.spool.results.get(attempt) {
                 ran.files().for_each(|file| self.cache.unpin(file.digest));
             }

@@ -1,15 +1,19 @@
 //! Asks workers to return tasks that they have not begun, when others have room for them, and takes them back.
 //! Returns such tasks to parents that ask for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
+use muster_proto::batch::cut;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Recall;
-use muster_proto::{AttemptId, LinkId, TaskKey, Time};
-use muster_sched::{ChildId, QueueEnd, send_now};
+use muster_proto::{AttemptId, AttemptNo, LinkId, MasterId, TaskId, TaskKey, Time};
+use muster_sched::{ChildId, QueueEnd, send_after};
 
 use crate::leases::LeaseStage;
 use crate::{Effect, Foreman};
+
+/// The attempts to ask for, by child and master.
+type Recalls = BTreeMap<(ChildId, MasterId), Vec<(TaskId, AttemptNo)>>;
 
 impl Foreman {
     /// Asks for tasks that other children have room for.
@@ -25,11 +29,7 @@ impl Foreman {
                 attempts.push((key.task, lease.attempt_no));
             }
         }
-        for ((child, master), attempts) in frames {
-            if let Some(link) = self.children.link_of(child) {
-                out.push(send_now(link, Recall { master, attempts }));
-            }
-        }
+        self.send_recalls(frames, out);
     }
 
     /// Notes the attempts that a parent wants back if they wait for a slot.
@@ -45,10 +45,40 @@ impl Foreman {
 
     /// Returns the recalled attempts that still wait. Tasks are placed first: a recall may come with
     /// its assignment, and two idle sites would otherwise return a task in turns for ever.
-    pub(crate) fn return_recalled(&mut self) {
-        for attempt in std::mem::take(&mut self.recalled) {
-            if self.has_lease(attempt) && self.leases[&attempt.key].stage == LeaseStage::Ready {
-                self.lose_lease(attempt.key, Loss::Evicted);
+    ///
+    /// If an attempt has ended meanwhile, the recall applies to the successors that have followed it.
+    pub(crate) fn return_recalled(&mut self, out: &mut Vec<Effect>) {
+        let mut passed_on: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        let mut recalled = VecDeque::from(std::mem::take(&mut self.recalled));
+        while let Some(attempt) = recalled.pop_front() {
+            let AttemptId { key, attempt_no } = attempt;
+            let Some(lease) = self.leases.get(&key).filter(|_| self.has_lease(attempt)) else {
+                recalled.extend(self.successors.take_followers(key));
+                continue;
+            };
+            let is_waiting = !lease.dependencies().is_empty();
+            match lease.holder() {
+                Some(child) if is_waiting => {
+                    let attempts = passed_on.entry((child, key.master)).or_default();
+                    attempts.push((key.task, attempt_no));
+                }
+                None if is_waiting || lease.stage == LeaseStage::Ready => {
+                    self.lose_lease(key, Loss::Evicted);
+                }
+                Some(_) | None => {}
+            }
+        }
+        self.send_recalls(passed_on, out);
+    }
+
+    fn send_recalls(&self, recalls: Recalls, out: &mut Vec<Effect>) {
+        for ((child, master), attempts) in recalls {
+            let Some(link) = self.children.link_of(child) else {
+                continue;
+            };
+            for attempts in cut(attempts, |_| 0) {
+                let after = self.journal.assign_after();
+                out.push(send_after(after, link, Recall { master, attempts }));
             }
         }
     }

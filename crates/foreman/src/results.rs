@@ -54,6 +54,8 @@ impl Foreman {
                 AttemptEnd::Lost(loss) => {
                     if self.is_leased(attempt, child) && !self.take_back(child, attempt.key, loss) {
                         self.handle_loss(now, child, attempt.key, loss);
+                    } else if self.is_forwarded(attempt, child) {
+                        self.lose_lease(attempt.key, loss);
                     } else if self.sched.second_child_of(attempt.key) == Some(child) {
                         self.end_speculative_run(attempt.key);
                         self.report_paced_start(attempt.key);
@@ -64,6 +66,7 @@ impl Foreman {
                     self.free_slot(attempt.key, &ran);
                     self.children.mark_held(child, attempt.key);
                     self.outbox.acknowledge(link, attempt);
+                    self.follow_result(now, child, (attempt, &ran), out);
                     results.push(SpooledResult { attempt, ran });
                 }
                 AttemptEnd::Ran(ran) => self.accept_run(now, link, attempt, ran, out),
@@ -100,7 +103,8 @@ impl Foreman {
             | Loss::FastAbort
             | Loss::WorkerFault
             | Loss::NoSpace
-            | Loss::NotStaged => false,
+            | Loss::NotStaged
+            | Loss::Returned => false,
         };
         if is_tried_here && self.may_place_again(key) {
             self.attempts.add_loss(loss);
@@ -226,7 +230,7 @@ impl Foreman {
         if let Some(before) = self.arrivals.insert(attempt, result, files, urgency, out) {
             self.unpin_arrived(&before);
         }
-        self.children.add_arriving(child, attempt.key);
+        self.children.hold_without_slot(child, attempt.key);
     }
 
     /// Makes complete results durable, acknowledges them to children and reports them to parents: at once if there is no
@@ -238,7 +242,8 @@ impl Foreman {
         }
         let counts = self.sched.counts();
         let is_busy = counts.leased + counts.ready > 0 && !self.is_draining;
-        if !self.arrivals.is_batch_due(now) && is_busy {
+        let is_awaited = { self.arrivals.complete() }.any(|it| self.successors.is_awaited(it.key));
+        if !self.arrivals.is_batch_due(now) && is_busy && !is_awaited {
             return;
         }
         self.arrivals.end_delay();
@@ -262,6 +267,7 @@ impl Foreman {
             ran.files().for_each(|file| self.cache.insert_pinned(file));
             files.iter().for_each(|file| self.cache.unpin(file.digest));
             self.outbox.acknowledge(result.link, attempt);
+            self.follow_result(now, result.child, (attempt, &ran), out);
             results.push(SpooledResult { attempt, ran });
         }
         self.spool_results(results, out);
@@ -279,6 +285,10 @@ impl Foreman {
                 self.report(attempt.key, attempt.attempt_no, end);
             }
             self.record(SpoolEvent::Spooled(results), out);
+        }
+        if self.successors.take_has_followed() {
+            self.journal.hold_assignments();
+            self.needs_tick = true;
         }
     }
 
@@ -316,9 +326,9 @@ impl Foreman {
     }
 
     /// Notes that no result of a task arrives from a child any more, unless one of another attempt does.
-    fn end_arrival(&mut self, child: ChildId, key: TaskKey) {
+    pub(crate) fn end_arrival(&mut self, child: ChildId, key: TaskKey) {
         if !self.arrivals.has_task_from(key, child) {
-            self.children.remove_arriving(child, key);
+            self.children.release_without_slot(child, key);
         }
     }
 

@@ -33,7 +33,7 @@ impl Foreman {
     }
 
     /// Requests the inputs of a lease. It is ready if all are here.
-    fn stage(&mut self, key: TaskKey, out: &mut Vec<Effect>) {
+    pub(crate) fn stage(&mut self, key: TaskKey, out: &mut Vec<Effect>) {
         let link = self.parents.link_to(key.master);
         let Some(lease) = self.leases.get_mut(&key) else {
             return;
@@ -49,6 +49,7 @@ impl Foreman {
 
     /// Parks all leases that wait for inputs but the first, because the disk is full.
     pub(crate) fn park_all_but_first(&mut self) {
+        self.return_all_waiting();
         let is_staging = |lease: &Lease| matches!(lease.stage, LeaseStage::Staging { .. });
         let staging = self.leases.iter().filter(|(_, lease)| is_staging(lease));
         let staging: BTreeSet<TaskKey> = staging.map(|(key, _)| *key).collect();

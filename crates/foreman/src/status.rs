@@ -61,9 +61,13 @@ impl Foreman {
                 link.ok_or(OutputUnavailable::Waiting)
             }
             Some(LeaseStage::Arriving) => Err(OutputUnavailable::Ended),
-            Some(LeaseStage::Parked | LeaseStage::Staging { .. } | LeaseStage::Ready) | None => {
-                Err(OutputUnavailable::Waiting)
-            }
+            Some(
+                LeaseStage::Parked
+                | LeaseStage::Staging { .. }
+                | LeaseStage::Waiting { .. }
+                | LeaseStage::Ready,
+            )
+            | None => Err(OutputUnavailable::Waiting),
         }
     }
 

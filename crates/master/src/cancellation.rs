@@ -109,7 +109,9 @@ impl Master {
         if cancellation.running_tasks == RunningTasks::Kept {
             let is_waiting = |task: &TaskId| {
                 let live = self.live_tasks.get(task);
-                live.is_none_or(|live| matches!(live.stage, TaskStage::Ready))
+                live.is_none_or(|live| {
+                    matches!(live.stage, TaskStage::Ready | TaskStage::Ahead { .. })
+                })
             };
             tasks.retain(is_waiting);
         }
@@ -169,7 +171,8 @@ impl Master {
             return false;
         };
         let grace = shared.template.grace_time();
-        if self.cancellations.is_stopping(task) {
+        // What a task saves before its predecessors have their outcomes may never count.
+        if self.cancellations.is_stopping(task) || self.state.is_dependent(task) {
             return false;
         }
         self.end_speculative_run(task);
@@ -191,7 +194,7 @@ impl Master {
                 let is_over = match live_tasks.get(task).map(|live| &live.stage) {
                     Some(TaskStage::Leased { .. }) => *give_up_at <= now,
                     Some(TaskStage::Arriving { .. }) => false,
-                    Some(TaskStage::Ready) | None => true,
+                    Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => true,
                 };
                 over.extend((is_over && open.contains_key(task)).then_some(*task));
                 !is_over

@@ -106,11 +106,25 @@ impl Master {
         out: &mut Vec<Effect>,
     ) {
         let (attempt, task) = (held.attempt, held.attempt.key.task);
-        let open = self
+        let is_current = self.is_leased(attempt, child) || self.is_leased_ahead(attempt, child);
+        if !self
             .state
-            .open
-            .get(&task)
-            .filter(|open| open.body.dependencies.is_empty());
+            .accepts_basis(task, attempt.attempt_no, held.basis)
+        {
+            if is_current {
+                return self.discard_attempt(now, attempt, out);
+            }
+            return self.outbox.cancel(link, attempt);
+        }
+        if self.state.is_dependent(task) {
+            if is_current {
+                self.children.mark_held(child, attempt.key);
+            } else if !self.may_exist(attempt) || !self.adopt_ahead(now, child, held, out) {
+                self.outbox.cancel(link, attempt);
+            }
+            return;
+        }
+        let open = self.state.open.get(&task);
         let is_behind = |open: &crate::OpenTask| {
             held.run_time > Span::ZERO && held.run_time < open.body.saved_time()
         };
@@ -152,7 +166,7 @@ impl Master {
                 }
             }
             Some(LiveTask {
-                stage: TaskStage::Arriving { .. },
+                stage: TaskStage::Ahead { .. } | TaskStage::Arriving { .. },
                 ..
             }) => self.outbox.cancel(link, attempt),
         }

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
+use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX, PREDECESSORS_AHEAD_MAX};
 use muster_proto::numbering::IssuedRange;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Dependency, DependencyKind, MadeInput};
@@ -67,6 +67,18 @@ impl Dependents {
         !dependencies.is_empty()
     }
 
+    /// Whether a task is the first that another still waits for.
+    pub fn is_awaited(&self, task: TaskId) -> bool {
+        self.watched.contains_key(&task)
+    }
+
+    /// Returns the tasks for which this is the first that they still wait for, and some that have ended.
+    pub fn waiting_for(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
+        let watched = self.watched.get(&task).into_iter().flatten();
+        let waiting = watched.filter_map(|dependency| self.waiting.get(dependency));
+        waiting.flatten().copied()
+    }
+
     /// Notes that a task has its outcome.
     pub fn note_end(&mut self, task: TaskId) {
         self.due
@@ -97,27 +109,41 @@ impl DurableState {
     }
 
     fn progress(&self, dependency: &Dependency) -> Progress {
+        if let Some(task) = self.open_in(dependency).next() {
+            return Progress::Waiting(task);
+        }
+        self.preventing(dependency)
+            .map_or(Progress::Met, Progress::Impossible)
+    }
+
+    /// Returns the retries of the tasks of a dependency.
+    fn retries_in(&self, dependency: &Dependency) -> impl Iterator<Item = TaskId> {
+        let retried = self.failed.retried_in(dependency.first, dependency.last);
+        retried.map(|task| self.newest(task))
+    }
+
+    /// Returns the open tasks on which a dependency depends.
+    fn open_in(&self, dependency: &Dependency) -> impl Iterator<Item = TaskId> {
+        let own = self.open.range(dependency.first..=dependency.last);
+        let retries = self.retries_in(dependency);
+        own.map(|(task, _)| task)
+            .chain(retries.filter(|task| self.open.contains_key(task)))
+    }
+
+    /// Returns a task whose outcome keeps a dependency from being met.
+    fn preventing(&self, dependency: &Dependency) -> Option<TaskId> {
         let &Dependency {
             first,
             last,
             ref kind,
         } = dependency;
-        if let Some((task, _)) = self.open.range(first..=last).next() {
-            return Progress::Waiting(task);
-        }
-        let retried = self
-            .failed
-            .retried_in(first, last)
-            .map(|task| self.newest(task));
-        let retried: Vec<TaskId> = retried.collect();
-        if let Some(task) = retried.iter().find(|task| self.open.contains_key(task)) {
-            return Progress::Waiting(*task);
-        }
+        let retried = self.retries_in(dependency);
+        let retried = retried.filter(|task| !self.open.contains_key(task));
         let issued = self
             .numbering
             .issued_in((first, last))
             .map(IssuedRange::range);
-        let preventing = match kind {
+        match kind {
             DependencyKind::Ended => None,
             DependencyKind::Succeeded
             | DependencyKind::Output(_)
@@ -137,8 +163,7 @@ impl DurableState {
                     )
                 })
             }
-        };
-        preventing.map_or(Progress::Met, Progress::Impossible)
+        }
     }
 }
 
@@ -161,15 +186,53 @@ impl Master {
         awaited.next()
     }
 
+    /// Returns what a task still waits for, as dependencies on single open tasks. There are none
+    /// unless a site can meet them by itself.
+    pub(crate) fn open_dependencies(&self, task: TaskId) -> Option<Vec<Dependency>> {
+        if *self.dependents.unmet.get(&task)? > PREDECESSORS_AHEAD_MAX {
+            return None;
+        }
+        let (mut single, mut names) = (BTreeSet::new(), BTreeSet::new());
+        for dependency in BTreeSet::from_iter(self.state.dependencies(task)) {
+            let is_met = !self.dependents.waiting.contains_key(dependency);
+            let is_possible = match dependency.input_name() {
+                Some(name) => names.insert(name) && dependency.first == dependency.last,
+                None => dependency.kind == DependencyKind::Succeeded,
+            };
+            if !is_possible || self.dependents.due.contains(dependency) {
+                return None;
+            }
+            if is_met {
+                continue;
+            }
+            let open = self
+                .state
+                .open_in(dependency)
+                .take(PREDECESSORS_AHEAD_MAX + 1);
+            single.extend(open.map(|task| Dependency {
+                first: task,
+                last: task,
+                kind: dependency.kind.clone(),
+            }));
+            if single.len() > PREDECESSORS_AHEAD_MAX || self.state.preventing(dependency).is_some()
+            {
+                return None;
+            }
+        }
+        Some(single.into_iter().collect())
+    }
+
     /// Looks at what has happened: puts tasks that need not wait any more into their queues, and fails those that would wait for ever.
     pub(crate) fn release_dependents(&mut self, now: Time, out: &mut Vec<Effect>) {
         let (mut ready, mut failed) = (Vec::new(), BTreeMap::new());
+        let mut leaders = BTreeSet::new();
         let mut made: BTreeMap<TaskId, Vec<Dependency>> = BTreeMap::new();
         for dependency in std::mem::take(&mut self.dependents.due) {
             let preventing = match self.state.progress(&dependency) {
                 Progress::Waiting(task) => {
                     let watched = self.dependents.watched.entry(task).or_default();
                     watched.push(dependency);
+                    leaders.insert(task);
                     continue;
                 }
                 Progress::Met => None,
@@ -185,10 +248,19 @@ impl Master {
                     failed.insert(task, Failure::Dependency(preventing));
                     continue;
                 }
-                ready.extend((*unmet == 0).then_some(task));
+                if *unmet == 0 {
+                    ready.push(task);
+                } else if *unmet <= PREDECESSORS_AHEAD_MAX {
+                    self.ahead.add_candidate(task);
+                }
                 if dependency.output().is_some() {
                     made.entry(task).or_default().push(dependency.clone());
                 }
+            }
+        }
+        for leader in leaders {
+            if self.holder_of(leader).is_some() {
+                self.ahead.add_leader(leader);
             }
         }
         for (task, dependencies) in made {
@@ -199,7 +271,22 @@ impl Master {
             }
         }
         ready.retain(|task| !failed.contains_key(task));
-        self.enqueue_ready(&ready, out);
+        self.enqueue_ready(now, &ready, out);
+        self.fail_dependents(now, failed, out);
+        // What waits for the ended ones is looked at in the next turn.
+        self.needs_tick |= !self.dependents.due.is_empty();
+    }
+
+    fn fail_dependents(
+        &mut self,
+        now: Time,
+        failed: BTreeMap<TaskId, Failure>,
+        out: &mut Vec<Effect>,
+    ) {
+        for task in failed.keys() {
+            self.withdraw_successors(*task);
+            self.cancel_attempt(*task);
+        }
         let given_up = |(task, failure)| Outcome {
             task,
             kind: OutcomeKind::GivenUp(failure),
@@ -211,8 +298,6 @@ impl Master {
         if !failed.is_empty() {
             self.account(now, failed.into_iter().map(given_up).collect(), out);
         }
-        // What waits for the failed ones is looked at in the next turn.
-        self.needs_tick |= !self.dependents.due.is_empty();
     }
 
     /// Gives a task the outputs that meet these dependencies, also if it waits for more.
@@ -255,17 +340,24 @@ impl Master {
         Ok(())
     }
 
-    fn enqueue_ready(&mut self, ready: &[TaskId], out: &mut Vec<Effect>) {
+    fn enqueue_ready(&mut self, now: Time, ready: &[TaskId], out: &mut Vec<Effect>) {
+        let mut outcomes = Vec::new();
         for tasks in ready.chunks(BATCH_MAX) {
             let event = MasterEvent::Ready(tasks.iter().map(|task| (*task, Vec::new())).collect());
             self.record_before_assignments(event, out);
             for &task in tasks {
                 self.dependents.unmet.remove(&task);
-                // One of an earlier epoch is released by the recovery.
-                if !self.is_recovering(task) {
+                if self.holder_of(task).is_some() {
+                    self.give_slot(now, task, out);
+                    outcomes.extend(self.accept_arrived(now, task, out));
+                } else if !self.is_recovering(task) {
+                    // One of an earlier epoch is released by the recovery.
                     self.enqueue(task, QueueEnd::Back, None);
                 }
             }
+        }
+        if !outcomes.is_empty() {
+            self.account(now, outcomes, out);
         }
     }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::NewIncarnation;
+use crate::predecessor_runs::LeasedAhead;
 use crate::snapshot::StatePart;
 use crate::submits::SubmitPart;
 
@@ -56,6 +57,8 @@ pub enum MasterEvent {
     Ready(Vec<(TaskId, Vec<InputFile>)>),
     /// A task gets these outputs of others.
     Received(TaskId, Vec<MadeInput>),
+    /// An attempt is leased while predecessors of its task are open.
+    LeasedAhead(LeasedAhead),
     /// A task continues from this snapshot.
     Checkpointed(TaskId, Box<Checkpoint>),
     /// An attempt has failed, and another follows.
@@ -153,6 +156,7 @@ impl Record for MasterEvent {
             MasterEvent::OutputsDropped(tasks) => write(buffer, (24, PLAIN), tasks),
             MasterEvent::DataRead(digest, path) => write(buffer, (25, PLAIN), &(digest, path)),
             MasterEvent::Outdated(task, number) => write(buffer, (26, PLAIN), &(task, number)),
+            MasterEvent::LeasedAhead(leased) => write(buffer, (27, PLAIN), leased),
             MasterEvent::Restored(part) => write(buffer, (11, TAGGED), part),
         }
     }
@@ -189,6 +193,7 @@ impl Record for MasterEvent {
             (24, 1) => read(payload).map(MasterEvent::OutputsDropped),
             (25, 1) => read(payload).map(|(digest, path)| MasterEvent::DataRead(digest, path)),
             (26, 1) => read(payload).map(|(task, number)| MasterEvent::Outdated(task, number)),
+            (27, 1) => read(payload).map(MasterEvent::LeasedAhead),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::legacy::decode(kind, schema, payload),
         }

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::Lsn;
+use muster_proto::TaskId;
 use muster_proto::machine::Output;
-use muster_proto::wire::Assigned;
 use muster_sched::ChildId;
 
 use crate::{DurableState, Effect, LogEntry, LogEvent, LogRequest, Master, MasterEvent};
@@ -76,11 +76,16 @@ impl Master {
     }
 
     /// Tells the log that tasks are handed to a child.
-    pub(crate) fn log_started(&self, child: ChildId, tasks: &[Assigned], out: &mut Vec<Effect>) {
+    pub(crate) fn log_started(
+        &self,
+        child: ChildId,
+        tasks: impl IntoIterator<Item = TaskId>,
+        out: &mut Vec<Effect>,
+    ) {
         if self.event_log.is_enabled
             && let Some(peer) = self.children.peer_of(child).cloned()
         {
-            let tasks = tasks.iter().map(|assigned| assigned.task).collect();
+            let tasks = tasks.into_iter().collect();
             self.log(LogEvent::Started { peer, tasks }, out);
         }
     }

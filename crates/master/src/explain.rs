@@ -112,10 +112,20 @@ impl Master {
                 let child = self.name_of(*child);
                 format!("{task} runs or waits at {child}, attempt {attempt_no}")
             }
+            Some(TaskStage::Ahead { child, .. }) => format!(
+                "{}; it is leased ahead to {}, which starts it without the master",
+                self.explain_wait(now, task),
+                self.name_of(*child)
+            ),
             Some(TaskStage::Arriving { result, .. }) => {
                 let Some(holder) = self.children.peer_of(result.child) else {
                     return format!("{task} is arriving");
                 };
+                if let Some(awaited) = self.awaited_task(task) {
+                    return format!(
+                        "{task} has run at {holder}; its result counts after that of {awaited}"
+                    );
+                }
                 format!(
                     "{task} has run at {holder}; {} file(s) of its result are being received",
                     result.missing.len()

@@ -31,13 +31,17 @@ pub(crate) enum TaskEvent {
     SubmittedAgain(TaskId),
     /// An attempt was leased to a child.
     Leased(AttemptNo, ChildId),
+    /// An attempt was leased to the site of the task's open predecessors.
+    LeasedAhead(AttemptNo, ChildId),
+    /// An attempt has followed a run of a predecessor that does not count.
+    Discarded(AttemptNo),
     /// A slow attempt runs at this child, too.
     SpeculativeRun(AttemptNo, ChildId),
     /// An attempt that a child's inventory listed goes on.
     Adopted(AttemptNo, ChildId),
     /// An attempt ended without an outcome.
     Lost(AttemptNo, Loss),
-    /// An attempt was returned before it had begun, because others had room for it.
+    /// An attempt was returned before it had begun.
     Returned(AttemptNo),
     /// An attempt failed, and another follows.
     Retried(AttemptNo),
@@ -99,6 +103,12 @@ impl TaskEvent {
             TaskEvent::Leased(attempt_no, child) => {
                 format!("attempt {attempt_no} assigned to {}", name_of(*child))
             }
+            TaskEvent::LeasedAhead(attempt_no, child) => {
+                format!("attempt {attempt_no} leased ahead to {}", name_of(*child))
+            }
+            TaskEvent::Discarded(attempt_no) => {
+                format!("attempt {attempt_no} discarded: it followed a run that does not count")
+            }
             TaskEvent::SpeculativeRun(attempt_no, child) => {
                 let name = name_of(*child);
                 format!(
@@ -112,7 +122,7 @@ impl TaskEvent {
                 format!("attempt {attempt_no} lost: {loss}")
             }
             TaskEvent::Returned(attempt_no) => {
-                format!("attempt {attempt_no} returned before it began: others have room")
+                format!("attempt {attempt_no} returned before it began")
             }
             TaskEvent::Retried(attempt_no) => {
                 format!("attempt {attempt_no} failed; another follows")

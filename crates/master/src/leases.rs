@@ -45,22 +45,42 @@ pub(crate) enum TaskStage {
     /// In the scheduler's queue, or kept from it until recovery is over.
     #[default]
     Ready,
+    /// Held by the site of its open predecessors, without a slot.
+    Ahead {
+        attempt_no: AttemptNo,
+        child: ChildId,
+    },
     /// Held by a child.
     Leased {
         attempt_no: AttemptNo,
         child: ChildId,
     },
-    /// Ended at a child. The files of its result are being fetched.
+    /// Ended at a child. The files of its result are being fetched, or its predecessors are open.
     Arriving {
         attempt_no: AttemptNo,
         result: Box<ArrivingResult>,
     },
 }
 
+impl TaskStage {
+    /// Returns the attempt that is under way, and its child.
+    pub fn attempt(&self) -> Option<(AttemptNo, ChildId)> {
+        match self {
+            TaskStage::Ready => None,
+            TaskStage::Ahead { attempt_no, child } | TaskStage::Leased { attempt_no, child } => {
+                Some((*attempt_no, *child))
+            }
+            TaskStage::Arriving { attempt_no, result } => Some((*attempt_no, result.child)),
+        }
+    }
+}
+
 impl LiveTask {
     /// Returns the number of attempts that a child may have begun.
     pub fn begun_attempts(&self) -> u32 {
-        self.attempts - self.returned
+        let waiting = matches!(self.stage, TaskStage::Ahead { .. });
+        self.attempts
+            .saturating_sub(self.returned + u32::from(waiting))
     }
 }
 
@@ -109,6 +129,10 @@ impl Master {
             {
                 self.update_inputs(task, out);
             }
+            self.withdraw_successors(task);
+            if self.dependents.is_awaited(task) {
+                self.ahead.add_leader(task);
+            }
             let Some(open) = self.state.open.get(&task) else {
                 continue;
             };
@@ -127,7 +151,7 @@ impl Master {
             batches.entry(child).or_default().push(assigned);
         }
         for (child, tasks) in batches {
-            self.log_started(child, &tasks, out);
+            self.log_started(child, tasks.iter().map(|it| it.task), out);
             self.assign(child, tasks, out);
         }
     }
@@ -153,7 +177,7 @@ impl Master {
     }
 
     /// Records that a child may hold leases, before its first task leaves.
-    fn record_lessee(&mut self, child: ChildId, out: &mut Vec<Effect>) {
+    pub(crate) fn record_lessee(&mut self, child: ChildId, out: &mut Vec<Effect>) {
         let lessees = &self.state.lessees;
         let lessee = self
             .children
@@ -188,6 +212,8 @@ impl Master {
         live.clock = RunClock::start(now, held.run_time);
         self.history
             .add(now, key.task, TaskEvent::Adopted(attempt_no, child));
+        self.note_predecessor_at(key.task, child);
+        self.ahead.add_leader(key.task);
     }
 
     /// Ends the current attempt of a task without an outcome. The task goes back to the head of its queue, or is given up
@@ -208,8 +234,10 @@ impl Master {
         let Some(live) = self.live_tasks.get_mut(&task) else {
             return;
         };
-        if matches!(live.stage, TaskStage::Ready) {
-            return;
+        match live.stage {
+            TaskStage::Ready => return,
+            TaskStage::Ahead { .. } => return self.take_back_successor(now, task),
+            TaskStage::Leased { .. } | TaskStage::Arriving { .. } => {}
         }
         let stage = std::mem::take(&mut live.stage);
         live.losses += u32::from(loss.is_charged());
@@ -229,7 +257,8 @@ impl Master {
         self.log(LogEvent::Repeated { task, cause }, out);
         self.history
             .add(now, task, TaskEvent::Lost(attempt_no, loss));
-        if is_exhausted {
+        // Inputs that do not count may be the cause.
+        if is_exhausted && !self.state.is_dependent(task) {
             let outcome = Outcome {
                 task,
                 kind: OutcomeKind::GivenUp(Failure::LostTooOften),
@@ -244,16 +273,24 @@ impl Master {
         }
     }
 
-    /// Stops waiting for the files of an arriving result. Returns the attempt that was under way, and its child.
-    fn end_stage(&mut self, task: TaskId, stage: TaskStage) -> Option<(AttemptNo, ChildId)> {
-        match stage {
-            TaskStage::Ready => None,
-            TaskStage::Leased { attempt_no, child } => Some((attempt_no, child)),
-            TaskStage::Arriving { attempt_no, result } => {
-                self.end_arrival(task, &result);
-                Some((attempt_no, result.child))
+    /// Releases what a task has held without a slot. Returns the attempt that was under way, and its child.
+    pub(crate) fn end_stage(
+        &mut self,
+        task: TaskId,
+        stage: TaskStage,
+    ) -> Option<(AttemptNo, ChildId)> {
+        match &stage {
+            TaskStage::Ready | TaskStage::Leased { .. } => {}
+            TaskStage::Ahead { attempt_no, child } => {
+                self.ahead.remove(task, *child);
+                self.children.release_without_slot(*child, self.key(task));
+                if let Some(live) = self.live_tasks.get_mut(&task) {
+                    live.returned += u32::from(attempt_no.epoch == self.state.epoch);
+                }
             }
+            TaskStage::Arriving { result, .. } => self.end_arrival(task, result),
         }
+        stage.attempt()
     }
 
     /// Puts an open task back at the head of its queue. During recovery a task of an earlier epoch waits until no child can
@@ -261,6 +298,10 @@ impl Master {
     pub(crate) fn requeue(&mut self, task: TaskId, avoid: Option<ChildId>) {
         let stage = self.live_tasks.get(&task).map(|live| &live.stage);
         if !matches!(stage, None | Some(TaskStage::Ready)) {
+            return;
+        }
+        self.withdraw_successors(task);
+        if self.state.is_dependent(task) {
             return;
         }
         if self.is_recovering(task) {
@@ -296,6 +337,11 @@ impl Master {
         }
     }
 
+    /// Returns the stage of a task that was tried in this epoch.
+    pub(crate) fn stage_of(&self, task: TaskId) -> Option<&TaskStage> {
+        self.live_tasks.get(&task).map(|live| &live.stage)
+    }
+
     /// Whether `child` holds the current lease of the attempt's task, and for this attempt.
     pub(crate) fn is_leased(&self, attempt: AttemptId, child: ChildId) -> bool {
         match self
@@ -307,12 +353,13 @@ impl Master {
                 attempt_no,
                 child: holder,
             }) => *attempt_no == attempt.attempt_no && *holder == child,
-            Some(TaskStage::Ready | TaskStage::Arriving { .. }) | None => false,
+            Some(TaskStage::Ready | TaskStage::Ahead { .. } | TaskStage::Arriving { .. })
+            | None => false,
         }
     }
 
     pub(crate) fn check_leases(&self) {
-        let (mut arriving, mut leased) = (0, 0);
+        let (mut arriving, mut leased, mut ahead) = (0, 0, 0);
         for (task, live) in self.live_tasks.iter() {
             assert!(
                 self.state.open.contains_key(&task),
@@ -321,6 +368,10 @@ impl Master {
             let holder = self.sched.child_of(self.key(task));
             match &live.stage {
                 TaskStage::Ready => assert_eq!(holder, None, "{task} is not leased"),
+                TaskStage::Ahead { .. } => {
+                    ahead += 1;
+                    assert_eq!(holder, None, "{task} has no slot");
+                }
                 TaskStage::Arriving { .. } => {
                     arriving += 1;
                     let is_holding = self.continuations.holding.contains(&task);
@@ -342,6 +393,7 @@ impl Master {
             self.files.arriving_count(),
             "arriving results are counted"
         );
+        assert_eq!(ahead, self.ahead.len(), "leases ahead are counted");
         let counted = self.sched.counts().leased;
         assert_eq!(leased, counted, "only open tasks are leased");
     }

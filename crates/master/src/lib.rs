@@ -12,6 +12,8 @@
 //!                       └──── attempt lost ────┴────────────────────┘
 //! ```
 //!
+//! A task that waits for others may be leased ahead to their site; see `leases_ahead`.
+//!
 //! Inputs only change the state. The effects that they call for are collected, and leave with the tick at the end of a
 //! driver's turn. So a burst of reports costs one frame of acknowledgements and one frame of new tasks for each child.
 //!
@@ -38,10 +40,12 @@ mod history;
 mod identity;
 mod intermediate_outputs;
 mod leases;
+mod leases_ahead;
 mod legacy;
 mod lineage;
 mod made_inputs;
 mod output_cache;
+mod predecessor_runs;
 mod progress;
 mod project;
 mod project_resources;
@@ -63,6 +67,7 @@ mod stragglers;
 mod submit;
 mod submits;
 mod submitters;
+mod successor_attempts;
 mod suspects;
 mod task_list;
 mod task_states;
@@ -75,6 +80,7 @@ pub use event::{Amended, MasterEvent, Opened, Submitted};
 pub use failed_tasks::FailedTasks;
 pub use identity::{NewIncarnation, StartHistory};
 pub use lineage::{Lineage, MadeOutputs, Maker};
+pub use predecessor_runs::LeasedAhead;
 pub use recompute::RECOMPUTE_SESSION;
 pub use recomputed::Recomputed;
 pub use snapshot::{Counters, StatePart};
@@ -108,6 +114,7 @@ use crate::file_collector::FileCollector;
 use crate::history::TaskHistory;
 use crate::intermediate_outputs::IntermediateOutputs;
 use crate::leases::LiveTask;
+use crate::leases_ahead::LeasesAhead;
 use crate::output_cache::CacheEviction;
 use crate::recovery::Recovery;
 use crate::retry::FailedTaskTimers;
@@ -168,6 +175,7 @@ pub struct Master {
     unrecorded_outputs: Vec<(Peer, Vec<FileRef>)>,
     /// Tasks that wait for others.
     dependents: Dependents,
+    ahead: LeasesAhead,
     awaited_outputs: AwaitedOutputs,
     watchers: BTreeMap<LinkId, Watcher>,
     cancellations: Cancellations,
@@ -228,6 +236,7 @@ impl Master {
             failed_timers,
             unrecorded_outputs: Vec::new(),
             dependents,
+            ahead: LeasesAhead::default(),
             awaited_outputs: AwaitedOutputs::default(),
             watchers: BTreeMap::new(),
             cancellations: Cancellations::default(),
@@ -302,13 +311,15 @@ impl Master {
         self.refit_second_tries();
         self.cancel_some(now, out);
         self.finish_stopping(now, out);
+        self.sched.set_has_unknown_leases(self.recovery.is_some());
+        self.start_successors(now, out);
         self.release_dependents(now, out);
         self.recompute_absent(now, out);
         self.drop_failed(now, out);
         self.evict_outputs(now, out);
-        self.sched.set_has_unknown_leases(self.recovery.is_some());
         if !self.is_draining {
             self.place_tasks(now, out);
+            self.lease_ahead(now, out);
             // Slots that are free now are free for long runs, too.
             self.handle_stragglers(now, out);
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use muster_proto::batch::cut;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind, RunResult};
-use muster_proto::task::{OutputLocation, TaskBody, Template};
+use muster_proto::task::{TaskBody, Template};
 use muster_proto::{Digest, Span, TaskId};
 use serde::{Deserialize, Serialize};
 
@@ -148,7 +148,7 @@ impl Lineage {
         changed.outputs.extend(
             ran.outputs
                 .iter()
-                .filter(|it| it.location == OutputLocation::Site)
+                .filter(|it| it.location.is_at_site())
                 .cloned(),
         );
         Some(changed)

@@ -2,7 +2,7 @@
 //! archive of many outputs.
 
 use muster_proto::outcome::{Failure, OutcomeKind, ReturnedFile};
-use muster_proto::task::{InputFile, MadeInput, OutputLocation};
+use muster_proto::task::{InputFile, MadeInput};
 use muster_proto::{RelPath, TaskId};
 
 use crate::DurableState;
@@ -22,45 +22,16 @@ impl DurableState {
         let producer = self.newest(producer);
         let gone = || Failure::OutputGone(producer, output.clone());
         let outputs = self.outputs_of(producer).ok_or_else(gone)?;
-        // `--input-from 1:T=300` may name one output, as it did before inputs could be renamed.
-        let whole = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
-        let whole = whole.filter(|whole| {
-            output != name && outputs.iter().any(|it| it.name.below(whole).is_some())
-        });
-        let (output, name) = whole
-            .as_ref()
-            .map_or((output, name), |whole| (whole, whole));
-        let separate = outputs.iter().filter(|it| !it.location.is_pack());
-        let separate: Vec<&ReturnedFile> = separate
-            .filter(|it| it.name.below(output).is_some() && it.location.is_kept())
-            .collect();
-        let is_file = separate.iter().any(|it| it.name == *output);
-        let mut packs = outputs
-            .iter()
-            .filter(|it| it.location.is_pack() && !is_file);
-        let pack = packs.next();
-        let renamed = |it: &&ReturnedFile| {
-            Some(InputFile {
-                name: it.name.moved(output, name)?,
-                ..it.to_input()?
-            })
+        let mut parts = MadeInput::from_outputs(producer, outputs, output, name)?;
+        let Some(made) = parts.last_mut() else {
+            return Ok(parts);
         };
-        let files = separate
+        if let Some(updated) = self.recomputed.update(made) {
+            *made = updated;
+        }
+        let is_at_site = outputs
             .iter()
-            .map(renamed)
-            .collect::<Option<Vec<InputFile>>>();
-        let files = files.filter(|files| !files.is_empty() || pack.is_some());
-        let made = MadeInput {
-            producer,
-            output: output.clone(),
-            name: name.clone(),
-            files: files.ok_or_else(|| Failure::InputMissing(name.clone()))?,
-            pack: pack.and_then(ReturnedFile::to_input),
-        };
-        let made = self.recomputed.update(&made).unwrap_or(made);
-        let is_at_site = separate
-            .iter()
-            .any(|it| it.location == OutputLocation::Site);
+            .any(|it| it.location.is_at_site() && it.name.below(&made.output).is_some());
         let exists = |input: &InputFile| {
             let digest = input.file.digest;
             self.site_outputs.contains_key(&digest)
@@ -71,13 +42,6 @@ impl DurableState {
         if is_at_site && !made.files.iter().all(exists) {
             return Err(gone());
         }
-        let more = packs.map(|pack| MadeInput {
-            files: Vec::new(),
-            pack: pack.to_input(),
-            ..made.clone()
-        });
-        let mut parts: Vec<MadeInput> = more.collect();
-        parts.push(made);
         Ok(parts)
     }
 

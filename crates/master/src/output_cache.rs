@@ -7,7 +7,7 @@ use muster_proto::limits::{
 };
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::ReturnedFile;
-use muster_proto::task::{FileRef, OutputLocation};
+use muster_proto::task::FileRef;
 use muster_proto::{Digest, TaskId, Time};
 
 use crate::{DurableState, Effect, Master, MasterEvent};
@@ -147,7 +147,7 @@ impl Master {
 fn stored_files(outputs: &[ReturnedFile]) -> impl Iterator<Item = FileRef> {
     outputs
         .iter()
-        .filter(|it| it.location != OutputLocation::Site)
+        .filter(|it| !it.location.is_at_site())
         .map(|output| output.file)
 }
 

@@ -147,6 +147,7 @@ pub(crate) fn without_attempts(mut body: TaskBody) -> TaskBody {
             progress.failures,
             progress.last_failure,
         ) = (None, 0, None);
+        progress.lease_ahead = None;
     }
     body
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_proto::outcome::Loss;
 use muster_proto::wire::Recall;
 use muster_proto::{TaskId, Time};
-use muster_sched::{ChildId, send_now};
+use muster_sched::{ChildId, send_after};
 
 use crate::history::TaskEvent;
 use crate::leases::TaskStage;
@@ -19,17 +19,32 @@ impl Master {
         }
         let mut by_child: BTreeMap<ChildId, Vec<_>> = BTreeMap::new();
         for placement in self.recall_timer.take_due(now, &mut self.sched) {
-            let live = self.live_tasks.get(&placement.key.task);
-            if let Some(TaskStage::Leased { attempt_no, .. }) = live.map(|live| &live.stage) {
-                let attempts = by_child.entry(placement.child).or_default();
-                attempts.push((placement.key.task, *attempt_no));
-            }
+            let tasks = by_child.entry(placement.child).or_default();
+            tasks.push(placement.key.task);
         }
-        let master = self.state.master;
-        for (child, attempts) in by_child {
-            if let Some(link) = self.children.link_of(child) {
-                out.push(send_now(link, Recall { master, attempts }));
+        for (child, tasks) in by_child {
+            self.send_recall(child, &tasks, out);
+        }
+    }
+
+    /// Asks a child for those of its tasks that have not begun.
+    pub(crate) fn send_recall(&self, child: ChildId, tasks: &[TaskId], out: &mut Vec<Effect>) {
+        let attempt = |task: &TaskId| match self.live_tasks.get(task)?.stage {
+            TaskStage::Ahead { attempt_no, .. } | TaskStage::Leased { attempt_no, .. } => {
+                Some((*task, attempt_no))
             }
+            TaskStage::Ready | TaskStage::Arriving { .. } => None,
+        };
+        let attempts: Vec<_> = tasks.iter().filter_map(attempt).collect();
+        if let Some(link) = self
+            .children
+            .link_of(child)
+            .filter(|_| !attempts.is_empty())
+        {
+            let master = self.state.master;
+            // It must not overtake the assignments.
+            let after = self.journal.assign_after();
+            out.push(send_after(after, link, Recall { master, attempts }));
         }
     }
 
@@ -44,6 +59,10 @@ impl Master {
         let key = self.key(task);
         let timer = &mut self.recall_timer;
         if !timer.is_returned((child, key), loss, &self.sched) {
+            if loss == Loss::Returned && self.sched.second_child_of(key).is_none() {
+                self.take_back_successor(now, task);
+                return true;
+            }
             return false;
         }
         if let Some(live) = self.live_tasks.get_mut(&task)

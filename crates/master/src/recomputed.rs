@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use muster_proto::limits::{FILES_PER_TASK_MAX, RECOMPUTED_TASKS_MAX};
 use muster_proto::outcome::{MixedInput, ReturnedFile};
 use muster_proto::task::{InputFile, MadeInput, TaskBody};
+use muster_proto::wire::ChangedOutputs;
 use muster_proto::{Digest, TaskId};
 use serde::{Deserialize, Serialize};
 
@@ -86,6 +87,16 @@ impl RecomputedOutputs {
                 earlier_reader,
             })
         })
+    }
+
+    /// Returns whether the outputs of `first` have changed, and the last task up to which that holds.
+    pub fn state_of_range(&self, (first, last): (TaskId, TaskId)) -> (ChangedOutputs, TaskId) {
+        match self.0.range(first..=last).next() {
+            Some((task, _)) if *task > first => (ChangedOutputs::None, TaskId(task.0 - 1)),
+            Some((_, changed)) if changed.reader.is_some() => (ChangedOutputs::Read, first),
+            Some(_) => (ChangedOutputs::Unread, first),
+            None => (ChangedOutputs::None, last),
+        }
     }
 
     /// Notes a reader of lost contents that has ended after they were replaced.

@@ -100,6 +100,9 @@ impl Master {
         }
         let has_tasks = !released.is_empty();
         for (task, avoid) in released {
+            if self.state.is_dependent(task) {
+                self.ahead.add_candidate(task);
+            }
             let live = self.live_tasks.get(&task);
             if live.is_none_or(|live| matches!(live.stage, TaskStage::Ready))
                 && self.awaited_output(task).is_none()

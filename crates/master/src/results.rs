@@ -54,9 +54,20 @@ impl Master {
         } in frame.reports
         {
             let attempt = self.attempt(task, attempt_no);
+            if !self.state.successors.is_empty() && !self.state.awaited_by(task).is_empty() {
+                // Its predecessors may be among these.
+                self.account(now, std::mem::take(&mut outcomes), out);
+            }
+            if self.is_leased_ahead(attempt, child) && end != AttemptEnd::Lost(Loss::Returned) {
+                self.give_slot(now, task, out);
+            }
             match end {
                 AttemptEnd::Lost(loss) => {
-                    if self.is_leased(attempt, child) && !self.take_back(now, child, task, loss) {
+                    if self.is_leased_ahead(attempt, child) {
+                        self.take_back_successor(now, task);
+                    } else if self.is_leased(attempt, child)
+                        && !self.take_back(now, child, task, loss)
+                    {
                         self.lose_attempt(now, task, loss, out);
                     } else if self.sched.second_child_of(attempt.key) == Some(child) {
                         self.end_speculative_run(task);
@@ -146,6 +157,16 @@ impl Master {
         let AttemptId { key, attempt_no } = attempt;
         self.end_other_run(attempt, child);
         let is_current = self.is_leased(attempt, child);
+        let is_dependent = self.state.is_dependent(key.task);
+        // A site may have lost the outputs of a predecessor before the master had them.
+        let lacks_input = is_dependent && matches!(ran.result, Err(Failure::InputMissing(_)));
+        if lacks_input || !self.state.accepts_basis(key.task, attempt_no, ran.basis) {
+            self.outbox.acknowledge(link, attempt);
+            if self.stage_of(key.task).and_then(TaskStage::attempt) == Some((attempt_no, child)) {
+                self.discard_attempt(now, attempt, out);
+            }
+            return None;
+        }
         if is_current && let Some(file) = self.missing_site_output(key.task, &ran) {
             self.outbox.acknowledge(link, attempt);
             self.wait_for_output(now, attempt, child, file, out);
@@ -180,14 +201,32 @@ impl Master {
             return None;
         }
         self.children.mark_held(child, key);
+        if ran.result.is_ok() && !self.state.successors.is_empty() {
+            self.note_predecessor_at(key.task, child);
+        }
         let files = self.files_to_fetch(child, &ran);
-        if !is_current && (is_interruption || !files.is_empty()) {
+        let must_wait = !files.is_empty() || is_dependent;
+        if !is_current && (is_interruption || must_wait) {
             self.replace_attempt(attempt);
         }
-        if files.is_empty() {
+        if !must_wait {
             return self.accept_result(now, (link, child), attempt, ran, out);
         }
-        if is_interruption && self.sched.child_of(key).is_some() {
+        self.begin_arrival(now, (link, child), attempt, (ran, files), out);
+        None
+    }
+
+    /// Keeps a result until its `files` are fetched and its predecessors have their outcomes.
+    fn begin_arrival(
+        &mut self,
+        now: Time,
+        (link, child): (LinkId, ChildId),
+        attempt: AttemptId,
+        (ran, files): (Arc<RunResult>, BTreeMap<Digest, u64>),
+        out: &mut Vec<Effect>,
+    ) {
+        let AttemptId { key, attempt_no } = attempt;
+        if self.is_interruption(key.task, &ran) && self.sched.child_of(key).is_some() {
             self.continuations.holding.insert(key.task);
         }
         self.files.begin_arrival(&ran);
@@ -198,7 +237,7 @@ impl Master {
             missing: files.keys().copied().collect(),
         });
         self.live_tasks.or_default(key.task).stage = TaskStage::Arriving { attempt_no, result };
-        self.children.add_arriving(child, key);
+        self.children.hold_without_slot(child, key);
         self.history
             .add(now, key.task, TaskEvent::Arriving(attempt_no));
         let urgency = self.urgency(key.task);
@@ -206,7 +245,6 @@ impl Master {
             let file = FileRef { digest, bytes };
             self.fetches.start(link, file, urgency, Some(key.task), out);
         }
-        None
     }
 
     /// The files of a result that are fetched from `child`, with their lengths: all from a worker, from a foreman all but
@@ -233,7 +271,9 @@ impl Master {
         let task = attempt.key.task;
         let arriving = match self.live_tasks.get(&task).map(|live| &live.stage) {
             Some(TaskStage::Arriving { attempt_no, result }) => Some((*attempt_no, result)),
-            Some(TaskStage::Ready | TaskStage::Leased { .. }) | None => None,
+            Some(TaskStage::Ready | TaskStage::Ahead { .. } | TaskStage::Leased { .. }) | None => {
+                None
+            }
         };
         let is_repeated =
             arriving.is_some_and(|(number, it)| (number, it.child) == (attempt.attempt_no, child));
@@ -244,7 +284,11 @@ impl Master {
         // An input that was missing may be at a site, which only a current attempt waits for.
         let is_unclaimed = !self.live_tasks.contains_key(&task)
             && !matches!(ran.result, Err(Failure::InputMissing(_)));
+        // Another site that holds a dependent task has the predecessors that are to count.
+        let is_elsewhere =
+            self.state.is_dependent(task) && self.holder_of(task).is_some_and(|it| it != child);
         self.state.open.contains_key(&task)
+            && !is_elsewhere
             && self.may_exist(attempt)
             && (is_repeated || arriving.is_none_or(|(_, other)| is_behind(&other.ran)))
             && (is_repeated
@@ -462,20 +506,47 @@ impl Master {
         let TaskStage::Arriving { result, .. } = &mut live.stage else {
             return None;
         };
-        if result.link != link || !result.missing.remove(&digest) || !result.missing.is_empty() {
+        if result.link != link || !result.missing.remove(&digest) {
             return None;
         }
-        let TaskStage::Arriving { attempt_no, result } = std::mem::take(&mut live.stage) else {
+        self.accept_arrived(now, task, out)
+    }
+
+    /// Accepts an arriving result that has its files, if the predecessors have their outcomes. A
+    /// child that has lost its link reports it again first.
+    pub(crate) fn accept_arrived(
+        &mut self,
+        now: Time,
+        task: TaskId,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        let TaskStage::Arriving { attempt_no, result } = self.stage_of(task)? else {
+            return None;
+        };
+        let is_linked = self.children.link_of(result.child) == Some(result.link);
+        if !result.missing.is_empty() || self.state.is_dependent(task) || !is_linked {
+            return None;
+        }
+        let attempt = self.attempt(task, *attempt_no);
+        if !self
+            .state
+            .accepts_basis(task, *attempt_no, result.ran.basis)
+        {
+            self.discard_attempt(now, attempt, out);
+            return None;
+        }
+        let stage = std::mem::take(&mut self.live_tasks.get_mut(&task)?.stage);
+        let TaskStage::Arriving { result, .. } = stage else {
             return None;
         };
         self.end_arrival(task, &result);
-        let attempt = self.attempt(task, attempt_no);
-        self.accept_result(now, (link, result.child), attempt, result.ran, out)
+        self.accept_result(now, (result.link, result.child), attempt, result.ran, out)
     }
 
     /// Notes that a result is not arriving any more: it is here, or not wanted.
     pub(crate) fn end_arrival(&mut self, task: TaskId, result: &ArrivingResult) {
-        self.children.remove_arriving(result.child, self.key(task));
+        self.children
+            .release_without_slot(result.child, self.key(task));
         self.continuations.holding.remove(&task);
         self.files.end_arrival(&result.ran);
     }

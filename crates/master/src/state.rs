@@ -63,6 +63,8 @@ pub struct DurableState {
     pub(crate) recomputed: RecomputedOutputs,
     /// For open tasks that have got recomputed inputs, the last attempt with the lost ones.
     pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
+    /// Each open task with one that was leased ahead of it.
+    pub(crate) successors: BTreeSet<(TaskId, TaskId)>,
     /// The paths of those site outputs that sites have read from their data directories.
     pub(crate) data_paths: BTreeMap<Digest, RelPath>,
     pub(crate) output_cache: OutputCache,
@@ -174,6 +176,7 @@ impl DurableState {
             MasterEvent::Drained(windows) => self.drains.clone_from(windows),
             MasterEvent::Continued(task, saved) => self.merge_inputs(*task, saved),
             MasterEvent::Received(task, made) => self.receive_inputs(*task, made),
+            MasterEvent::LeasedAhead(leased) => self.lease_ahead(leased),
             MasterEvent::Checkpointed(task, checkpoint) => self.set_checkpoint(*task, checkpoint),
             MasterEvent::AttemptFailed(task, attempt_no) => self.count_failure(*task, *attempt_no),
             MasterEvent::Outdated(task, last) => drop(self.outdated.insert(*task, *last)),
@@ -357,6 +360,10 @@ impl DurableState {
     pub(crate) fn add_task(&mut self, task: TaskId, open: OpenTask) {
         self.add_references(open.body.files());
         self.open_weight += open.body.weight();
+        if let Some(lease) = open.body.lease_ahead() {
+            self.successors
+                .extend(lease.awaited.iter().map(|it| (*it, task)));
+        }
         self.open.insert(task, open);
     }
 
@@ -377,6 +384,10 @@ impl DurableState {
         };
         self.open_weight -= task.body.weight();
         self.outdated.remove(&outcome.task);
+        if !self.successors.is_empty() {
+            self.forget_predecessors(outcome.task, task.body.lease_ahead());
+            self.follow_outcome(outcome);
+        }
         let is_failed = !outcome.is_done() && !outcome.is_cancelled();
         let kept = is_failed.then(|| OpenTask {
             template: task.template,

@@ -64,7 +64,9 @@ impl Master {
                 link.ok_or(OutputUnavailable::Waiting)
             }
             Some(TaskStage::Arriving { .. }) => Err(OutputUnavailable::Ended),
-            Some(TaskStage::Ready) | None => Err(OutputUnavailable::Waiting),
+            Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => {
+                Err(OutputUnavailable::Waiting)
+            }
         }
     }
 

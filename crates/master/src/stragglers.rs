@@ -70,6 +70,15 @@ impl Master {
         child: ChildId,
         out: &mut Vec<Effect>,
     ) {
+        let is_ahead =
+            { self.state.open.get(&task) }.is_some_and(|it| it.body.lease_ahead().is_some());
+        // Only the site of the predecessors has the inputs, and an earlier release drops the basis.
+        if self.state.is_dependent(task)
+            || is_ahead && !self.sched.is_capable(child, Capabilities::LEASES_AHEAD)
+        {
+            self.sched.end_speculative_run(self.key(task));
+            return;
+        }
         let live = self.live_tasks.get_mut(&task);
         if let (Some(live), Some(open)) = (live, self.state.open.get(&task))
             && let TaskStage::Leased { attempt_no, .. } = live.stage

@@ -184,6 +184,7 @@ impl LogEntry {
             | MasterEvent::Checkpointed(..)
             | MasterEvent::AttemptFailed(..)
             | MasterEvent::Outdated(..)
+            | MasterEvent::LeasedAhead(_)
             | MasterEvent::Amended(_)
             | MasterEvent::OutputsDropped(_)
             | MasterEvent::DataRead(..)
@@ -274,7 +275,7 @@ impl Master {
         let child = match live.map(|live| &live.stage) {
             Some(TaskStage::Leased { child, .. }) => *child,
             Some(TaskStage::Arriving { result, .. }) => result.child,
-            Some(TaskStage::Ready) | None => return record,
+            Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => return record,
         };
         let peer = self.children.peer_of(child).cloned();
         let (site, host) = peer.map_or_else(Default::default, |peer| (peer.site, peer.name));

@@ -66,12 +66,14 @@ impl DurableState {
                 self.unsuccessful
                     .state_of_range((task, ends.fold(same_submitter, TaskId::min)))
             };
+            let (changed, end) = self.recomputed.state_of_range((task, end));
             next = TaskId(end.0 + 1);
             Some(StateRange {
                 range: (task, end),
                 state,
                 is_undelivered: outcome.is_some(),
                 is_own: submitter == person,
+                changed,
             })
         })
     }

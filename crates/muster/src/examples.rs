@@ -308,6 +308,10 @@ bench transfer
     muster bench transfer
     muster bench transfer --delay 40 --loss 0.1
     muster bench transfer --bytes 1G --files 4 --json
+bench wide-area
+    muster bench wide-area
+    muster bench wide-area --shape chains --delay 100
+    muster bench wide-area --rate 20 --rounds 1 --json
 sim run
     muster sim run folding-at-work
     muster sim run folding-at-work --seed 7 -o report.html

@@ -1,8 +1,11 @@
-//! Finds and simulates scenarios, for `sim` and `report --predicted`.
+//! Finds and simulates scenarios, and runs workloads for comparison: for `sim`, `bench` and `report --predicted`.
 
+pub mod calibrate;
 mod error;
+pub mod real_run;
 mod scenario_source;
 mod simulate;
+pub mod workload_files;
 
 use muster_proto::diagnostic::CommandError;
 use muster_sim::run::RunReport;

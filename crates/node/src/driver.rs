@@ -39,6 +39,7 @@ pub(crate) mod journal_writer;
 mod link_table;
 mod link_task;
 pub(crate) mod pending_effects;
+mod pushed_files;
 mod reconnect;
 mod shutdown_signals;
 mod status;

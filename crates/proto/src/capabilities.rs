@@ -44,6 +44,7 @@ capabilities! {
     PACKED_INPUTS = 15, "--input-from of packed outputs";
     START_REPORTS = 16, "--delay between real starts";
     COUNTED = 17, "--resource";
+    LEASES_AHEAD = 18, "a lease before their predecessors have ended";
 }
 
 impl Capabilities {

@@ -91,6 +91,9 @@ pub const PARTS_PER_REQUEST_MAX: usize = 64;
 /// Contents of so many bytes are sought elsewhere before a parent sends them: at other workers of the site, or where a URL
 /// names them. It has sent what is smaller before another is found.
 pub const ELSEWHERE_BYTES_MIN: u64 = 8 << 20;
+/// Bytes of a file that is sent to a distant master or foreman before that asks for it. At 100 Mbit/s
+/// one that was not needed costs 5 ms.
+pub const PUSHED_BYTES_MAX: u64 = 64 << 10;
 /// Workers of a site to which one that wants large contents is sent; one that none of them serves asks its parent.
 pub const SITE_PEERS_MAX: usize = 3;
 
@@ -103,6 +106,14 @@ pub const PREFETCH_MAX: Span = Span::secs(2);
 pub const PREFETCH_PER_SLOT_MAX: u32 = 8_192;
 /// Leases of one child in all.
 pub const LEASES_PER_CHILD_MAX: u32 = 65_536;
+/// Steps of a chain that a site holds beyond the one that runs (F8), however long they take.
+pub const DEPTH_AHEAD_MAX: usize = 32;
+/// Open predecessors of a task that is leased ahead.
+pub const PREDECESSORS_AHEAD_MAX: usize = 64;
+/// Leases ahead for each slot of a site: a chain with three side branches at each step.
+pub const LEASES_AHEAD_PER_SLOT_MAX: usize = 4 * DEPTH_AHEAD_MAX;
+/// Bytes of the descriptions of a site's leases ahead: a quarter of what may wait on its link.
+pub const LEASES_AHEAD_BYTES_MAX: usize = LINK_QUEUE_BYTES_MAX / 4;
 /// Placements of one call of the scheduler.
 pub const PLACEMENTS_PER_CALL_MAX: usize = 4_096;
 /// The time that a report waits for others while the sender has more work: at thousands of tasks a second this saves most

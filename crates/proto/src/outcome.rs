@@ -11,7 +11,7 @@ use crate::ids::{AttemptNo, TaskId};
 use crate::path::{HERE, RelPath};
 use crate::submit::OutputDir;
 use crate::tagged_fields;
-use crate::task::{Checkpoint, FileRef, InputFile, InputKind, OutputLocation};
+use crate::task::{Basis, Checkpoint, FileRef, InputFile, InputKind, OutputLocation};
 use crate::time::Span;
 
 /// The report of the end of an attempt, sent from child to parent.
@@ -54,6 +54,8 @@ pub struct RunResult {
     pub interruption: Option<Box<Interruption>>,
     /// The worker's site, if its foreman is below another.
     pub site: Option<Box<str>>,
+    /// The results of predecessors that it has followed, if its task was leased ahead.
+    pub basis: Basis,
 }
 
 /// The end of an attempt that was stopped, reached its time limit, or asked to be continued.
@@ -66,7 +68,7 @@ pub struct Interruption {
 tagged_fields!(RunResult {
     fixed: [result, worker, measured, stdout, stderr, outputs],
     required: [interruption],
-    ignorable: [site],
+    ignorable: [site, basis],
 });
 
 impl RunResult {
@@ -81,6 +83,7 @@ impl RunResult {
             outputs: Vec::new(),
             interruption: None,
             site: None,
+            basis: Basis::default(),
         }
     }
 
@@ -131,7 +134,7 @@ impl RunResult {
             + outputs
             + self.checkpoint().map_or(0, Checkpoint::weight)
             + failure
-            + 288
+            + 308
     }
 
     /// Every file of the run: outputs, long streams and the checkpoint.
@@ -143,15 +146,12 @@ impl RunResult {
     /// The files that a master fetches from a site before the run counts: all but those that stay there.
     #[inline]
     pub fn travelling(&self) -> impl Iterator<Item = FileRef> + use<> {
-        self.files_at(|location| location.is_kept() && location != OutputLocation::Site)
+        self.files_at(|location| location.is_kept() && !location.is_at_site())
     }
 
     /// Outputs that stay at their site.
     pub fn staying(&self) -> impl Iterator<Item = FileRef> {
-        let staying = self
-            .outputs
-            .iter()
-            .filter(|it| it.location == OutputLocation::Site);
+        let staying = self.outputs.iter().filter(|it| it.location.is_at_site());
         staying.map(|output| output.file)
     }
 
@@ -242,9 +242,9 @@ impl ReturnedFile {
         let kind = match self.location {
             OutputLocation::Master | OutputLocation::Site if self.executable => InputKind::Program,
             OutputLocation::Master | OutputLocation::Site => InputKind::Data,
-            OutputLocation::Attributed(attributes) | OutputLocation::Unchanged(attributes) => {
-                InputKind::File(attributes)
-            }
+            OutputLocation::Attributed(attributes)
+            | OutputLocation::AttributedAtSite(attributes)
+            | OutputLocation::Unchanged(attributes) => InputKind::File(attributes),
             OutputLocation::Packed | OutputLocation::UnchangedPack => InputKind::Archive,
             OutputLocation::Unnamed | OutputLocation::Special | OutputLocation::LowerLimit => {
                 return None;
@@ -365,11 +365,13 @@ pub enum Loss {
     HostFault,
     /// The worker's disk was full, and not because of the task.
     DiskFull,
+    /// It was leased ahead, and its site has returned it before it began.
+    Returned,
 }
 
 impl Loss {
     /// Every loss with its name in status and reports.
-    pub const ALL: [(Loss, &'static str); 10] = [
+    pub const ALL: [(Loss, &'static str); 11] = [
         (Loss::Evicted, "evicted"),
         (Loss::LinkLost, "link"),
         (Loss::Forgotten, "forgotten"),
@@ -381,6 +383,7 @@ impl Loss {
         (Loss::HostFault, "host_fault"),
         // The name of `NoSpace`, which programs read for every full disk.
         (Loss::DiskFull, "no_space"),
+        (Loss::Returned, "evicted"),
     ];
 
     /// Whether the task may have caused it: after too many of these it is given up.
@@ -397,7 +400,8 @@ impl Loss {
             | Loss::FastAbort
             | Loss::NotServed
             | Loss::HostFault
-            | Loss::DiskFull => false,
+            | Loss::DiskFull
+            | Loss::Returned => false,
         }
     }
 
@@ -423,7 +427,7 @@ impl Loss {
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Loss::Evicted => "returned by its worker or site",
+            Loss::Evicted | Loss::Returned => "returned by its worker or site",
             Loss::LinkLost => "worker lost",
             Loss::Forgotten => "worker restarted",
             Loss::FastAbort => "straggler given up",

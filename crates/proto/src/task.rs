@@ -1,5 +1,6 @@
 //! Tasks: each has a template that it shares with others, and a part of its own.
 
+mod lease_ahead;
 mod progress;
 pub mod variables;
 
@@ -9,6 +10,7 @@ use arcstr::ArcStr;
 use serde::{Deserialize, Deserializer, Serialize};
 pub use thin_vec::ThinVec;
 
+pub use lease_ahead::{Basis, LeaseAhead};
 pub use progress::{Checkpoint, MadeInput, TaskProgress};
 
 use crate::allocation::AllocationMode;
@@ -81,6 +83,9 @@ pub struct Template {
     /// The thousandths of its one GPU that each task uses; 0 if it has its GPUs to itself. Earlier
     /// releases give it the whole device.
     pub gpu_share_milli: u32,
+    /// Whether its tasks change something other than their outputs. Neither they nor their
+    /// successors are leased ahead.
+    pub side_effects: bool,
 }
 
 tagged_fields!(Template {
@@ -114,7 +119,8 @@ tagged_fields!(Template {
         keep_failed,
         output_dir,
         submit,
-        gpu_share_milli
+        gpu_share_milli,
+        side_effects
     ],
     json: legacy::task::Template,
 });
@@ -130,7 +136,7 @@ pub struct TaskBody {
     pub inputs: ThinVec<InputFile>,
     /// Outputs beyond the template's.
     pub outputs: ThinVec<OutputFile>,
-    /// The tasks for which it waits. Only masters have tasks with any.
+    /// The tasks for which it waits. At a foreman, these are single tasks that must succeed there.
     pub dependencies: ThinVec<Dependency>,
     /// Its software, instead of the template's.
     pub software: Option<Box<InputFile>>,
@@ -471,6 +477,8 @@ pub enum OutputLocation {
     Unchanged(FileAttributes),
     /// An archive of such inputs. Only of results.
     UnchangedPack,
+    /// At its site, with its permissions and time. Only of results.
+    AttributedAtSite(FileAttributes),
 }
 
 impl OutputLocation {
@@ -479,12 +487,21 @@ impl OutputLocation {
         match self {
             OutputLocation::Master
             | OutputLocation::Site
+            | OutputLocation::AttributedAtSite(_)
             | OutputLocation::Attributed(_)
             | OutputLocation::Packed
             | OutputLocation::Unchanged(_)
             | OutputLocation::UnchangedPack => true,
             OutputLocation::Unnamed | OutputLocation::Special | OutputLocation::LowerLimit => false,
         }
+    }
+
+    /// Whether it stays at the site that has made it.
+    pub fn is_at_site(self) -> bool {
+        matches!(
+            self,
+            OutputLocation::Site | OutputLocation::AttributedAtSite(_)
+        )
     }
 
     /// Whether it is kept only for other tasks, and is no result for the user.
@@ -611,6 +628,18 @@ impl TaskBody {
         self.progress.as_ref().map_or(&[], |it| &it.made_inputs)
     }
 
+    /// Returns its last lease ahead.
+    #[inline]
+    pub fn lease_ahead(&self) -> Option<&LeaseAhead> {
+        self.progress.as_ref()?.lease_ahead.as_ref()
+    }
+
+    /// Returns the results of predecessors that it has followed since it was leased ahead.
+    #[inline]
+    pub fn basis(&self) -> Basis {
+        self.lease_ahead().map_or(Basis(0), |it| it.basis)
+    }
+
     /// Returns the checkpoint from which its next attempt continues.
     #[inline]
     pub fn checkpoint(&self) -> Option<&Checkpoint> {
@@ -664,6 +693,14 @@ impl Template {
     #[inline]
     pub fn files(&self) -> impl Iterator<Item = &InputFile> + Clone {
         self.inputs.iter().chain(self.software.as_deref())
+    }
+
+    /// Whether its tasks are known to change something other than their outputs.
+    pub fn has_side_effects(&self) -> bool {
+        self.side_effects
+            || self.in_place.is_some()
+            || self.batch_job.is_some()
+            || !self.streams.is_empty()
     }
 
     /// Returns the time that a program has to exit after it was told to.

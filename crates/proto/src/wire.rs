@@ -49,7 +49,8 @@ pub use status::{CacheStatus, FileUse, LinkStatus, SiteStatus, Status, StatusRep
 pub use submits::{QuerySubmit, SubmitInfo, SubmitRecord};
 pub use take_over::{CopyStarted, RaiseEpoch};
 pub use task_states::{
-    DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange, TaskStates,
+    ChangedOutputs, DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange,
+    TaskStates,
 };
 
 use crate::peer::Role;

@@ -19,7 +19,7 @@ impl AttemptCounts {
 
     /// Takes back the count of an attempt that its child has returned before it began.
     pub fn undo_lease(&mut self) {
-        self.leased -= 1;
+        self.leased = self.leased.saturating_sub(1);
     }
 
     /// Counts a lost attempt.

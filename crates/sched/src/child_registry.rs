@@ -53,8 +53,8 @@ struct KnownChild {
     /// The sites below it.
     sites: Vec<String>,
     protection: ProtectionCounts,
-    /// Results whose files are being fetched from it: no leases any more, and not stored yet.
-    arriving: BTreeSet<TaskKey>,
+    /// Tasks that it holds without a slot: leases ahead, and results that are not stored yet.
+    without_slot: BTreeSet<TaskKey>,
 }
 
 #[derive(Debug)]
@@ -90,7 +90,7 @@ pub struct ExpiredChild {
     pub child: ChildId,
     /// Its identity.
     pub peer: Peer,
-    /// The tasks that are given up: leases and arriving results.
+    /// The tasks that are given up: leases, leases ahead and arriving results.
     pub held: Vec<TaskKey>,
     /// Whether it has no task left, and is forgotten.
     pub is_removed: bool,
@@ -135,7 +135,7 @@ impl ChildRegistry {
                 featured: Vec::new(),
                 sites: Vec::new(),
                 protection: Vec::new(),
-                arriving: known.map(|known| known.arriving).unwrap_or_default(),
+                without_slot: known.map(|known| known.without_slot).unwrap_or_default(),
             },
         );
         self.by_link.insert(link, child);
@@ -175,7 +175,7 @@ impl ChildRegistry {
                     .filter(|(_, end)| *end > until),
             );
         }
-        if sched.lease_count(child) == 0 && known.arriving.is_empty() {
+        if sched.lease_count(child) == 0 && known.without_slot.is_empty() {
             until = now;
         }
         known.link = LinkState::Disconnected { until, long };
@@ -299,25 +299,27 @@ impl ChildRegistry {
         let Some(InventoryProgress { listed, .. }) = self.inventories.remove(&child) else {
             return Vec::new();
         };
-        let held = sched.leases_of(child).chain(known.arriving.iter().copied());
+        let held = sched
+            .leases_of(child)
+            .chain(known.without_slot.iter().copied());
         let missing: Vec<TaskKey> = held.filter(|key| !listed.contains(key)).collect();
         for key in &missing {
-            known.arriving.remove(key);
+            known.without_slot.remove(key);
         }
         missing
     }
 
-    /// Notes that files of a result are being fetched from `child`.
-    pub fn add_arriving(&mut self, child: ChildId, key: TaskKey) {
+    /// Notes that `child` holds a task without a slot: a lease ahead, or a result that is being fetched.
+    pub fn hold_without_slot(&mut self, child: ChildId, key: TaskKey) {
         if let Some(known) = self.children.get_mut(&child) {
-            known.arriving.insert(key);
+            known.without_slot.insert(key);
         }
     }
 
-    /// Notes that a result has arrived, or is not wanted any more.
-    pub fn remove_arriving(&mut self, child: ChildId, key: TaskKey) {
+    /// Takes back [`ChildRegistry::hold_without_slot`].
+    pub fn release_without_slot(&mut self, child: ChildId, key: TaskKey) {
         if let Some(known) = self.children.get_mut(&child) {
-            known.arriving.remove(&key);
+            known.without_slot.remove(&key);
         }
     }
 
@@ -338,7 +340,7 @@ impl ChildRegistry {
             let mut held = sched.remove_child(child);
             if let Some(known) = self.children.remove(&child) {
                 self.by_peer.remove(&known.peer);
-                held.extend(known.arriving);
+                held.extend(known.without_slot);
                 expired.push(ExpiredChild {
                     child,
                     peer: known.peer,
@@ -370,7 +372,7 @@ impl ChildRegistry {
             .leases_of(child)
             .filter(|key| !long.contains_key(key))
             .collect();
-        held.extend(std::mem::take(&mut known.arriving));
+        held.extend(std::mem::take(&mut known.without_slot));
         Some(ExpiredChild {
             child,
             peer: known.peer.clone(),

@@ -48,7 +48,9 @@ impl RecallTimer {
             return in_the_way;
         }
         let counts = sched.counts();
-        if counts.ready > 0 || counts.leased == 0 {
+        // Leases ahead may leave a site with far more than the prefetch limit.
+        let is_fed = counts.ready > 0 && !sched.has_oversubscribed_site();
+        if is_fed || counts.leased == 0 {
             *self = Self {
                 in_the_way: std::mem::take(&mut self.in_the_way),
                 ..Self::default()
@@ -80,7 +82,7 @@ impl RecallTimer {
         // A child that leaves returns what it has begun, too. It has offered nothing before.
         let returned = Placement { key, child };
         let is_asked = self.asked.remove(&returned) || self.in_the_way.remove(&returned);
-        is_asked && loss == Loss::Evicted && sched.is_open(child)
+        is_asked && matches!(loss, Loss::Evicted | Loss::Returned) && sched.is_open(child)
     }
 }
 

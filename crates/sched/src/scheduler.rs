@@ -17,7 +17,7 @@
 //! A task fits a child only if one shape of the child's offer holds its request. Slots in which a task can start at
 //! once are filled first, at all children. Then children get prefetched tasks, so that they are not idle for a round
 //! trip: at most `limits::PREFETCH_MAX` of work as measured, none while run times are unknown, and never more than an
-//! even share of the queue. While a class waits for a slot, classes behind it prefetch nothing where it could run.
+//! even share of the queue. A site gets more for the time that its tasks take beside their runs, staging included. While a class waits for a slot, classes behind it prefetch nothing where it could run.
 //!
 //! A child that fails whatever it is given gets work at growing intervals; see `quarantine`.
 //!
@@ -34,6 +34,7 @@ mod drains;
 mod explain;
 mod file_groups;
 mod interruptions;
+mod leases_ahead;
 mod limits;
 mod placement;
 mod project_resources;
@@ -113,6 +114,8 @@ pub struct Scheduler {
     total: ResourceSum,
     /// Leases that wait at their child for others to end.
     prefetched: u64,
+    /// Children at which leases ahead may wait for slots.
+    oversubscribed: BTreeSet<ChildId>,
     /// Children that are foremen.
     foremen: u32,
     /// Since when, and until when slots are kept for a master that has received less than others.
@@ -169,6 +172,7 @@ impl Scheduler {
             handed_over: Vec::new(),
             total: ResourceSum::default(),
             prefetched: 0,
+            oversubscribed: BTreeSet::new(),
             foremen: 0,
             held_from: None,
             held_until: None,
@@ -477,8 +481,9 @@ impl Scheduler {
         self.classes.shares.add_run(master, wall);
         self.categories.get_mut(category).run_times.add(wall);
         if let Some(child) = self.tasks.get(task).state.child() {
-            self.children
-                .get_mut(child)
+            let holder = self.children.get_mut(child);
+            holder.end_probe(number, task, self.now, Some(wall));
+            holder
                 .run_times
                 .or_insert_with(category, RunTimes::default)
                 .add(wall);
@@ -593,6 +598,7 @@ impl Scheduler {
         self.counts.leased -= 1;
         let holder = self.children.get_mut(child);
         self.tasks.unlink(&mut holder.leases, task);
+        holder.end_probe(number, task, self.now, None);
         if let Some(group) = self.file_groups.end_lease(task) {
             holder.note_ended_file(group.file);
         }

@@ -9,7 +9,7 @@ use crate::{Admission, Cache, InputState};
 
 impl Cache {
     /// Requests the inputs of a task, and fetches from `link` those that are not under way. Returns how many inputs the
-    /// task waits for.
+    /// task waits for. Those of a task that waits for others are fetched in the background.
     pub fn request_inputs<E, C>(
         &mut self,
         task: TaskKey,
@@ -18,7 +18,11 @@ impl Cache {
         link: Option<LinkId>,
         out: &mut Vec<Output<E, C>>,
     ) -> u32 {
-        let urgency = Urgency::of(template.policy.priority);
+        let urgency = if body.dependencies.is_empty() {
+            Urgency::of(template.policy.priority)
+        } else {
+            Urgency::Background
+        };
         let mut missing = 0;
         for (digest, input) in inputs(template, body) {
             let state = self.request(task, input.file, link);

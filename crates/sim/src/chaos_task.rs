@@ -10,7 +10,7 @@ use muster_proto::task::{Argv, InvalidArgv};
 use muster_proto::{Digest, RelPath};
 
 pub use contents::{
-    CORRECTION, DIRECTORY, Invocation, PACK, SITE_DATA, STATE, Written, path, site_data,
+    CORRECTION, DIRECTORY, Invocation, PACK, SITE_DATA, STATE, Written, may_vary, path, site_data,
 };
 pub(crate) use runner::run_result;
 
@@ -35,7 +35,7 @@ pub struct ChaosTask {
     pub on_signal: OnSignal,
     /// What else is special about it.
     pub quirk: Quirk,
-    /// Whether its site outputs have other bytes in each run.
+    /// Whether its site outputs and its first output have other bytes in each run.
     pub has_other_bytes: bool,
 }
 
@@ -99,6 +99,12 @@ impl ChaosTask {
             quirk: Quirk::None,
             has_other_bytes: false,
         }
+    }
+
+    /// Removes what makes it fail or stall by its nature.
+    pub fn make_reliable(&mut self) {
+        (self.quirk, self.stall_permille) = (Quirk::None, 0);
+        self.memory_bytes = self.memory_bytes.min(400 << 20);
     }
 
     /// Encodes the task as a command line.

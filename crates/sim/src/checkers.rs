@@ -21,6 +21,7 @@ mod identity;
 mod leases;
 mod ledger;
 mod limits;
+mod order;
 mod progress;
 mod reference;
 mod rules;
@@ -47,6 +48,7 @@ use ledger::OutcomeChecker;
 use self::failures::FailureChecker;
 use self::features::FeatureTracker;
 use self::limits::LimitChecker;
+use self::order::OrderChecker;
 use self::progress::ProgressChecker;
 use self::reference::ReferenceChecker;
 use self::rules::RuleChecker;
@@ -143,6 +145,7 @@ pub struct Checkers {
     failures: FailureChecker,
     identity: IdentityChecker,
     limits: LimitChecker,
+    order: OrderChecker,
     progress: ProgressChecker,
     reference: ReferenceChecker,
     rules: RuleChecker,
@@ -180,6 +183,7 @@ impl Checkers {
             failures: FailureChecker::default(),
             identity: IdentityChecker::default(),
             limits: LimitChecker::default(),
+            order: OrderChecker::default(),
             progress: ProgressChecker::default(),
             reference: ReferenceChecker::default(),
             rules: RuleChecker::default(),
@@ -264,6 +268,7 @@ impl Checkers {
             };
             ledger::check_run(facts, key, outcome, findings);
             self.failures.check(facts, key, outcome, findings);
+            self.order.check(facts.book, key, outcome, findings);
             self.reference.check(facts.book, key, outcome, findings);
         }
     }
@@ -304,6 +309,7 @@ impl Observer for Checkers {
         self.limits.observe(facts, observation, findings);
         self.progress
             .observe((facts, &self.failures), observation, findings);
+        self.order.observe(facts, observation, findings);
         self.rules.observe(facts, observation, findings);
         self.features
             .observe(now, (facts, &self.rules), observation);

@@ -6,6 +6,7 @@
 
 mod model;
 mod tasks;
+pub mod wide_area;
 mod workload;
 
 pub use model::{HostParameters, MASTER, Model};

@@ -155,6 +155,7 @@ pub fn ran_with_measurements() -> Arc<RunResult> {
 /// Returns a whole inventory of attempts at tasks of [`MASTER`], of one core each.
 pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
     let held = held.iter().map(|held| HeldAttempt {
+        basis: muster_proto::task::Basis::default(),
         attempt: attempt(*held),
         resources: Resources::cores(1),
         run_time: muster_proto::Span::ZERO,

@@ -4,28 +4,48 @@ use std::time::Duration;
 
 use muster_proto::machine::FetchResult;
 use muster_proto::task::FileRef;
-use muster_proto::wire::bulk::{ABSENT, Request};
+use muster_proto::wire::bulk::{ABSENT, PUSHED, Request};
 use muster_proto::{Digest, Peer};
 use muster_store::content::HashTree;
 use quinn::{RecvStream, SendStream};
 
+use super::fetch_queue::FetchBatch;
 use super::parts;
+use super::push::Pushes;
 use super::store_handle::{IncomingFile, StoreHandle, StoreResult};
 use super::stream::{self, RefusalReason, TransferError};
 use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, SMALL_BYTES};
 use muster_transport::endpoint::Link;
 
-/// Fetches `wanted` from `peer` over one stream of its bulk connection. Returns a result for each, in order.
+/// Fetches a batch from `peer` over one stream of its bulk connection. Returns a result for each, in order.
 ///
 /// Contents that are in the store, or in the peer's store on the same host, are not requested. Those that arrived
-/// before an interruption stay.
+/// before an interruption stay. Contents that `report` has accepted leave the batch.
 pub async fn fetch(
     connections: &ConnectionPool,
     store: &StoreHandle,
     peer: &Peer,
-    wanted: &[FileRef],
+    batch: &mut FetchBatch,
+    report: ReportStored<'_>,
 ) -> Vec<FetchResult> {
-    let mut ends = vec![FetchResult::Failed; wanted.len()];
+    let ends = fetch_all(connections, store, peer, &batch.wanted, report).await;
+    let mut is_left = ends.iter().map(Option::is_some);
+    batch.wanted.retain(|_| is_left.next().unwrap_or(true));
+    ends.into_iter().flatten().collect()
+}
+
+/// Is told of stored contents while others of their batch are still on their way. Returns whether it accepts them.
+pub type ReportStored<'a> = &'a mut (dyn FnMut(Vec<Digest>) -> bool + Send);
+
+/// Returns the result of each file, or none if it was reported.
+async fn fetch_all(
+    connections: &ConnectionPool,
+    store: &StoreHandle,
+    peer: &Peer,
+    wanted: &[FileRef],
+    report: ReportStored<'_>,
+) -> Vec<Option<FetchResult>> {
+    let mut ends = vec![Some(FetchResult::Failed); wanted.len()];
     let shapes = wanted.iter().map(|FileRef { digest, bytes }| HashTree {
         digest: *digest,
         bytes: *bytes,
@@ -36,7 +56,7 @@ pub async fn fetch(
     let mut missing = Vec::new();
     for (at, held) in held.into_iter().enumerate() {
         if held {
-            ends[at] = FetchResult::Stored;
+            ends[at] = Some(FetchResult::Stored);
         } else {
             missing.push(at);
         }
@@ -47,15 +67,25 @@ pub async fn fetch(
     if let [at] = missing[..]
         && wanted[at].bytes > SMALL_BYTES
     {
-        ends[at] = parts::fetch(connections, store, peer, wanted[at]).await;
+        ends[at] = Some(parts::fetch(connections, store, peer, wanted[at]).await);
     } else if let Some(link) = connections.wait_for(peer, CONNECTION_TIMEOUT).await {
         let mut fetch = SmallFileFetch {
             store,
             wanted,
             ends: &mut ends,
+            report,
+            pack_bytes_max: if link.is_distant() {
+                DISTANT_PACK_BYTES
+            } else {
+                PACK_BYTES
+            },
             pack: Pack::default(),
         };
-        if let Err(error) = fetch.run(&link, &missing).await {
+        let fetched = match connections.pushes(peer) {
+            Some(pushes) => fetch.run_beside_pushes(&link, &missing, &pushes).await,
+            None => fetch.run(&link, &missing).await.map(drop),
+        };
+        if let Err(error) = fetched {
             tracing::warn!(%peer, files = missing.len(), why = %error, "a transfer was interrupted");
         }
         fetch.store_pack().await;
@@ -116,7 +146,10 @@ pub enum ReceiveError {
 struct SmallFileFetch<'a> {
     store: &'a StoreHandle,
     wanted: &'a [FileRef],
-    ends: &'a mut [FetchResult],
+    ends: &'a mut [Option<FetchResult>],
+    report: ReportStored<'a>,
+    /// The bytes that are gathered before they are stored and reported.
+    pack_bytes_max: u64,
     pack: Pack,
 }
 
@@ -129,13 +162,55 @@ struct Pack {
 }
 
 impl SmallFileFetch<'_> {
-    async fn run(&mut self, link: &Link, missing: &[usize]) -> Result<(), ReceiveError> {
-        let digests = missing.iter().map(|at| self.wanted[*at].digest).collect();
-        let (mut sending, mut receiving) = send_request(link, &Request::Get(digests)).await?;
+    /// Takes the files that the peer pushes, and requests all of them meanwhile: it is not known which
+    /// it does push.
+    async fn run_beside_pushes(
+        &mut self,
+        link: &Link,
+        missing: &[usize],
+        pushes: &Pushes,
+    ) -> Result<(), ReceiveError> {
+        let digests = self.digests(missing);
+        // The peer has them, so they are not pushed to it.
+        pushes.note_transfers(&digests);
+        let pushed = tokio::select! {
+            biased;
+            () = pushes.wait_for_files(&digests) => missing.iter().map(|at| (*at, 0)).collect(),
+            pushed = self.run(link, missing) => pushed?,
+        };
+        let mut dropped = Vec::new();
+        for (at, number) in pushed {
+            pushes.wait_for_push(number).await?;
+            match pushes.take(self.wanted[at].digest) {
+                Some(contents) => self.add_to_pack(at, contents).await,
+                None => dropped.push(at),
+            }
+        }
+        if !dropped.is_empty() {
+            self.run(link, &dropped).await?;
+        }
+        Ok(())
+    }
+
+    fn digests(&self, indices: &[usize]) -> Vec<Digest> {
+        indices.iter().map(|at| self.wanted[*at].digest).collect()
+    }
+
+    /// Requests files. Returns those that the peer has pushed instead, with the numbers of the pushes.
+    async fn run(
+        &mut self,
+        link: &Link,
+        missing: &[usize],
+    ) -> Result<Vec<(usize, u64)>, ReceiveError> {
+        let request = Request::Get(self.digests(missing));
+        let (mut sending, mut receiving) = send_request(link, &request).await?;
+        let mut pushed = Vec::new();
         for at in missing {
             let bytes = stream::read_length(&mut receiving).await?;
             if bytes == ABSENT {
-                self.ends[*at] = FetchResult::Absent;
+                self.set_result(*at, FetchResult::Absent);
+            } else if bytes == PUSHED {
+                pushed.push((*at, stream::read_length(&mut receiving).await?));
             } else if bytes > self.wanted[*at].bytes || bytes > SMALL_BYTES {
                 stream::refuse(&mut sending, &mut receiving, RefusalReason::Protocol);
                 return Err(TransferError::Protocol.into());
@@ -145,15 +220,25 @@ impl SmallFileFetch<'_> {
                 self.add_to_pack(*at, contents).await;
             }
         }
-        Ok(())
+        Ok(pushed)
     }
 
     async fn add_to_pack(&mut self, at: usize, contents: Vec<u8>) {
         self.pack.indices.push(at);
         self.pack.bytes += contents.len() as u64;
         self.pack.files.push((self.wanted[at].digest, contents));
-        if self.pack.bytes > PACK_BYTES {
+        if self.pack.bytes > self.pack_bytes_max {
             self.store_pack().await;
+            self.report_stored();
+        }
+    }
+
+    fn report_stored(&mut self) {
+        let is_stored = |at: &usize| self.ends[*at] == Some(FetchResult::Stored);
+        let stored: Vec<usize> = (0..self.ends.len()).filter(is_stored).collect();
+        let digests = self.digests(&stored);
+        if (self.report)(digests) {
+            stored.into_iter().for_each(|at| self.ends[at] = None);
         }
     }
 
@@ -172,20 +257,29 @@ impl SmallFileFetch<'_> {
         }
     }
 
+    /// Sets the result of a file, unless it was reported. It may come both as an answer and as a push.
+    fn set_result(&mut self, at: usize, result: FetchResult) {
+        if let Some(end) = &mut self.ends[at] {
+            *end = result;
+        }
+    }
+
     fn record_result(&mut self, at: usize, stored: StoreResult) {
         let digest = self.wanted[at].digest;
         match stored {
-            StoreResult::Stored => self.ends[at] = FetchResult::Stored,
+            StoreResult::Stored => self.set_result(at, FetchResult::Stored),
             StoreResult::WrongContents => {
                 tracing::warn!(%digest, "contents that arrived are not what their digest names")
             }
             StoreResult::DiskFailed => {
                 tracing::warn!(%digest, "received contents cannot be stored");
-                self.ends[at] = FetchResult::DiskFull;
+                self.set_result(at, FetchResult::DiskFull);
             }
         }
     }
 }
 
+/// Bytes from a distant peer after which the tasks that have their files go on: 20 ms at 100 Mbit/s.
+const DISTANT_PACK_BYTES: u64 = 256 << 10;
 /// The time that a fetch waits for a bulk connection. Dialling again takes 2 seconds at most.
 pub(super) const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -61,6 +61,7 @@ pub struct FetchBatch {
     /// The contents.
     pub wanted: Vec<FileRef>,
     urgency: Urgency,
+    is_large: bool,
 }
 
 impl FetchQueue {
@@ -72,7 +73,9 @@ impl FetchQueue {
         self.forgotten.remove(&wanted.digest);
         let queue = self.queues.entry(link).or_default();
         *queue.open.entry(wanted.digest).or_default() += 1;
-        queue.class(wanted.bytes).push(wanted, urgency);
+        queue
+            .class(wanted.bytes > SMALL_BYTES)
+            .push(wanted, urgency);
         self.touched.insert(link);
     }
 
@@ -112,6 +115,7 @@ impl FetchQueue {
                 self.queues.get_mut(&link).and_then(LinkQueue::take_batch)
             {
                 return Some(FetchBatch {
+                    is_large: wanted.iter().any(|it| it.bytes > SMALL_BYTES),
                     link,
                     wanted,
                     urgency,
@@ -137,13 +141,22 @@ impl FetchQueue {
         let Some(queue) = self.queues.get_mut(&batch.link) else {
             return Vec::new();
         };
-        let bytes = batch.wanted.first().map_or(0, |wanted| wanted.bytes);
-        queue.class(bytes).end(batch.urgency);
+        queue.class(batch.is_large).end(batch.urgency);
         self.touched.insert(batch.link);
         for (digest, _) in &ends {
             queue.close(digest);
         }
         ends
+    }
+
+    /// Ends the fetches of stored contents that have left their batch. Returns those that the machine has to be told.
+    pub fn finish_early(&mut self, link: LinkId, digests: Vec<Digest>) -> Vec<Digest> {
+        digests.iter().for_each(|digest| self.arrived(*digest));
+        let Some(queue) = self.queues.get_mut(&link) else {
+            return Vec::new();
+        };
+        digests.iter().for_each(|digest| queue.close(digest));
+        digests
     }
 
     /// Removes a link. Returns each digest whose result the machine still expects, once per request.
@@ -193,9 +206,8 @@ impl FetchQueue {
 }
 
 impl LinkQueue {
-    /// Returns the class of contents of this length.
-    fn class(&mut self, bytes: u64) -> &mut SizeClass {
-        if bytes > SMALL_BYTES {
+    fn class(&mut self, is_large: bool) -> &mut SizeClass {
+        if is_large {
             &mut self.large
         } else {
             &mut self.small
@@ -400,6 +412,23 @@ mod tests {
             [],
             "the machine has heard of its end"
         );
+        assert!(queue.in_progress.is_empty());
+    }
+
+    #[test]
+    fn contents_that_have_left_their_batch_end_once() {
+        let mut queue = FetchQueue::default();
+        let [early, late] = [file(1, 10), file(2, 10)];
+        queue.push(LINK, early, Urgency::Staging);
+        queue.push(LINK, late, Urgency::Staging);
+        let mut batch = batches(&mut queue).remove(0);
+
+        batch.wanted.remove(0);
+        assert_eq!(queue.finish_early(LINK, vec![early.digest]), [early.digest]);
+
+        assert!(!queue.is_under_way(early.digest, None));
+        assert_eq!(queue.remove_link(LINK), [late.digest]);
+        assert_eq!(queue.finish(&batch, vec![FetchResult::Failed]), []);
         assert!(queue.in_progress.is_empty());
     }
 

@@ -3,7 +3,7 @@
 //! A pair of processes has at most one bulk connection, opened by the process that opens their control connection.
 //! Either side sends requests on it: each transfer is a stream that begins with one
 //! [`Request`](muster_proto::wire::bulk::Request). `fetch` sends requests and `serve` answers them; both use `parts`
-//! for large contents. All changes of the content store go through one [`StoreHandle`], in order. Workers of a site
+//! for large contents, and `push` sends small ones ahead of their requests. All changes of the content store go through one [`StoreHandle`], in order. Workers of a site
 //! fetch large contents from each other ([`SitePeers`]), and foremen download those that have a URL (`url_source`).
 //!
 //! The lengths that a peer sends are not trusted: they allocate nothing. A transfer that is longer than announced, or
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::SitePeer;
-use muster_proto::{Digest, Peer};
+use muster_proto::{Digest, Peer, Role};
 use muster_sched::BroadcastTrees;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -30,12 +30,14 @@ pub mod host_share;
 pub mod netbench;
 mod parts;
 pub mod peer_transfer;
+pub mod push;
 pub mod serve;
 pub mod store_handle;
 pub mod stream;
 mod url_source;
 
 pub use peer_transfer::SitePeers;
+use push::Pushes;
 pub use store_handle::StoreHandle;
 pub use stream::{RefusalReason, TransferError};
 
@@ -49,6 +51,8 @@ pub struct ConnectionPool {
 #[derive(Debug, Default)]
 struct PoolState {
     by_peer: BTreeMap<Peer, (u64, Link)>,
+    /// The pushes of the connections to masters and foremen.
+    pushes: BTreeMap<Peer, Arc<Pushes>>,
     /// Number of the last connection that was added. Distinguishes a connection from its successor.
     last_number: u64,
     /// Decides which other workers each worker fetches large contents from.
@@ -69,6 +73,7 @@ impl Drop for PoolGuard {
             let connection = state.by_peer.get(&self.peer);
             if connection.is_some_and(|(number, _)| *number == self.number) {
                 state.by_peer.remove(&self.peer);
+                state.pushes.remove(&self.peer);
             }
         });
     }
@@ -82,6 +87,9 @@ impl ConnectionPool {
         let (number, older) = self.with(|state| {
             state.last_number += 1;
             let number = state.last_number;
+            if matches!(peer.role, Role::Master | Role::Foreman) {
+                state.pushes.insert(peer.clone(), Arc::default());
+            }
             (number, state.by_peer.insert(peer.clone(), (number, link)))
         });
         if let Some((_, older)) = older {
@@ -106,6 +114,11 @@ impl ConnectionPool {
             }
         };
         timeout(limit, found).await.ok()
+    }
+
+    /// Returns the pushes of the connection to a master or foreman, if there is one.
+    pub fn pushes(&self, peer: &Peer) -> Option<Arc<Pushes>> {
+        self.with(|state| state.pushes.get(peer).cloned())
     }
 
     /// Traffic over the connection to `peer`, if there is one.

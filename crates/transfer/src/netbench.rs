@@ -241,11 +241,11 @@ async fn fetch_all(
     let mut transfers = Tasks::new();
     let (mut left, mut missing) = (wanted.len(), 0);
     while left > 0 {
-        while let Some(batch) = queue.next_batch() {
+        while let Some(mut batch) = queue.next_batch() {
             let (connections, store) = (Arc::clone(connections), store.clone());
             let (peer, sender) = (peer.clone(), sender.clone());
             transfers.spawn("transfer", async move {
-                let ends = fetch(&connections, &store, &peer, &batch.wanted).await;
+                let ends = fetch(&connections, &store, &peer, &mut batch, &mut |_| false).await;
                 // If the measurement was given up, nothing receives this.
                 sender.send((batch, ends)).await.ok();
             });

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use muster_proto::limits::OUTPUT_BYTES_MAX;
-use muster_proto::wire::bulk::{ABSENT, Request, SitePeer, encode_proof, encode_source_url};
+use muster_proto::wire::bulk::{
+    ABSENT, PUSHED, Request, SitePeer, encode_proof, encode_source_url,
+};
 use muster_proto::{Digest, Peer, Role};
 use quinn::{RecvStream, SendStream};
 use tokio::time::sleep;
 
 use super::fetch::{ReceiveError, receive};
 use super::parts::{self, POLL_INTERVAL};
+use super::push::Pushes;
 use super::store_handle::{OutgoingFile, StoreHandle, StoreResult};
 use super::stream::{self, RefusalReason, TransferError};
 use super::{CHUNK_BYTES, ConnectionPool, PACK_BYTES, PACK_FILES, SMALL_BYTES};
@@ -22,11 +25,17 @@ use muster_transport::tasks::Tasks;
 /// the other processes that are served from `store`.
 pub async fn serve(link: Link, connections: Arc<ConnectionPool>, store: StoreHandle) {
     let mut streams = Tasks::new();
+    let pushes = connections.pushes(link.peer());
+    if let Some(pushes) = pushes.clone() {
+        let (link, store) = (link.clone(), store.clone());
+        streams.spawn("pushes", async move { pushes.send(&link, &store).await });
+    }
     while let Ok((sending, receiving)) = link.accept().await {
         let handler = RequestHandler {
             link: link.clone(),
             connections: Arc::clone(&connections),
             store: store.clone(),
+            pushes: pushes.clone(),
         };
         streams.spawn("bulk stream", async move {
             handler.handle(sending, receiving).await;
@@ -39,6 +48,7 @@ struct RequestHandler {
     link: Link,
     connections: Arc<ConnectionPool>,
     store: StoreHandle,
+    pushes: Option<Arc<Pushes>>,
 }
 
 impl RequestHandler {
@@ -74,6 +84,7 @@ impl RequestHandler {
             link,
             connections,
             store,
+            pushes,
         } = self;
         let role = link.peer().role;
         match request {
@@ -81,7 +92,11 @@ impl RequestHandler {
                 // Small contents take priority over others on the connection. This fails only for a stream that has
                 // ended.
                 sending.set_priority(1).ok();
-                send_files(&digests, store, link, sending).await
+                self.answer_get(&digests, sending).await
+            }
+            Request::Push => {
+                let pushes = pushes.as_ref().ok_or(TransferError::Protocol)?;
+                Ok(pushes.receive(receiving, link).await?)
             }
             Request::Parts { digest, groups } => {
                 let mut sent = parts::send((digest, &groups), store, link, sending).await;
@@ -99,17 +114,7 @@ impl RequestHandler {
                 }
                 sent
             }
-            Request::Have(digests) => {
-                if role.may_submit() {
-                    store.report_announced(&digests);
-                }
-                let held = store
-                    .contains(digests)
-                    .await
-                    .map_err(|_| RequestError::Local(RefusalReason::Disk))?;
-                let answer: Vec<u8> = held.into_iter().map(u8::from).collect();
-                Ok(stream::write(sending, &answer).await?)
-            }
+            Request::Have(digests) => self.answer_have(digests, sending).await,
             Request::SitePeers { digest, port } if role == Role::Worker => {
                 let named = SitePeer::encode(&connections.site_peers(link, digest, port));
                 Ok(stream::write(sending, &named).await?)
@@ -138,6 +143,46 @@ impl RequestHandler {
             | Request::Proof { .. }
             | Request::PutSourceUrl(..) => Err(TransferError::Protocol.into()),
         }
+    }
+
+    async fn answer_have(
+        &self,
+        digests: Vec<Digest>,
+        sending: &mut SendStream,
+    ) -> Result<(), RequestError> {
+        if self.link.peer().role.may_submit() {
+            self.store.report_announced(&digests);
+        }
+        let held = self.store.contains(digests).await;
+        let held = held.map_err(|_| RequestError::Local(RefusalReason::Disk))?;
+        let answer: Vec<u8> = held.into_iter().map(u8::from).collect();
+        Ok(stream::write(sending, &answer).await?)
+    }
+
+    /// Sends contents, or the numbers of the pushes that have them.
+    async fn answer_get(
+        &self,
+        digests: &[Digest],
+        sending: &mut SendStream,
+    ) -> Result<(), RequestError> {
+        let Some(pushes) = &self.pushes else {
+            return send_files(digests, &self.store, &self.link, sending).await;
+        };
+        let mut unsent = 0;
+        let numbers = pushes.note_transfers(digests);
+        if numbers.iter().all(Option::is_some) {
+            // The numbers are a few bytes, and the peer uses the first pushes when it has them.
+            sending.set_priority(3).ok();
+        }
+        for (at, number) in numbers.into_iter().enumerate() {
+            if let Some(number) = number {
+                send_files(&digests[unsent..at], &self.store, &self.link, sending).await?;
+                let marker = [PUSHED.to_le_bytes(), number.to_le_bytes()];
+                stream::write(sending, marker.as_flattened()).await?;
+                unsent = at + 1;
+            }
+        }
+        send_files(&digests[unsent..], &self.store, &self.link, sending).await
     }
 }
 

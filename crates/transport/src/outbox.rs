@@ -35,6 +35,11 @@ struct State {
 pub struct Overflow;
 
 impl Outbox {
+    /// The version of the protocol that the peer understands.
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
     /// Creates an outbox for a link that speaks `version`.
     pub fn new(version: u16) -> Outbox {
         Outbox {

@@ -136,7 +136,8 @@ impl Worker {
         let is_authoritative = parent.is_some_and(|parent| parent.peer.role == Role::Master);
         match (result, name) {
             (FetchResult::Absent, Some(name)) if is_authoritative => {
-                self.report_without_run(id, Err(Failure::InputMissing(name)));
+                let ran = self.result_without_run(Err(Failure::InputMissing(name)));
+                self.report(id, AttemptEnd::Ran(ran));
             }
             (FetchResult::DiskFull, _) if is_too_large => {
                 self.report(id, AttemptEnd::Lost(Loss::NoSpace));
@@ -154,9 +155,9 @@ impl Worker {
             return;
         };
         if attempt.template.command == Command::Noop && attempt.body.argv.is_empty() {
-            let id = attempt.id(key);
-            self.end_attempt(key);
-            return self.report_without_run(id, Ok(()));
+            let (id, mut ran) = (attempt.id(key), self.result_without_run(Ok(())));
+            self.end_attempt_with(key, &mut ran);
+            return self.report(id, AttemptEnd::Ran(ran));
         }
         self.wait_for_resources(key);
     }
@@ -330,7 +331,7 @@ impl Worker {
         };
         let id = attempt.id(key);
         let stop = attempt.stop;
-        let Some(end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
+        let Some(mut end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
             return self.wait_for_resources(key);
         };
         if let (AttemptEnd::Lost(Loss::NoSpace | Loss::DiskFull), None) = (&end, stop) {
@@ -345,7 +346,11 @@ impl Worker {
                 return self.wait_for_resources(key);
             }
         }
-        self.end_attempt(key);
+        if let AttemptEnd::Ran(ran) = &mut end {
+            self.end_attempt_with(key, ran);
+        } else {
+            self.end_attempt(key);
+        }
         match end {
             AttemptEnd::Ran(ran) if stop == Some(StopCause::Vacated) => {
                 self.report_vacated(id, ran)
@@ -379,10 +384,9 @@ impl Worker {
         self.report(attempt, AttemptEnd::Ran(ran));
     }
 
-    /// Reports the result of an attempt for which nothing was executed.
-    fn report_without_run(&mut self, attempt: AttemptId, result: Result<(), Failure>) {
-        let ran = RunResult::without_run(self.config.name.clone(), result);
-        self.report(attempt, AttemptEnd::Ran(Arc::new(ran)));
+    /// Returns the result of an attempt for which nothing was executed.
+    fn result_without_run(&self, result: Result<(), Failure>) -> Arc<RunResult> {
+        Arc::new(RunResult::without_run(self.config.name.clone(), result))
     }
 
     /// Adds a file to the cache that no attempt needs, so that it is evicted in time.
@@ -420,15 +424,25 @@ impl Worker {
         self.end_attempt(key);
     }
 
-    /// Removes an attempt and releases its inputs.
-    fn end_attempt(&mut self, key: TaskKey) {
-        if let Some(attempt) = self.attempts.remove(&key) {
-            self.admission.unpark(attempt.position(key));
-            if attempt.stage != AttemptStage::Parked {
-                self.cache
-                    .release_inputs(key, &attempt.template, &attempt.body);
+    /// Removes an attempt that has a result, and notes in that what it has followed.
+    fn end_attempt_with(&mut self, key: TaskKey, ran: &mut Arc<RunResult>) {
+        if let Some(progress) = self.end_attempt(key).and_then(|it| it.body.progress) {
+            self.has_urgent_report |= progress.is_awaited;
+            if let Some(lease) = progress.lease_ahead {
+                Arc::make_mut(ran).basis = lease.basis;
             }
         }
+    }
+
+    /// Removes an attempt and releases its inputs.
+    fn end_attempt(&mut self, key: TaskKey) -> Option<Box<ActiveAttempt>> {
+        let attempt = self.attempts.remove(&key)?;
+        self.admission.unpark(attempt.position(key));
+        if attempt.stage != AttemptStage::Parked {
+            self.cache
+                .release_inputs(key, &attempt.template, &attempt.body);
+        }
+        Some(attempt)
     }
 
     /// What an attempt occupies: what it asks for, or the whole worker if it asks for no resources.

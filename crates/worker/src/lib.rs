@@ -108,6 +108,8 @@ pub struct Worker {
     protection: ProtectionCounts,
     /// Delays messages to the parent while there is other work, so that they leave together.
     linger: Linger,
+    /// Whether a report of this turn must not be delayed, because tasks wait for it.
+    has_urgent_report: bool,
     /// Whether the next tick has effects to hand out.
     needs_tick: bool,
 }
@@ -143,6 +145,7 @@ impl Worker {
             direct: replaced_project::DirectMasters::default(),
             protection: Vec::new(),
             linger: Linger::default(),
+            has_urgent_report: false,
             needs_tick: false,
             config,
         }
@@ -191,9 +194,10 @@ impl Worker {
         self.admit_parked(out);
         self.start_runs(now, out);
         let is_busy = !self.slots.is_empty() || !self.waiting.is_empty();
+        let may_wait = !std::mem::take(&mut self.has_urgent_report) && is_busy;
         if self.outbox.is_empty() {
             self.linger.end();
-        } else if self.linger.is_over(now, self.outbox.report_count()) || !is_busy {
+        } else if self.linger.is_over(now, self.outbox.report_count()) || !may_wait {
             self.linger.end();
             // Without a journal there is nothing to wait for.
             let gates = Gates {

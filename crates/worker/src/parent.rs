@@ -42,6 +42,7 @@ impl Worker {
                 attempt_no: attempt.attempt_no,
             },
             resources: attempt.template.resources,
+            basis: attempt.body.basis(),
             run_time: if matches!(attempt.stage, AttemptStage::Running { .. }) {
                 attempt.clock.read(now)
             } else {

@@ -52,7 +52,7 @@ pub extern "C" fn muster_task_add_word(task: Option<&muster_task>, word: Text) -
 ///   lists         feature  resource  prefer  env  after  after-end  after-failure  input-from
 ///   values        software  output-dir  cores  memory  disk  gpus  allocation  time-limit  grace  jobs  delay  keep-failed
 ///                 priority  retries  category  fast-abort  speculate  algorithm  checkpoint-every
-///   switches      allow-unchanged  in-place  env-all  speculate
+///   switches      allow-unchanged  in-place  env-all  speculate  side-effects
 ///
 /// Texts have no placeholders. Tasks are named by the numbers that `muster_submit` has returned: "3", "1-10,12", "3:result.dat". Submit
 /// a task with `input-from` before `muster_wait` returns the other one. `jobs` and `delay` count the tasks of a queue that have the same

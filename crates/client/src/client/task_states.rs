@@ -100,6 +100,7 @@ impl Client {
                     range,
                     state,
                     is_undelivered,
+                    changed: muster_proto::wire::ChangedOutputs::None,
                     is_own,
                 }
                 .append_to(&mut states);

@@ -313,6 +313,12 @@ impl Task {
         self.with("speculate", number(multiple))
     }
 
+    /// Says that the task changes something other than its outputs. It starts only when the master has
+    /// recorded its predecessors, and so do its successors.
+    pub fn side_effects(self) -> Task {
+        self.with("side_effects", OptionValue::Flag(true))
+    }
+
     /// Sets the algorithm that chooses its worker.
     pub fn algorithm(mut self, algorithm: Algorithm) -> Task {
         self.options.algorithm = Some(algorithm);
@@ -580,6 +586,7 @@ mod tests {
             (new().category("c"), "category c"),
             (new().fast_abort(1.5), "fast-abort 1.5"),
             (new().speculate(2.0), "speculate"),
+            (new().side_effects(), "side-effects"),
             (new().algorithm(Algorithm::Random), "algorithm random"),
             (new().prefer("site-b"), "prefer site-b"),
         ];

@@ -120,7 +120,11 @@ impl Downloader {
             }
             let name = output.name.as_str();
             files.note_returned(name);
-            let declared = destinations.iter().position(|wanted| wanted.covers(name));
+            // A name may be declared twice: to stay at its site, and to come here after a failure.
+            let covering = (0..destinations.len()).filter(|at| destinations[*at].covers(name));
+            let declared = first_preferred(covering, |at| {
+                destinations[*at].path.is_none() == output.location.is_at_site()
+            });
             if let Some(index) = declared {
                 is_returned[index] = true;
             }
@@ -130,7 +134,7 @@ impl Downloader {
                 Some(None) => files.error = Some(format!("{name} cannot be a file's name")),
                 None => {}
             }
-            if output.location == OutputLocation::Site {
+            if output.location.is_at_site() {
                 let reference = output.file.reference();
                 files.site_outputs.push((name.to_owned(), reference));
             }
@@ -155,6 +159,21 @@ impl Downloader {
         files.stderr = list.add_stream(outcome.task, "stderr", &ran.stderr, dir);
         (list, files)
     }
+}
+
+/// Returns the first of `indices` that is preferred, or else the first.
+fn first_preferred(
+    mut indices: impl Iterator<Item = usize>,
+    is_preferred: impl Fn(&usize) -> bool,
+) -> Option<usize> {
+    let first = indices.next()?;
+    Some(
+        [first]
+            .into_iter()
+            .chain(indices)
+            .find(is_preferred)
+            .unwrap_or(first),
+    )
 }
 
 /// Unpacks the archive of a task's outputs to the paths that the program chose.

@@ -94,6 +94,7 @@ impl TaskOptions {
             "category" => self.category = Some(value.text()?),
             "fast_abort" => self.fast_abort_percent = Some(parse_multiple(&value.number()?)?),
             "speculate" => self.speculate_percent = value.speculation_percent()?,
+            "side_effects" => self.side_effects = value.flag()?,
             "algorithm" => self.algorithm = Some(parse_algorithm(&value.text()?)?),
             "prefer" => self.prefer.push(value.text()?),
             "env" => self.env.push(value.variable()?),

@@ -173,6 +173,8 @@ fn compute_blocks(
             true => (Vec::new(), Some("interrupted".to_owned())),
         };
         let end = JobEnd {
+            has_too_much_output: false,
+            site_checksum: None,
             is_cancelled: false,
             number,
             failure,

@@ -193,6 +193,8 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
         .each_mut()
         .map(|file| take(file).unwrap_or_default());
     JobEnd {
+        has_too_much_output: false,
+        site_checksum: None,
         number: started.job.number,
         failure,
         skipped: None,

@@ -23,11 +23,13 @@ use muster_node::runtime::SystemError;
 use muster_proto::counted::Counted;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::TaskIdentity;
-use muster_proto::task::{Dependency, DependencyKind, InputFile, OutputNeed, Policy, Template};
+use muster_proto::task::{
+    Dependency, DependencyKind, InputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, Template,
+};
 use muster_proto::{RelPath, TaskId};
 
 use super::batch_workers::BatchWorkers;
-use super::{Job, JobEnd, JobEvent, JobFile, JobSource, Skipped};
+use super::{Job, JobEnd, JobEvent, JobSource, Skipped};
 
 /// Where the master is.
 #[derive(Clone, Debug)]
@@ -234,10 +236,14 @@ impl JobManager {
     ///
     /// # Errors
     /// An output has no name there.
-    pub fn adopt(&self, jobs: Vec<(u64, TaskId, Vec<JobFile>)>) -> Result<(), CommandError> {
-        let adopted = jobs.into_iter().map(|(job, task, outputs)| {
-            let destinations = destinations(&outputs)?;
-            Ok((number_of(job), task, destinations))
+    pub fn adopt(&self, jobs: Vec<(Job, TaskId)>) -> Result<(), CommandError> {
+        let adopted = jobs.into_iter().map(|(job, task)| {
+            let destinations = outputs(&job)?.into_iter().map(|output| OutputDestination {
+                required: output.when == ReturnWhen::Always,
+                name: output.name,
+                path: output.path,
+            });
+            Ok((number_of(job.number), task, destinations.collect()))
         });
         let adopted = adopted.collect::<Result<Vec<_>, CommandError>>()?;
         self.queue.state().adopt(adopted);
@@ -262,22 +268,21 @@ impl JobManager {
                 ..self.policy.clone()
             },
             category: job.category.clone(),
+            side_effects: job.has_side_effects,
             ..default_template()
         };
         let template = self.queue.share_template(template).map_err(command_error)?;
-        let outputs = destinations(&job.outputs)?
-            .into_iter()
-            .filter_map(|output| Some(NewOutput::required(output.name, output.path?)));
         let task = NewTask {
             command: shell_words(job.command.clone()),
             inputs: inputs(job)?,
-            outputs: outputs.collect(),
+            outputs: outputs(job)?,
             dependencies: dependencies(job)?,
             note: None,
         };
         let prepared = self.queue.prepare(number_of(job.number), &template, task);
         let mut prepared = prepared.map_err(command_error)?;
-        for output in &mut prepared.body.outputs {
+        let outputs = prepared.body.outputs.iter_mut();
+        for output in outputs.filter(|it| it.when != ReturnWhen::Failure) {
             // A job must make each of its files, also one whose name looks like a pattern.
             output.need = OutputNeed::Required;
         }
@@ -366,21 +371,44 @@ fn job_of(number: u64) -> u64 {
 /// How often ids are noted while jobs are submitted.
 const IDS_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Where outputs go.
-fn destinations(outputs: &[JobFile]) -> Result<Vec<OutputDestination>, CommandError> {
-    let mut destinations = Vec::with_capacity(outputs.len());
-    for output in outputs {
-        if let JobSource::Path(here) = &output.here {
-            destinations.push(OutputDestination {
-                name: name_there(&output.there)?.as_str().to_owned(),
-                // Downloads begin at the root.
-                path: Some(std::path::absolute(here).map_err(SystemError)?),
-                required: true,
+/// Returns the outputs of a job, with the places to which they go.
+fn outputs(job: &Job) -> Result<Vec<NewOutput>, CommandError> {
+    let mut outputs = Vec::with_capacity(job.outputs.len());
+    for output in &job.outputs {
+        let JobSource::Path(here) = &output.here else {
+            continue;
+        };
+        let name = name_there(&output.there)?.as_str().to_owned();
+        // Downloads begin at the root.
+        let path = std::path::absolute(here).map_err(SystemError)?;
+        let mut declared = NewOutput::required(name, path);
+        if job.staying.contains(&output.there) {
+            outputs.push(NewOutput {
+                name: declared.name.clone(),
+                path: None,
+                need: OutputNeed::Required,
+                when: ReturnWhen::Success,
+                location: OutputLocation::Site,
             });
+            declared.when = ReturnWhen::Failure;
         }
+        outputs.push(declared);
     }
-    Ok(destinations)
+    Ok(outputs)
 }
+
+/// Returns the checksum of the outputs that stay at the site of a task, if any do.
+fn site_checksum(ended: &EndedTask) -> Option<String> {
+    let staying = &ended.downloaded.site_outputs;
+    let mut hasher = blake3::Hasher::new();
+    for (name, reference) in staying {
+        hasher.update(format!("{name}\0{reference}\0").as_bytes());
+    }
+    (!staying.is_empty()).then(|| hasher.finalize().to_hex()[..CHECKSUM_DIGITS].to_owned())
+}
+
+/// Hexadecimal digits of such a checksum.
+const CHECKSUM_DIGITS: usize = 16;
 
 fn name_there(name: &str) -> Result<RelPath, CommandError> {
     let parsed = parse_sandbox_path(name);
@@ -454,6 +482,8 @@ fn end_of(ended: EndedTask) -> JobEnd {
             "delivered" => Some(Skipped::Delivered),
             _ => None,
         },
+        has_too_much_output: ended.kind == "too_much_output",
+        site_checksum: site_checksum(&ended),
         is_cancelled: ended.kind == "cancelled",
         stdout: read(&ended.downloaded.stdout),
         stderr,

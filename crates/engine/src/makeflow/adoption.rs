@@ -18,6 +18,7 @@ use muster_proto::task_set::TaskSet;
 use muster_proto::wire::QueueSize;
 use muster_proto::{RelPath, TaskId};
 use muster_workflow::makeflow::log::{FORGET_TASKS, LoggedTask, fingerprint};
+use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{Rule, RuleFile};
 
 use super::engine::Engine;
@@ -32,7 +33,7 @@ struct Adopted {
 
 impl Engine<'_> {
     /// Takes over the rules that an earlier run has submitted and whose files have not come, and
-    /// cancels the other tasks of that run. Refuses a workflow for which the master has no room.
+    /// cancels the other tasks of that run. Then submits all rules that can wait there. Refuses a workflow for which the master has no room.
     pub fn adopt_rules(&mut self) -> Result<(), CommandError> {
         let logged = self.log.take_tasks();
         let Some(master) = self.options.place.master() else {
@@ -44,20 +45,24 @@ impl Engine<'_> {
             client.close().await;
             adopted
         })?;
+        for number in adopted.keys() {
+            self.is_at_project[*number as usize] = true;
+        }
+        self.site_files.adopted = adopted.keys().copied().collect();
+        self.site_files.identities = adopted.iter().map(|(rule, it)| (*rule, it.task)).collect();
+        self.pass_over_unneeded();
+        // Their readers decide which files stay at sites.
+        let planned = self.plan_ahead();
         let jobs = adopted.iter().map(|(number, adopted)| {
-            let outputs = &self.makeflow.rules[*number as usize].outputs;
-            (
-                u64::from(*number),
-                adopted.task.task,
-                self.job_files(
-                    if self.place_of(*number).is_in_place {
-                        &[]
-                    } else {
-                        outputs
-                    },
-                    false,
-                ),
-            )
+            let mut job = Job {
+                number: u64::from(*number),
+                ..Job::default()
+            };
+            if !self.place_of(*number).is_in_place {
+                job.outputs = self.job_files(&self.makeflow.rules[*number as usize].outputs, false);
+                job.staying = self.staying_names(*number);
+            }
+            (job, adopted.task.task)
         });
         if let Some(manager) = &self.manager {
             manager.collect_ids();
@@ -69,10 +74,24 @@ impl Engine<'_> {
             self.schedule.start(*number);
             let running = self.observe_start(*number);
             self.running.insert(*number, running);
-            self.is_at_project[*number as usize] = true;
         }
         self.at_workers += adopted.len();
-        Ok(())
+        self.submit_planned(planned)
+    }
+
+    /// Completes the rules that would make removed files again only for tasks that have them.
+    fn pass_over_unneeded(&mut self) {
+        for number in self.graph.order().into_iter().rev() {
+            let is_served =
+                |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
+            if self.statuses[number as usize] == RuleStatus::Collected
+                && !self.is_at_project[number as usize]
+                && self.graph.followers[number as usize].iter().all(is_served)
+            {
+                self.schedule.pass_over(self.makeflow, self.graph, number);
+                self.statuses[number as usize] = RuleStatus::UpToDate;
+            }
+        }
     }
 
     /// Returns a digest of what a task is made from, except the files that other rules make.
@@ -134,6 +153,8 @@ impl Engine<'_> {
         let open = remote.filter(|(number, _)| self.schedule.is_waiting(*number));
         let new = open.count().saturating_sub(adopted.len());
         client.check_room(QueueSize::of(new as u64, 0)).await?;
+        // Earlier releases do not tell which outputs they have computed again.
+        self.site_files.is_supported = client.keeps_submits();
         Ok(adopted)
     }
 
@@ -157,7 +178,8 @@ impl Engine<'_> {
             // A restored master may run a rule again whose files are here already.
             let is_restored = Some(task.task) <= last_copy_end;
             let is_same_run = |maker: &u32| {
-                adopted.contains_key(maker) || !is_restored && self.schedule.is_complete(*maker)
+                let has_run = self.statuses[*maker as usize] != RuleStatus::Outdated;
+                adopted.contains_key(maker) || !is_restored && has_run
             };
             if self.schedule.is_waiting(number)
                 && !rule.is_local
@@ -219,7 +241,7 @@ impl Engine<'_> {
         self.graph.maker_of(self.makeflow, input.file).is_none()
     }
 
-    fn name_there<'a>(&'a self, input: &'a RuleFile) -> &'a str {
+    pub fn name_there<'a>(&'a self, input: &'a RuleFile) -> &'a str {
         let renamed = input.name_there.as_deref();
         renamed.unwrap_or_else(|| self.makeflow.name(input))
     }
@@ -236,7 +258,7 @@ pub fn logged_task(task: TaskIdentity, key: String) -> LoggedTask {
 }
 
 /// Returns the identity of a logged task, if the master has this very task.
-fn identify(logged: &LoggedTask, numbering: &Numbering) -> Option<TaskIdentity> {
+pub fn identify(logged: &LoggedTask, numbering: &Numbering) -> Option<TaskIdentity> {
     let found = numbering.identify(TaskId(logged.task))?;
     (logged_task(found, String::new()).incarnation == logged.incarnation).then_some(found)
 }

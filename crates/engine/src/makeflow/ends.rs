@@ -24,6 +24,17 @@ impl Engine<'_> {
             self.skip(number, skipped);
             return self.log_change(number, RuleState::Waiting);
         }
+        if end.has_too_much_output
+            && self.has_project()
+            && !self.is_local(number)
+            && !self.staying_outputs(number).is_empty()
+        {
+            // Many small files travel in archives, which do not stay at a site.
+            self.site_files.too_many.insert(number);
+            self.site_files.needs_pass = true;
+            self.skip(number, Skipped::Dependency);
+            return self.log_change(number, RuleState::Waiting);
+        }
         self.reporter.clear_progress();
         if end.failure.is_some() && self.has_misjudged_directories(number, &running, &end) {
             self.other_way.insert(number);
@@ -32,7 +43,7 @@ impl Engine<'_> {
         }
         self.reporter.job_output(&end.stdout, &end.stderr);
         let Some(failure) = &end.failure else {
-            return self.succeeded(number, &running);
+            return self.succeeded(number, &running, &end);
         };
         let tries = &mut self.tries[number as usize];
         if *tries < self.options.retries && self.options.place.project().is_none() {
@@ -104,7 +115,12 @@ impl Engine<'_> {
         }
     }
 
-    fn succeeded(&mut self, number: u32, running: &RunningRule<'_>) -> Result<(), CommandError> {
+    fn succeeded(
+        &mut self,
+        number: u32,
+        running: &RunningRule<'_>,
+        end: &JobEnd,
+    ) -> Result<(), CommandError> {
         let rule = &self.makeflow.rules[number as usize];
         let unneeded = self.schedule.succeed(self.makeflow, self.graph, number);
         if self.tries[number as usize] > 0 {
@@ -123,6 +139,7 @@ impl Engine<'_> {
             },
         };
         let mut lines = stamp.lines(number, fingerprint(self.makeflow, rule));
+        lines += &self.note_site_files(number, end);
         for file in unneeded {
             let name = self.makeflow.files.name(file);
             if !self.outputs.has_other_files(name) {
@@ -130,9 +147,9 @@ impl Engine<'_> {
                 lines += &FileLog::removal_line(name);
             }
         }
-        Ok(self
-            .log
-            .add(number, (RuleState::Complete, 0), self.counts(), &lines)?)
+        self.log
+            .add(number, (RuleState::Complete, 0), self.counts(), &lines)?;
+        Ok(self.void_rules()?)
     }
 
     /// Keeps what a failed rule has written. Returns where it is.

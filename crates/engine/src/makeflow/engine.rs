@@ -18,6 +18,7 @@ use super::nested_command::NestedUses;
 use super::nesting::Nesting;
 use super::outputs::Outputs;
 use super::shared_directory::SharedDirectory;
+use super::site_files::SiteFiles;
 use super::starts::RunningRule;
 use crate::Reporter;
 use crate::jobs::{JobEvent, JobManager, LocalJobs};
@@ -55,20 +56,24 @@ pub struct Engine<'a> {
     pub running: BTreeMap<u32, RunningRule<'a>>,
     /// The rules that were wrongly thought to make their directories, or not to make them.
     pub other_way: BTreeSet<u32>,
+    pub site_files: &'a mut SiteFiles,
     pub reporter: &'a dyn Reporter,
 }
 
 impl Engine<'_> {
-    /// Runs all rules that can run.
-    pub fn run(mut self) -> Result<ExitCode, CommandError> {
+    /// Runs all rules that can run. Returns no exit code if another pass has to follow.
+    pub fn run(mut self) -> Result<Option<ExitCode>, CommandError> {
         let [_, _, done, _] = self.schedule.counts();
         let all = self.makeflow.rules.len();
         if done == all {
+            if self.void_changed_rules()? {
+                return Ok(None);
+            }
             self.reporter.message(&format!(
                 "nothing left to do: all {all} rule(s) are complete"
             ));
             self.log.end("COMPLETED")?;
-            return Ok(ExitCode::Success);
+            return Ok(Some(ExitCode::Success));
         }
         if done > 0 {
             self.reporter.message(&format!(
@@ -76,27 +81,26 @@ impl Engine<'_> {
             ));
         }
         self.adopt_rules()?;
-        if self.has_project() {
-            self.submit_ahead()?;
-        }
         loop {
             self.start_ready()?;
             self.note_tasks()?;
             if self.local.running() + self.at_workers == 0 {
-                return self.finish();
+                return if self.void_changed_rules()? {
+                    Ok(None)
+                } else {
+                    self.finish().map(Some)
+                };
             }
             match self.received.recv_timeout(PROGRESS_INTERVAL) {
                 Ok(JobEvent::Ended(end)) => {
-                    let task = end.task;
+                    let (number, task) = (u32::try_from(end.number).unwrap_or(u32::MAX), end.task);
                     let is_too_deep = end.failure.is_some() && Nesting::is_refusal(&end.stderr);
                     if is_too_deep {
                         self.local.free(end.number);
                     } else {
                         self.ended(end)?;
                     }
-                    if let Some(manager) = &self.manager {
-                        manager.accept(task);
-                    }
+                    self.accept_result(number, task);
                     // Other rules and second tries would descend again, from every level.
                     if is_too_deep {
                         self.stop_local_jobs();
@@ -104,7 +108,7 @@ impl Engine<'_> {
                         return Err(self.nesting.refusal().into());
                     }
                 }
-                Ok(JobEvent::Interrupted) => return self.interrupt(),
+                Ok(JobEvent::Interrupted) => return self.interrupt().map(Some),
                 Ok(JobEvent::ManagerFailed(why)) => {
                     self.log.end("ABORTED")?;
                     return Err(why.into());

@@ -13,7 +13,7 @@ use muster_proto::os_text;
 use muster_transport::clock::wall_ms;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::jx::Decimals;
-use muster_workflow::makeflow::log::{self, Logged, LoggedTask, RuleState};
+use muster_workflow::makeflow::log::{self, Logged, LoggedTask, RuleState, SiteTask};
 use rustix::process::{Pid, Signal, getpgid, kill_process_group};
 
 use super::MakeflowError;
@@ -25,6 +25,7 @@ pub struct FileLog {
     path: PathBuf,
     file: File,
     tasks: BTreeMap<u64, LoggedTask>,
+    site_tasks: BTreeMap<u64, SiteTask>,
 }
 
 /// Returns how the workflow of a log spells decimals.
@@ -82,6 +83,7 @@ impl FileLog {
             path: path.to_owned(),
             file,
             tasks: std::mem::take(&mut logged.tasks),
+            site_tasks: std::mem::take(&mut logged.site_tasks),
         };
         if bytes.last().is_some_and(|last| *last != b'\n') {
             log.write(log::CUT)?;
@@ -92,6 +94,11 @@ impl FileLog {
     /// Removes and returns the task that each rule was, by fingerprint.
     pub fn take_tasks(&mut self) -> BTreeMap<u64, LoggedTask> {
         std::mem::take(&mut self.tasks)
+    }
+
+    /// Removes and returns the tasks whose outputs have stayed at their sites, by fingerprint.
+    pub fn take_site_tasks(&mut self) -> BTreeMap<u64, SiteTask> {
+        std::mem::take(&mut self.site_tasks)
     }
 
     /// Notes that a rule has another state. `more` are further lines, before it.

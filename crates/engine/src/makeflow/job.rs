@@ -53,6 +53,8 @@ impl Engine<'_> {
                 0
             },
             category: rule.category.to_string(),
+            has_side_effects: { rule.outputs.iter() }
+                .any(|it| self.name_there(it).starts_with('/')),
             ..Job::default()
         };
         if !place.is_in_place {
@@ -85,6 +87,7 @@ impl Engine<'_> {
         ]
         .concat();
         if self.has_project() && !is_local {
+            job.staying = self.staying_names(number);
             let sources = rule.inputs.iter().filter_map(|input| {
                 let there = input.name_there.as_deref();
                 let there = there.unwrap_or_else(|| self.makeflow.name(input));
@@ -112,6 +115,12 @@ impl Engine<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the names at workers of the outputs of a rule that stay at their site.
+    pub fn staying_names(&self, number: u32) -> Vec<String> {
+        let staying = self.staying_outputs(number).into_iter();
+        staying.map(|it| self.name_there(it).to_owned()).collect()
     }
 
     fn resources(&self, needs: RuleResources) -> Resources {

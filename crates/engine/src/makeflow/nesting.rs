@@ -12,6 +12,7 @@ use muster_workflow::makeflow::limits::WORKFLOW_DEPTH;
 use super::MakeflowError;
 
 /// The place of this workflow among nested ones.
+#[derive(Clone)]
 pub struct Nesting {
     file: PathBuf,
     /// The hashes of the workflows above, outermost first.

@@ -282,6 +282,12 @@ impl<'a> Outputs<'a> {
         lines
     }
 
+    /// Returns the lines for the log that say what a rule has made.
+    pub fn lines(&self, rule: u32) -> String {
+        let line = |name| Some(self.owned.get(&name_hash(name))?.line(name));
+        self.names(rule).filter_map(line).collect()
+    }
+
     /// Moves back what was set aside for a rule. The log must have the lines of [`Outputs::end`].
     pub fn restore(&self, rule: u32) {
         for name in self.names(rule) {

@@ -3,6 +3,7 @@
 //! A rule is submitted as soon as those whose files it needs are. The master has the whole graph then, and it goes on when this command is
 //! gone. The log says which task a rule is, so that a later run takes it over.
 
+use muster_client::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_workflow::makeflow::log::fingerprint;
 use muster_workflow::makeflow::{Action, RuleFile};
@@ -17,21 +18,48 @@ impl Engine<'_> {
         self.options.place.project().is_some()
     }
 
-    /// Submits the rules whose missing files are made by rules that are submitted.
-    pub fn submit_ahead(&mut self) -> Result<(), CommandError> {
-        for number in self.graph.order() {
-            let rule = &self.makeflow.rules[number as usize];
-            let is_nested = matches!(rule.action, Action::Workflow { .. });
-            let mut inputs = rule.inputs.iter();
-            if self.schedule.is_waiting(number)
-                && !rule.is_local
-                && !is_nested
-                && inputs.all(|input| self.is_here(input) || self.is_coming(input))
-            {
-                self.start(number)?;
-            }
-        }
+    /// Returns the rules whose missing files are made by rules of the project, and marks them as such.
+    pub fn plan_ahead(&mut self) -> Vec<u32> {
+        let mut planned = self.graph.order();
+        planned.retain(|number| self.has_project() && self.plan_at_project(*number));
+        planned
+    }
+
+    /// Submits the rules of [`Engine::plan_ahead`].
+    pub fn submit_planned(&mut self, planned: Vec<u32>) -> Result<(), CommandError> {
+        planned.into_iter().try_for_each(|rule| self.start(rule))?;
         self.note_tasks()
+    }
+
+    /// Starts a rule that is ready. At a project, the rules that can follow it there go with it.
+    pub fn start_with_followers(&mut self, number: u32) -> Result<(), CommandError> {
+        let mut planned = vec![number];
+        let may_add = self.has_project() && self.options.place.max_remote.is_none();
+        let mut next = usize::from(!(may_add && self.plan_at_project(number)));
+        while let Some(&rule) = planned.get(next) {
+            for &follower in &self.graph.followers[rule as usize] {
+                let inputs = &self.makeflow.rules[follower as usize].inputs;
+                if inputs.len() <= FOLLOWER_INPUTS_MAX && self.plan_at_project(follower) {
+                    planned.push(follower);
+                }
+            }
+            next += 1;
+        }
+        planned.into_iter().try_for_each(|rule| self.start(rule))
+    }
+
+    /// Marks a rule as one of the project if it can be submitted now. Returns whether it is new.
+    fn plan_at_project(&mut self, number: u32) -> bool {
+        let rule = &self.makeflow.rules[number as usize];
+        let is_nested = matches!(rule.action, Action::Workflow { .. });
+        let mut inputs = rule.inputs.iter();
+        let is_new = self.schedule.is_waiting(number)
+            && !self.is_at_project[number as usize]
+            && !rule.is_local
+            && !is_nested
+            && inputs.all(|input| self.is_here(input) || self.is_coming(input));
+        self.is_at_project[number as usize] |= is_new;
+        is_new
     }
 
     /// Writes down which tasks rules are, as soon as the master has them: a rule may be complete before the last one is submitted.
@@ -49,6 +77,7 @@ impl Engine<'_> {
                     continue;
                 };
                 let rule = &self.makeflow.rules[number as usize];
+                self.site_files.identities.insert(number, task);
                 lines += &logged_task(task, key).line(fingerprint(self.makeflow, rule));
             }
             Ok(self.log.write(&lines)?)
@@ -91,9 +120,25 @@ impl Engine<'_> {
         self.is_at_project[number as usize] = false;
         let mut needed = self.graph.needed[number as usize].iter();
         // What an earlier run has received is not here, or not as it was.
-        match skipped == Skipped::Delivered && needed.all(|rule| self.schedule.is_complete(*rule)) {
-            true => self.schedule.retry(number),
-            false => self.schedule.hold(number),
+        let is_ready =
+            skipped == Skipped::Delivered && needed.all(|rule| self.schedule.is_complete(*rule));
+        let mut inputs = self.makeflow.rules[number as usize].inputs.iter();
+        let is_missing = |it: &RuleFile| {
+            local_path(self.makeflow.name(it))
+                .symlink_metadata()
+                .is_err()
+        };
+        // An input may have stayed at its site. The next pass makes it again.
+        let lacks_input = is_ready && self.site_files.is_supported && inputs.any(is_missing);
+        self.site_files.needs_pass |= lacks_input;
+        if is_ready && !lacks_input {
+            self.schedule.retry(number);
+        } else {
+            self.schedule.hold(number);
         }
     }
 }
+
+/// Inputs of a rule that is submitted with a later one that it follows. One with more waits until
+/// it is ready, because they would be looked at once for each of them.
+const FOLLOWER_INPUTS_MAX: usize = 64;

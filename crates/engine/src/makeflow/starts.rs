@@ -53,7 +53,7 @@ impl<'a> Engine<'a> {
             let Some(rule) = self.schedule.ready().take(LOOK_AHEAD).find(fits) else {
                 return Ok(());
             };
-            self.start(rule)?;
+            self.start_with_followers(rule)?;
         }
     }
 

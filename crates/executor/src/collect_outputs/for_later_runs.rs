@@ -115,7 +115,7 @@ impl Collector<'_> {
                 file,
                 executable: attributes.is_executable(),
                 location: if is_site {
-                    location
+                    OutputLocation::AttributedAtSite(attributes)
                 } else {
                     OutputLocation::Unchanged(attributes)
                 },

@@ -9,6 +9,7 @@ mod golden;
 mod harness;
 mod hurt_workers;
 mod identifiers;
+mod leases_ahead;
 mod long_runs;
 mod masters;
 mod pacing;

@@ -6,7 +6,7 @@ use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Failure, OutcomeKind};
 use muster_proto::task::{Dependency, DependencyKind, InputFile, InputKind, TaskBody};
 use muster_proto::wire::{Frame, RetryTasks, Submit, SubmitRefusal, Submitted};
-use muster_proto::{LinkId, RelPath, TaskId};
+use muster_proto::{Capabilities, LinkId, RelPath, TaskId};
 
 use crate::harness::{Harness, digest, file, ran, template};
 
@@ -208,7 +208,9 @@ fn without_a_cache_an_output_for_another_task_goes_with_it_and_can_be_made_again
         ),
     );
     let site = harness.connect(&crate::harness::peer(muster_proto::Role::Foreman, "site"));
-    harness.offer(site, 1);
+    let mut offer = muster_testkit::samples::offer(1);
+    offer.capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
+    harness.receive(site, offer);
     harness.list_held(site, &[]);
     let attempt = harness.take_assigned(site)[0];
     harness.finish(site, attempt, &[200]);

@@ -66,7 +66,12 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
             Some(MasterEvent::DataRead(digest(7), input("db/genome").name))
         }
         MasterEvent::DataRead(..) => Some(MasterEvent::Outdated(TaskId(300), attempt_no(1, 2))),
-        MasterEvent::Outdated(..) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::Outdated(..) => Some(MasterEvent::LeasedAhead(muster_master::LeasedAhead {
+            task: TaskId(300),
+            attempt_no: attempt_no(1, 2),
+            awaited: vec![TaskId(1), TaskId(299)],
+        })),
+        MasterEvent::LeasedAhead(_) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {
@@ -80,7 +85,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 44] = [
+const NAMES: [&str; 45] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -106,6 +111,7 @@ const NAMES: [&str; 44] = [
     "24-outputs-dropped.1",
     "25-data-read.1",
     "26-outdated.1",
+    "27-leased-ahead.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",

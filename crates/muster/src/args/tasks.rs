@@ -215,6 +215,9 @@ pub struct TaskArgs {
         help_heading = "Scheduling"
     )]
     speculate: Option<u32>,
+    /// The tasks change more than their outputs: a site starts neither them nor their successors without the master
+    #[arg(long, help_heading = "Scheduling")]
+    side_effects: bool,
     /// Algorithm that chooses workers: fcfs, files, time, hosts, random or worst
     #[arg(long, value_parser = parse_algorithm, help_heading = "Scheduling")]
     algorithm: Option<Algorithm>,
@@ -335,6 +338,7 @@ impl TaskArgs {
             category: self.category.clone(),
             fast_abort_percent: self.fast_abort,
             speculate_percent: self.speculate,
+            side_effects: self.side_effects,
             algorithm: self.algorithm,
             prefer: self.prefer.clone(),
             env: self.environment.clone(),
@@ -409,7 +413,7 @@ mod tests {
              output-on-failure=j output-at-site=k checkpoint=l checkpoint-every=1h allow-unchanged cores=0.5 memory=4096 \
              disk=2GB gpus=1 allocation=min-waste time-limit=1:30 grace=0 jobs=50% delay=1h30m \
              feature=m keep-failed=2-12 priority=-1 retries=2 category=n speculate algorithm=time \
-             prefer=o env=P* env-all",
+             side-effects prefer=o env=P* env-all",
             "cores=1 in-place fast-abort=1.5 gpus=0.25 resource=a=2 resource=b",
         ];
         for line in lines {

@@ -4,6 +4,7 @@ mod catalog;
 mod dispatch;
 mod processor_time;
 mod transfer;
+mod wide_area;
 
 use clap::Subcommand;
 use muster_proto::diagnostic::CommandError;
@@ -17,6 +18,8 @@ pub enum Bench {
     Catalog(catalog::CatalogArgs),
     /// Measure bytes per second between two content stores, also over a simulated bad network
     Transfer(transfer::TransferArgs),
+    /// Measure tasks, files, chains and pipelines at a distant site, beside the simulator's prediction
+    WideArea(wide_area::WideAreaArgs),
 }
 
 /// Runs a benchmark and prints the results.
@@ -25,5 +28,11 @@ pub fn run(bench: &Bench) -> Result<(), CommandError> {
         Bench::Dispatch(args) => dispatch::run(args),
         Bench::Catalog(args) => catalog::run(args),
         Bench::Transfer(args) => transfer::run(args),
+        Bench::WideArea(args) => wide_area::run(args),
     }
+}
+
+fn median(mut of: Vec<f64>) -> f64 {
+    of.sort_by(f64::total_cmp);
+    of[of.len() / 2]
 }

@@ -153,6 +153,7 @@ fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
         master::MasterEvent::OutputsDropped(tasks) => event_json("outputs_dropped", tasks),
         master::MasterEvent::DataRead(digest, path) => event_json("data_read", &(digest, path)),
         master::MasterEvent::Outdated(task, last) => event_json("outdated", &(task, last)),
+        master::MasterEvent::LeasedAhead(leased) => event_json("leased_ahead", leased),
         master::MasterEvent::Continued(task, saved) => event_json("continued", &(task, saved)),
     }
 }

@@ -6,7 +6,6 @@ use std::io;
 use muster_client::download::TaskStreams;
 use muster_proto::os_text;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
-use muster_proto::task::OutputLocation;
 use muster_report::outcome::describe_outcome;
 use serde_json::json;
 
@@ -57,7 +56,7 @@ pub fn outcome_json(
         let staying = ran
             .outputs
             .iter()
-            .filter(|output| output.location == OutputLocation::Site);
+            .filter(|output| output.location.is_at_site());
         let staying = staying.map(|output| (output.name.as_str(), output.file.reference()));
         line["staying"] = json!(staying.collect::<BTreeMap<_, _>>());
     }

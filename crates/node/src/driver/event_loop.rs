@@ -19,6 +19,7 @@ use super::journal_writer::JournalWriter;
 use super::link_table::{LinkTable, NewLink};
 use super::link_task::{self, LinkContext, LinkEvent};
 use super::pending_effects::{Effect, PendingEffects};
+use super::pushed_files::{may_name_files, push_files};
 use super::submit_guard::SubmitGuard;
 use super::{DriverConfig, DriverError, JournalLost, LocalEffects, Observer, reconnect, status};
 use muster_transfer::fetch::fetch;
@@ -304,6 +305,12 @@ where
                 self.handle_queued();
             }
             LinkEvent::NameTaken => self.is_name_taken = true,
+            LinkEvent::Stored { link, digests } => {
+                for digest in self.fetch_queue.finish_early(link, digests) {
+                    let end = FetchResult::Stored;
+                    self.handle(Input::Fetched { link, digest, end });
+                }
+            }
             LinkEvent::Fetched { batch, results } => {
                 let (link, is_full) = (batch.link, results.contains(&FetchResult::DiskFull));
                 if is_full {
@@ -440,6 +447,13 @@ where
                 self.clock.now(),
             );
         }
+        if may_name_files(&frame)
+            && self.credentials.peer().role != Role::Worker
+            && let Some(peer) = self.links.distant_scheduler(link)
+            && let Some(pushes) = self.connections.pushes(peer)
+        {
+            push_files(&frame, &pushes);
+        }
         if self.is_open(gate) {
             if self.links.send(link, &frame).is_err() {
                 self.close_slow_link(link);
@@ -488,7 +502,7 @@ where
             Gate::Durable(lsn) => self
                 .journal
                 .as_ref()
-                .is_none_or(|journal| lsn <= journal.durable()),
+                .is_none_or(|journal| self.pending_effects.may_skip(lsn, journal.durable())),
         }
     }
 
@@ -533,7 +547,7 @@ where
         Ok(())
     }
 
-    fn start_transfer(&mut self, batch: FetchBatch) {
+    fn start_transfer(&mut self, mut batch: FetchBatch) {
         let Some(peer) = self.links.peer(batch.link).cloned() else {
             return;
         };
@@ -545,7 +559,9 @@ where
         let pause = self.clock.until(self.disk_full_until);
         self.transfers.spawn("transfer", async move {
             sleep(pause).await;
-            let results = fetch(&connections, &store, &peer, &batch.wanted).await;
+            let link = batch.link;
+            let mut report = |digests| event.try_send(LinkEvent::Stored { link, digests }).is_ok();
+            let results = fetch(&connections, &store, &peer, &mut batch, &mut report).await;
             // If the loop has ended, the result is not needed.
             event.send(LinkEvent::Fetched { batch, results }).await.ok();
         });

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use muster_proto::legacy::LAST_VERSION;
 use muster_proto::machine::Relation;
 use muster_proto::wire::{CloseCode, Frame};
-use muster_proto::{LinkId, Peer};
+use muster_proto::{LinkId, Peer, Role};
 
 use muster_transport::endpoint::Link;
 use muster_transport::outbox::{Outbox, Overflow};
@@ -154,6 +155,13 @@ impl LinkTable {
     /// The peer of a link.
     pub(super) fn peer(&self, id: LinkId) -> Option<&Peer> {
         self.links.get(&id).map(|entry| entry.link.peer())
+    }
+
+    /// The peer of a link, if it is a distant master or foreman that takes pushed files.
+    pub(super) fn distant_scheduler(&self, id: LinkId) -> Option<&Peer> {
+        let LinkEntry { link, outbox, .. } = self.links.get(&id)?;
+        let is_scheduler = matches!(link.peer().role, Role::Master | Role::Foreman);
+        (is_scheduler && outbox.version() > LAST_VERSION && link.is_distant()).then(|| link.peer())
     }
 
     /// The number of the link with `peer`.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use muster_proto::certificates::as_project_owner;
 use muster_proto::machine::{FetchResult, Relation};
 use muster_proto::wire::{CloseCode, Frame};
-use muster_proto::{LinkId, Peer, Role};
+use muster_proto::{Digest, LinkId, Peer, Role};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -44,6 +44,13 @@ pub(super) enum LinkEvent {
     },
     /// A parent says that another process has this one's name.
     NameTaken,
+    /// Contents are stored, and have left a transfer that goes on.
+    Stored {
+        /// The link of the transfer.
+        link: LinkId,
+        /// The contents.
+        digests: Vec<Digest>,
+    },
     /// A transfer has ended.
     Fetched {
         /// The requested contents.

@@ -53,6 +53,12 @@ impl<E> PendingEffects<E> {
         self.waiting.insert(at, (lsn, effect));
     }
 
+    /// Returns whether an effect behind `lsn` may happen at once. It must not overtake one that has
+    /// waited for the same record or an earlier one, and is about to be removed.
+    pub(super) fn may_skip(&self, lsn: Lsn, durable: Lsn) -> bool {
+        lsn <= durable && self.waiting.front().is_none_or(|(first, _)| lsn < *first)
+    }
+
     /// Removes the next effect that may happen when the journal is durable up to `durable`.
     pub(crate) fn pop_durable(&mut self, durable: Lsn) -> Option<E> {
         let is_durable = self
@@ -101,6 +107,20 @@ mod tests {
             assert_eq!(pending.pop_durable(Lsn(5)), Some(frame(link)));
         }
         assert!(pending.is_empty());
+    }
+
+    /// The journal's thread advances while the loop handles inputs. An `Assign` that overtook another
+    /// would lack its template.
+    #[test]
+    fn an_effect_does_not_overtake_those_whose_record_has_just_become_durable() {
+        let mut pending = PendingEffects::<u8>::default();
+        pending.push(Lsn(3), 1);
+
+        let may_skip = [2, 3, 4].map(|lsn| pending.may_skip(Lsn(lsn), Lsn(4)));
+
+        assert_eq!(may_skip, [true, false, false]);
+        assert_eq!(pending.pop_durable(Lsn(4)), Some(1));
+        assert!(pending.may_skip(Lsn(4), Lsn(4)) && !pending.may_skip(Lsn(5), Lsn(4)));
     }
 
     #[test]

@@ -313,6 +313,7 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         outputs,
         interruption,
         site: None,
+        basis: muster_proto::task::Basis::default(),
     })))
 }
 

@@ -115,6 +115,7 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
                 attempt,
                 resources,
                 run_time: crate::Span::ZERO,
+                basis: crate::task::Basis::default(),
             });
         Ok(crate::wire::Inventory {
             held: held.collect(),

@@ -152,6 +152,7 @@ impl AttemptReport {
                 *loss = match *loss {
                     Loss::NotServed => Loss::NotStaged,
                     Loss::DiskFull => Loss::NoSpace,
+                    Loss::Returned => Loss::Evicted,
                     Loss::HostFault => Loss::WorkerFault,
                     known @ (Loss::Evicted
                     | Loss::LinkLost
@@ -245,7 +246,14 @@ impl From<&model::RunResult> for Box<RunResult> {
                 .outputs
                 .iter()
                 .filter(|it| !it.location.is_unchanged())
-                .cloned()
+                .map(|it| ReturnedFile {
+                    location: if it.location.is_at_site() {
+                        OutputLocation::Site
+                    } else {
+                        it.location
+                    },
+                    ..it.clone()
+                })
                 .collect(),
             more: MoreMeasured {
                 read_bytes: used.read_bytes,
@@ -276,6 +284,7 @@ impl From<RunResult> for Arc<model::RunResult> {
             outputs: old.outputs,
             interruption: None,
             site: None,
+            basis: crate::task::Basis::default(),
         })
     }
 }

@@ -1,6 +1,7 @@
 //! What a task gains between its submit and its outcome: outputs of others, and a checkpoint.
 
-use super::{Dependency, DependencyKind, InputFile, InputKind, files_weight};
+use super::{Dependency, DependencyKind, InputFile, InputKind, LeaseAhead, files_weight};
+use crate::outcome::{Failure, ReturnedFile};
 use crate::{AttemptNo, RelPath, Span, TaskId, tagged_fields};
 
 /// The durable progress of an open task.
@@ -18,12 +19,23 @@ pub struct TaskProgress {
     pub last_failure: Option<AttemptNo>,
     /// The user's task whose lost outputs it computes again.
     pub recomputes: Option<TaskId>,
+    /// Its last lease before its predecessors had their outcomes.
+    pub lease_ahead: Option<LeaseAhead>,
+    /// Whether tasks wait for it at its site, so that its report is urgent. A foreman sets it.
+    pub is_awaited: bool,
 }
 
 tagged_fields!(TaskProgress {
     fixed: [],
     required: [made_inputs, checkpoint],
-    ignorable: [met, failures, last_failure, recomputes],
+    ignorable: [
+        met,
+        failures,
+        last_failure,
+        recomputes,
+        lease_ahead,
+        is_awaited
+    ],
 });
 
 /// A file or directory that another task has made, as an input.
@@ -88,11 +100,60 @@ impl TaskProgress {
         met.chain(made)
             .chain(self.checkpoint.as_ref().map(Checkpoint::weight))
             .sum::<usize>()
+            + self.lease_ahead.as_ref().map_or(0, |_| LeaseAhead::WEIGHT)
             + 128
     }
 }
 
 impl MadeInput {
+    /// Returns `output`, one of the `outputs` of `producer`, as the input `name`. There is a part
+    /// for each archive that may hold some of it, and the last part has the separate files.
+    ///
+    /// # Errors
+    /// The producer has not returned it.
+    pub fn from_outputs(
+        producer: TaskId,
+        outputs: &[ReturnedFile],
+        output: &RelPath,
+        name: &RelPath,
+    ) -> Result<Vec<MadeInput>, Failure> {
+        // `--input-from 1:T=300` may name one output, as it did before inputs could be renamed.
+        let whole = RelPath::new(&format!("{}={}", output.as_str(), name.as_str())).ok();
+        let whole = whole.filter(|whole| {
+            output != name && outputs.iter().any(|it| it.name.below(whole).is_some())
+        });
+        let (output, name) = whole
+            .as_ref()
+            .map_or((output, name), |whole| (whole, whole));
+        let separate = outputs.iter().filter(|it| !it.location.is_pack());
+        let separate: Vec<&ReturnedFile> = separate
+            .filter(|it| it.name.below(output).is_some() && it.location.is_kept())
+            .collect();
+        let is_file = separate.iter().any(|it| it.name == *output);
+        let mut packs = outputs
+            .iter()
+            .filter(|it| it.location.is_pack() && !is_file);
+        let pack = packs.next();
+        let renamed = |it: &&ReturnedFile| {
+            Some(InputFile {
+                name: it.name.moved(output, name)?,
+                ..it.to_input()?
+            })
+        };
+        let files: Option<Vec<InputFile>> = separate.iter().map(renamed).collect();
+        let files = files.filter(|files| !files.is_empty() || pack.is_some());
+        let files = files.ok_or_else(|| Failure::InputMissing(name.clone()))?;
+        let part = |files, pack: Option<&ReturnedFile>| MadeInput {
+            producer,
+            output: output.clone(),
+            name: name.clone(),
+            files,
+            pack: pack.and_then(ReturnedFile::to_input),
+        };
+        let more = packs.map(|pack| part(Vec::new(), Some(pack)));
+        Ok(more.chain([part(files, pack)]).collect())
+    }
+
     /// Returns its files and its archive.
     pub fn all_files(&self) -> impl Iterator<Item = &InputFile> {
         self.files.iter().chain(&self.pack)

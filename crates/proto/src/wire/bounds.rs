@@ -4,9 +4,9 @@
 
 use crate::limits::{
     BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, FILE_BYTES_MAX, FILES_PER_TASK_MAX,
-    HOST_BYTES_MAX, NAME_BYTES_MAX, OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX, PREFERRED_MAX,
-    PROCESS_LIMITS_MAX, RANGES_MAX, SHAPES_MAX, SUBMIT_NOTE_BYTES_MAX, TAIL_BYTES_MAX,
-    TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
+    HOST_BYTES_MAX, NAME_BYTES_MAX, OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX, PREDECESSORS_AHEAD_MAX,
+    PREFERRED_MAX, PROCESS_LIMITS_MAX, RANGES_MAX, SHAPES_MAX, SUBMIT_NOTE_BYTES_MAX,
+    TAIL_BYTES_MAX, TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
 };
 use crate::outcome::{
     AttemptEnd, AttemptReport, CapturedStream, Failure, Outcome, OutcomeKind, RunResult,
@@ -252,6 +252,7 @@ impl Bounded for TaskBody {
     fn within(&self) -> bool {
         self.weight() <= BODY_BYTES_MAX
             && self.dependencies.len() <= FILES_PER_TASK_MAX
+            && { self.lease_ahead() }.is_none_or(|it| it.awaited.len() <= PREDECESSORS_AHEAD_MAX)
             && self.output_dir.as_deref().is_none_or(Bounded::within)
             && files_within(self.submitted_files(), &self.outputs)
             && self

@@ -3,7 +3,7 @@
 //! A stream opens with `length u32` and a [`Request`] in postcard. The answer depends on the request:
 //!
 //! * `Get`: for each digest in order, `bytes u64` ([`ABSENT`] if the answerer does not have the contents) and that
-//!   many bytes.
+//!   many bytes. For contents that were pushed it is [`PUSHED`] and the number of that push as `u64`.
 //! * `Parts`: the length of the whole contents in the same way, and then the requested groups with their proofs, in
 //!   the bao format with groups of [`GROUP_BYTES`].
 //! * `Put`: the asker sends `bytes u64` and the contents of each file. The answer is one byte, 1, when all are
@@ -11,6 +11,8 @@
 //! * `Have`: one byte for each digest, 1 or 0.
 //! * `SitePeers`: a length and the [`SitePeer`]s in postcard.
 //! * `SourceUrl`: a length and the URL, or a length of 0.
+//! * `Push`: the asker sends digest, `bytes u64` or [`ABSENT`], and contents of one file after the other. There is no
+//!   answer.
 //! * `PutSourceUrl`: one byte, 1.
 //! * `Proof`: a length and 64 bytes for each parent on the way to the groups, or a length of 0.
 
@@ -28,6 +30,9 @@ use crate::wire::bounded_decoder;
 
 /// Stands for the length of contents that the answerer does not have.
 pub const ABSENT: u64 = u64::MAX;
+
+/// Stands for the length of contents that were pushed. Since version 9.
+pub const PUSHED: u64 = u64::MAX - 1;
 
 /// Bytes of a group: the least of some contents that is asked for and proved.
 pub const GROUP_BYTES: u64 = 16 << 10;
@@ -78,6 +83,8 @@ pub enum Request {
         /// The groups, at most [`PROOF_GROUPS_MAX`].
         groups: Groups,
     },
+    /// Opens the stream of small files that the receiver is about to request. Since version 9.
+    Push,
 }
 
 /// A worker that has some contents or is about to, as its parent sees it.
@@ -142,7 +149,10 @@ impl Request {
             }
             Request::Parts { groups, .. } => groups.len() <= PARTS_PER_REQUEST_MAX,
             Request::Proof { groups, .. } => groups.count <= PROOF_GROUPS_MAX,
-            Request::SitePeers { .. } | Request::SourceUrl(_) | Request::PutSourceUrl(..) => true,
+            Request::SitePeers { .. }
+            | Request::SourceUrl(_)
+            | Request::PutSourceUrl(..)
+            | Request::Push => true,
         };
         (left == 0 && is_within).then_some(request)
     }

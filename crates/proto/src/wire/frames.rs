@@ -13,7 +13,7 @@ use crate::protection::ProtectionCounts;
 use crate::resources::Resources;
 use crate::submit::Rows;
 use crate::tagged::{self, DecodeError};
-use crate::task::{TaskBody, Template};
+use crate::task::{Basis, TaskBody, Template};
 use crate::time::Span;
 use crate::wire::catalog::{
     CatalogCancel, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
@@ -356,6 +356,8 @@ pub struct HeldAttempt {
     pub resources: Resources,
     /// The time that it has run, with that of its checkpoint; zero if it has not started.
     pub run_time: Span,
+    /// The results of predecessors that it has followed, if its task was leased ahead.
+    pub basis: Basis,
 }
 
 /// Attempts that began to run.

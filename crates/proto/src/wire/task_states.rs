@@ -95,6 +95,19 @@ pub struct StateRange {
     pub is_undelivered: bool,
     /// Whether the person who asks has submitted them.
     pub is_own: bool,
+    /// Whether their outputs have changed since their outcomes.
+    pub changed: ChangedOutputs,
+}
+
+/// Whether lost site outputs of a task were computed again with other bytes (M10).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChangedOutputs {
+    /// They were not.
+    None,
+    /// They were, and no task had read the earlier bytes.
+    Unread,
+    /// They were, after a task had read the earlier bytes.
+    Read,
 }
 
 impl StateRange {

@@ -231,6 +231,7 @@ impl Draw {
             allocation: self.of(&AllocationMode::ALL).0,
             speculation: self.flag(),
             keep_failed: self.some(|draw| Span(draw.number())),
+            side_effects: self.number().is_multiple_of(2),
             submitter: self.some(Self::name),
             batch_job: self.some(|draw| draw.text(300)),
             output_dir: self.some(Self::output_dir),
@@ -294,6 +295,12 @@ impl Draw {
 
     fn progress(&mut self) -> TaskProgress {
         TaskProgress {
+            is_awaited: self.number().is_multiple_of(2),
+            lease_ahead: self.some(|draw| muster_proto::task::LeaseAhead {
+                attempt_no: draw.attempt_no(),
+                awaited: vec![TaskId(draw.number() >> 33)],
+                basis: muster_proto::task::Basis(draw.number()),
+            }),
             met: self.many(20, Self::dependency),
             made_inputs: self.many(4, |draw| MadeInput {
                 producer: draw.task(),
@@ -368,6 +375,7 @@ impl Draw {
             Err(self.failure())
         };
         Arc::new(RunResult {
+            basis: muster_proto::task::Basis(self.number()),
             result,
             worker: self.name(),
             measured: ResourceUsage {

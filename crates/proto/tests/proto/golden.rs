@@ -402,3 +402,10 @@ fn numbers_that_are_contracts_stay() {
         assert_eq!(code as u32, number, "{code:?}");
     }
 }
+
+#[test]
+fn a_push_begins_with_the_bytes_it_had() {
+    let bytes = Request::Push.encode();
+    assert_eq!(bytes, [1, 0, 0, 0, 8]);
+    assert_eq!(Request::decode(&bytes[4..]), Some(Request::Push));
+}

@@ -43,6 +43,7 @@ pub fn samples() -> Vec<Frame> {
         counted: Vec::new(),
     };
     let held = HeldAttempt {
+        basis: muster_proto::task::Basis(0x1234_5678_9abc),
         attempt: AttemptId::new(MASTER, TaskId(300), ATTEMPT_NO),
         resources: shape,
         run_time: Span::secs(3_600),
@@ -119,6 +120,15 @@ fn assignment() -> Assign {
         pack: body().inputs.first().cloned(),
     };
     let progress = TaskProgress {
+        is_awaited: true,
+        lease_ahead: Some(muster_proto::task::LeaseAhead {
+            attempt_no: muster_proto::AttemptNo {
+                epoch: muster_proto::Epoch(2),
+                n: 1,
+            },
+            awaited: vec![TaskId(4)],
+            basis: muster_proto::task::Basis(0x1234_5678_9abc),
+        }),
         met: vec![dependency(DependencyKind::Ended)],
         made_inputs: vec![made],
         checkpoint: Some(checkpoint()),

@@ -234,12 +234,14 @@ pub fn about_identity(kind: FrameKind) -> Vec<Frame> {
         KnownState::Cancelled,
         KnownState::Forgotten,
     ];
-    let ranges = states.map(|state| StateRange {
+    let with_state = |state| StateRange {
         range,
         state,
         is_undelivered: false,
+        changed: muster_proto::wire::ChangedOutputs::Read,
         is_own: true,
-    });
+    };
+    let ranges = states.map(with_state).into();
     let runs = vec![RowRun {
         first: TaskId(2),
         row: 0,
@@ -285,10 +287,7 @@ pub fn about_identity(kind: FrameKind) -> Vec<Frame> {
             }),
         }
         .into(),
-        TaskStates {
-            ranges: ranges.into(),
-        }
-        .into(),
+        TaskStates { ranges }.into(),
     ];
     frames.retain(|frame| frame.kind() == kind);
     frames

@@ -629,6 +629,7 @@ pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
         }],
         interruption: None,
         site: None,
+        basis: muster_proto::task::Basis::default(),
     })
 }
 
@@ -669,6 +670,7 @@ fn inventory() -> Frame {
         task: TaskId(5),
     };
     let held = HeldAttempt {
+        basis: muster_proto::task::Basis::default(),
         attempt: AttemptId {
             key,
             attempt_no: attempt_no(7),

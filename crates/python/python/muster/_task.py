@@ -112,6 +112,7 @@ class Task(_files.Maker):
     :param category: Tasks of one category are alike and share run-time statistics; else it is the program's name.
     :param fast_abort: Give up an attempt that runs longer than this multiple of its category's mean; try elsewhere.
     :param speculate: Start a second attempt elsewhere after this multiple of the mean; ``True`` is 2. The first result counts.
+    :param side_effects: It changes more than its outputs. A site starts neither it nor its successors without the master.
     :param algorithm: How a worker is chosen: ``fcfs``, ``files``, ``time``, ``hosts``, ``random`` or ``worst``.
     :param prefer: Hosts or sites to run at, best first.
     :param env: Variables of the task's environment, beyond what each worker gives: a mapping, or names and patterns such as
@@ -162,6 +163,7 @@ class Task(_files.Maker):
         category: str | None = None,
         fast_abort: float | None = None,
         speculate: float | None = None,
+        side_effects: bool = False,
         algorithm: str | None = None,
         prefer: str | Sequence[str] = (),
         env: Mapping[str, str] | str | Sequence[str] | None = None,
@@ -207,6 +209,7 @@ class Task(_files.Maker):
         self.category = category
         self.fast_abort = fast_abort
         self.speculate = speculate
+        self.side_effects = side_effects
         self.algorithm = algorithm
         self.prefer = _options.repeated(prefer)
         self.env = _options.variables(env)

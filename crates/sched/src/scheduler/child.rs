@@ -65,9 +65,49 @@ pub(super) struct ClassLeases {
     is_prefetching: bool,
     /// The time that the prefetched leases keep the child busy, as estimated when each was added.
     prefetched_ns: u64,
+    /// The time that a task takes at a foreman beside its run: round trip, staging and storing.
+    overhead: Span,
+    /// The lease by which that is being measured, and when it got its free slot.
+    probe: Option<(u32, Time)>,
 }
 
 impl ClassLeases {
+    /// Measures the overhead by a lease that can start at once, unless another one does.
+    pub fn begin_probe(&mut self, task: u32, now: Time) {
+        self.probe.get_or_insert((task, now));
+    }
+
+    /// Ends a lease. If it has run for `wall` and is the probe, the overhead follows what it took.
+    ///
+    /// There are no probes while prefetching keeps all slots busy. Long tasks are prefetched for the overhead alone, so
+    /// it shrinks with each of them until a slot is idle.
+    pub fn end_probe(&mut self, task: u32, now: Time, wall: Option<Span>) {
+        if let Some((_, since)) = self.probe.take_if(|(probe, _)| *probe == task)
+            && let Some(wall) = wall
+        {
+            let sample = now.since(since).0.saturating_sub(wall.0);
+            let before = Some(self.overhead.0).filter(|it| *it > 0);
+            self.overhead = Span(sample.midpoint(before.unwrap_or(sample)));
+        } else if wall >= Some(PREFETCH_MAX) {
+            self.overhead.0 -= self.overhead.0 / (SHRINK_ONE_IN * u64::from(self.slots.max(1)));
+        }
+    }
+
+    /// Returns the prefetched tasks of run time `mean` that keep the slots busy during the overhead.
+    ///
+    /// A full link makes the overhead grow with them, so they are no more than one for each slot, or
+    /// than the usual limit.
+    fn tasks_in_overhead(&self, mean: Span) -> u64 {
+        let overhead = self.overhead.min(mean.max(PREFETCH_MAX)).0;
+        let work = u64::from(self.slots).saturating_mul(overhead);
+        let mean = mean.max(LEAST_RUN).0;
+        if overhead < mean / NOTABLE_OVERHEAD_ONE_IN {
+            work / mean
+        } else {
+            work.div_ceil(mean)
+        }
+    }
+
     /// Whether fewer tasks wait at the child than it could run at once.
     pub fn has_few_prefetched(&self) -> bool {
         self.prefetched < self.slots
@@ -197,6 +237,15 @@ impl Child {
         })
     }
 
+    /// Ends the measurement of the overhead, if `task` is its probe. `wall` is its run time if it has run.
+    pub fn end_probe(&mut self, class: u32, task: u32, now: Time, wall: Option<Span>) {
+        if self.kind == ChildKind::Foreman
+            && let Some(leases) = self.by_class.get_mut(class)
+        {
+            leases.end_probe(task, now, wall);
+        }
+    }
+
     /// Whether it can start a task of `class` at once.
     pub fn has_free_slot(&mut self, class: u32, request: &Request) -> bool {
         let ClassLeases { slots, running, .. } = *self.class_leases(class, request);
@@ -237,20 +286,23 @@ impl Child {
         let slots = u64::from(leases.slots);
         let other_classes = Span((all_ns - leases.prefetched_ns) / 1_000);
         let tasks_in = |span: Span, mean: Span| slots.saturating_mul(span.0) / mean.0.max(1);
-        // The next ones may take longer than those so far, which perhaps did nothing.
-        let unshared = tasks_in(UNSHARED_SPAN, mean.max(LEAST_RUN));
+        let hiding = leases.tasks_in_overhead(mean);
+        // The next ones may take longer than those so far, which perhaps did nothing. Half of them
+        // are used before a refill.
+        let unshared = tasks_in(UNSHARED_SPAN, mean.max(LEAST_RUN)) + 2 * hiding;
         let most = match has_several_masters && self.kind == ChildKind::Worker {
             true => SHARED_PREFETCH_MAX,
             false => PREFETCH_MAX,
         };
         let limit = tasks_in(most - other_classes, mean)
+            .saturating_add(hiding.min(slots))
             .min(slots * u64::from(PREFETCH_PER_SLOT_MAX))
             .min(share.max(unshared));
         let prefetched = u64::from(leases.prefetched);
         let refill_at = if limit < BATCHED_FROM {
             limit
         } else {
-            limit / 2
+            (limit / 2).max(hiding)
         };
         let leases = self.class_leases(class, request);
         leases.is_prefetching =
@@ -589,6 +641,10 @@ const ENDED_FILES_MAX: usize = 1_024;
 const UNSHARED_SPAN: Span = Span::millis(10);
 /// The most work that a worker prefetches which several masters share: some round trips at a site.
 const SHARED_PREFETCH_MAX: Span = Span::millis(250);
+/// An overhead of this part of the run time is worth a prefetched task even at a site of one slot.
+const NOTABLE_OVERHEAD_ONE_IN: u64 = 10;
+/// The part by which the overhead shrinks while each slot runs one task.
+const SHRINK_ONE_IN: u64 = 8;
 /// The time that a program takes at least.
 const LEAST_RUN: Span = Span(200);
 /// Entries of classes that may have left which are kept however few leases wait.

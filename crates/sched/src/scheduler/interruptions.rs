@@ -10,7 +10,7 @@ use super::placement::SlotKind;
 use super::task_table::SchedulingState;
 use super::{ChildId, Scheduler};
 
-/// The child at which a task was interrupted last, until the task is leased again.
+/// The child at which a task was interrupted last, or which has its inputs, until the task is leased again.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Affinity {
     Prefers(ChildId),
@@ -40,6 +40,15 @@ impl Scheduler {
             self.complete(key, wall);
             Affinity::Prefers(child)
         };
+        self.set_affinity(key, affinity);
+    }
+
+    /// Makes the next lease of a task go to `child`, if that has a free slot then.
+    pub fn prefer(&mut self, key: TaskKey, child: ChildId) {
+        self.set_affinity(key, Affinity::Prefers(child));
+    }
+
+    fn set_affinity(&mut self, key: TaskKey, affinity: Affinity) {
         self.affinities.insert(key, affinity);
         if self.affinities.len() > AFFINITIES_MAX {
             self.affinities.pop_first();

@@ -12,7 +12,7 @@ use super::child_table::ChildRef;
 use super::class::Rank;
 use super::shares::REPLY;
 use super::task_table::{NO_TASK, SchedulingState};
-use super::{ChildId, Scheduler, WaitReason};
+use super::{ChildId, ChildKind, Scheduler, WaitReason};
 
 /// A task that goes to a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -216,6 +216,14 @@ impl Scheduler {
             }
             self.begin_lease(task, child);
             let holder = self.children.get_mut(child);
+            let spec = &self.classes.get(placed_class).spec;
+            // A task that follows files is chosen when a slot is free, by what that worker has.
+            let follows_files = spec.policy.algorithm == Algorithm::CachedFiles;
+            if kind == SlotKind::Running && holder.kind == ChildKind::Foreman && !follows_files {
+                holder
+                    .class_leases(placed_class, &spec.request)
+                    .begin_probe(task, self.now);
+            }
             for file in inputs.drain(..) {
                 holder.files.insert(file, holder.kind.files_max());
             }
@@ -442,7 +450,7 @@ impl Scheduler {
     }
 
     /// Whether a child could run a task of the class if it had no other.
-    fn could_run(&self, class: u32, child: &Child) -> bool {
+    pub(super) fn could_run(&self, class: u32, child: &Child) -> bool {
         child.is_placeable()
             && !child.excluded.contains(&class)
             && !self.is_drained(class, child)

@@ -47,6 +47,7 @@ impl AttemptQuality {
                 Some(AttemptQuality::HostFault(loss))
             }
             Loss::Evicted
+            | Loss::Returned
             | Loss::LinkLost
             | Loss::Forgotten
             | Loss::FastAbort

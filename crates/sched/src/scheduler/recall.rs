@@ -62,7 +62,7 @@ impl Scheduler {
     }
 
     /// The number of tasks of a class that could start at once.
-    fn free_slots(&mut self, class: u32) -> u32 {
+    pub(super) fn free_slots(&mut self, class: u32) -> u32 {
         let request = self.classes.get(class).spec.request.clone();
         let may_run = |sched: &Scheduler, child: &Child| {
             child.is_placeable()

@@ -1,5 +1,6 @@
 //! Generates a world from a seed: actors, work and faults.
 
+mod chains;
 mod shared;
 mod submits;
 mod users;

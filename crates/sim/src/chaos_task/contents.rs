@@ -123,10 +123,10 @@ impl Written {
         }
     }
 
-    /// Gives the site outputs bytes that depend on `salt`.
-    pub(super) fn vary_site_outputs(&mut self, salt: u64) {
+    /// Gives the outputs that may vary bytes that depend on `salt`.
+    pub(super) fn vary_outputs(&mut self, salt: u64) {
         for (file, _) in &mut self.files {
-            if file.location == OutputLocation::Site {
+            if may_vary(file) {
                 file.file = encode(mix(decode(file.file).0 ^ salt), self.steps);
             }
         }
@@ -178,6 +178,11 @@ impl Written {
             .filter(|(_, when)| self.steps > 0 && is_returned(*when));
         files.map(|(file, _)| file.clone()).collect()
     }
+}
+
+/// Whether some programs write other bytes into this output in each run.
+pub fn may_vary(output: &ReturnedFile) -> bool {
+    output.location == OutputLocation::Site || output.name.as_str() == "o0"
 }
 
 /// Returns the contents that every site has at a path of its data directories.

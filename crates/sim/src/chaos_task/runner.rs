@@ -8,7 +8,7 @@ use muster_proto::outcome::{
     CapturedStream, Failure, Interruption, Resource, ResourceUsage, RunResult,
 };
 use muster_proto::rng::{Rng, mix};
-use muster_proto::task::{Checkpoint, GO_ON};
+use muster_proto::task::{Basis, Checkpoint, GO_ON};
 
 use super::{CORRECTION, ChaosTask, Invocation, LATE_PROCESSOR, OnSignal, Quirk, Written};
 use crate::actor::RunSpec;
@@ -52,7 +52,8 @@ pub(crate) fn run_result(run: &RunSpec) -> RunResult {
     };
     written.advance_to(exit.steps);
     if exit.result.is_ok() && task.has_other_bytes {
-        written.vary_site_outputs(rng.next());
+        // A speculative run has the number of its original.
+        written.vary_outputs(rng.next() ^ run.started.0);
     }
     let is_interrupted = matches!(
         exit.result,
@@ -88,6 +89,7 @@ pub(crate) fn run_result(run: &RunSpec) -> RunResult {
         },
         result: exit.result,
         site: None,
+        basis: Basis::default(),
     }
 }
 

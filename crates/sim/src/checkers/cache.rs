@@ -37,6 +37,8 @@ pub struct CacheChecker {
     features: BTreeMap<ActorId, BTreeSet<String>>,
     /// Files of results that no parent has acknowledged.
     results: BTreeMap<(ActorId, AttemptId), Vec<Digest>>,
+    /// The files of all results that each actor has had of each task. Leases ahead may read them.
+    outputs: BTreeMap<(ActorId, TaskKey), BTreeSet<Digest>>,
     /// Outputs that are retained at foremen, and the master that they are retained for.
     site_outputs: BTreeSet<(ActorId, MasterId, Digest)>,
 }
@@ -45,6 +47,8 @@ pub struct CacheChecker {
 struct Lease {
     attempt_no: AttemptNo,
     inputs: BTreeSet<Digest>,
+    /// The tasks for which it waits at its site.
+    predecessors: Vec<TaskKey>,
     certainty: Certainty,
 }
 
@@ -71,6 +75,7 @@ impl CacheChecker {
             listed: BTreeSet::new(),
             features: actors.features.clone(),
             results: BTreeMap::new(),
+            outputs: BTreeMap::new(),
             site_outputs: BTreeSet::new(),
         }
     }
@@ -84,7 +89,11 @@ impl CacheChecker {
         let leases = self.leases.range((actor, first_task)..);
         let inputs = leases
             .take_while(|((holder, _), _)| *holder == actor)
-            .flat_map(|(_, lease)| &lease.inputs);
+            .flat_map(|(_, lease)| {
+                let made = lease.predecessors.iter();
+                let made = made.filter_map(|key| self.outputs.get(&(actor, *key)));
+                lease.inputs.iter().chain(made.flatten())
+            });
         let first = AttemptId {
             key: first_task,
             attempt_no: AttemptNo {
@@ -334,10 +343,18 @@ impl CacheChecker {
                     .get(&to)
                     .is_some_and(|has| !suffice(has, template));
             let inputs = template.files().chain(task.body.files());
+            let awaited = task.body.dependencies.iter();
             let lease = Lease {
                 attempt_no: task.attempt_no,
                 inputs: inputs.map(|input| input.file.digest).collect(),
-                certainty: if is_refused {
+                predecessors: awaited
+                    .map(|it| TaskKey {
+                        task: it.last,
+                        ..key
+                    })
+                    .collect(),
+                // A lease ahead ends with any of its predecessors.
+                certainty: if is_refused || !task.body.dependencies.is_empty() {
                     Certainty::Uncertain
                 } else {
                     Certainty::Certain
@@ -365,6 +382,10 @@ impl CacheChecker {
     fn result_held(&mut self, actor: ActorId, attempt: AttemptId, ran: &RunResult) {
         let files: Vec<Digest> = ran.files().map(|file| file.digest).collect();
         if !files.is_empty() {
+            self.outputs
+                .entry((actor, attempt.key))
+                .or_default()
+                .extend(&files);
             self.results.insert((actor, attempt), files);
         }
     }

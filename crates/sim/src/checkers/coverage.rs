@@ -99,6 +99,8 @@ features! {
     Restore,
     /// A run that was given up goes on, and the one that has replaced it is cancelled.
     Overtaking,
+    /// A run starts before its master has recorded its predecessors.
+    LeaseAhead,
 }
 
 /// A set of features.
@@ -271,5 +273,17 @@ const EXCLUSIONS: &[Exclusion] = &[
         these: &[Feature::Speculation],
         those: &[Feature::WorkerResource, Feature::ProjectResource],
         reason: "clients refuse --speculate with --resource",
+    },
+    Exclusion {
+        these: &[Feature::LeaseAhead],
+        those: &[
+            Feature::InPlace,
+            Feature::BatchJob,
+            Feature::JobLimit,
+            Feature::Delay,
+            Feature::ProjectResource,
+            Feature::Allocation,
+        ],
+        reason: "tasks with side effects, or with settings that only the master applies, wait for it",
     },
 ];

@@ -12,6 +12,7 @@ use muster_proto::{AttemptId, Epoch, MasterId, Span, TaskKey, Time};
 use crate::actor::{ActorId, Observation, OperatorAction, RunSpec};
 use crate::chaos_task::SITE_DATA;
 use crate::checkers::coverage::{Coverage, Feature, FeatureSet};
+use crate::checkers::order::is_met;
 use crate::checkers::task_book::{Origin, TaskEntry};
 use crate::checkers::{Facts, RuleChecker};
 
@@ -371,8 +372,9 @@ fn of_settings(facts: Facts<'_>, entry: &TaskEntry, run: &RunSpec) -> [(Feature,
 }
 
 /// Returns the features that a run has by what has happened before.
-fn of_history(facts: Facts<'_>, entry: &TaskEntry, run: &RunSpec) -> [(Feature, bool); 8] {
+fn of_history(facts: Facts<'_>, entry: &TaskEntry, run: &RunSpec) -> [(Feature, bool); 9] {
     let key = run.attempt.key;
+    let mut dependencies = entry.description.body.dependencies.iter();
     let failures = || {
         facts
             .runs
@@ -433,5 +435,9 @@ fn of_history(facts: Facts<'_>, entry: &TaskEntry, run: &RunSpec) -> [(Feature, 
         (Feature::ChangedInput, is_changed),
         (Feature::Retry, entry.origin == Origin::Retry),
         (Feature::Correction, entry.is_corrected),
+        (
+            Feature::LeaseAhead,
+            dependencies.any(|it| !is_met(facts.book, key.master, it)),
+        ),
     ]
 }

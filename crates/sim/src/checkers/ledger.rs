@@ -1,11 +1,10 @@
-//! Checks that each acknowledged task gets exactly one outcome, from a run that took place, runs
-//! after those for which it waits, and does not run again afterwards.
+//! Checks that each acknowledged task gets exactly one outcome, from a run that took place, and
+//! does not run again afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::machine::FetchResult;
 use muster_proto::outcome::{AttemptEnd, Outcome, OutcomeKind, RunResult};
-use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::wire::{Ack, Assign, Frame, Submit, Submitted};
 use muster_proto::{AttemptId, Digest, MasterId, TaskId, TaskKey, Time};
 
@@ -315,7 +314,7 @@ fn check_told(book: &TaskBook, master: MasterId, told: &Outcome, findings: &mut 
     }
 }
 
-/// Checks that a master hands down only open tasks whose dependencies are met (M10).
+/// Checks that a master hands down only open tasks.
 fn check_assign(book: &TaskBook, assign: &Assign, sent: Time, findings: &mut Findings<'_>) {
     for assigned in &assign.tasks {
         let key = TaskKey {
@@ -332,36 +331,7 @@ fn check_assign(book: &TaskBook, assign: &Assign, sent: Time, findings: &mut Fin
                 vec![key],
             );
         }
-        if let Some(unmet) = entry
-            .description
-            .body
-            .dependencies
-            .iter()
-            .find(|it| !is_met(book, key.master, it))
-        {
-            findings.add(
-                "order",
-                format!("{key} runs before {unmet:?} is met"),
-                vec![key],
-            );
-        }
     }
-}
-
-/// A retry meets a dependency in the place of its task.
-fn is_met(book: &TaskBook, master: MasterId, dependency: &Dependency) -> bool {
-    (dependency.first.0..=dependency.last.0).all(|task| {
-        let family = book
-            .family(master, TaskId(task))
-            .filter(|it| it.origin != Origin::Recomputation);
-        family
-            .filter_map(|it| it.is_done())
-            .any(|is_done| match dependency.kind {
-                DependencyKind::Ended => true,
-                DependencyKind::Failed => !is_done,
-                _ => is_done,
-            })
-    })
 }
 
 fn ended_attempts<'a>(facts: Facts<'a>, ack: &'a Ack) -> impl Iterator<Item = AttemptId> {

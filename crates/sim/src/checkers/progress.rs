@@ -184,7 +184,7 @@ impl ProgressChecker {
                 .get(&attempt_no)
                 .is_some_and(|leased| at <= *leased);
         // An attempt between them may have been leased over a link that was lost.
-        let is_next = is_next && (saver.epoch != attempt_no.epoch || saver.n + 1 == attempt_no.n);
+        let is_next = is_next && (attempt_no.n == 1 || saver.n + 1 == attempt_no.n);
         let is_kept = !progress.cancelled.contains(&saver) && is_unchanged(facts, run.attempt);
         if is_next && is_kept && run.saved_time() < run_time {
             findings.add(

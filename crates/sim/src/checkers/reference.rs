@@ -9,7 +9,7 @@ use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{Dependency, FileRef, InputFile, InputKind, OutputLocation};
 use muster_proto::{MasterId, RelPath, TaskId, TaskKey, Time};
 
-use crate::chaos_task::{Invocation, Written};
+use crate::chaos_task::{Invocation, Written, may_vary};
 use crate::checkers::task_book::{Description, Origin};
 use crate::checkers::{Findings, TaskBook};
 
@@ -195,10 +195,9 @@ fn is_reference(task: &Description, made: &[Files], ran: &RunResult) -> bool {
             .collect(),
     };
     let reference = Written::uninterrupted(&invocation, task.program.steps);
-    let may_vary =
-        |it: &ReturnedFile| task.program.has_other_bytes && it.location == OutputLocation::Site;
+    let varies = |it: &ReturnedFile| task.program.has_other_bytes && may_vary(it);
     let is_same = |(wanted, found): (&ReturnedFile, &ReturnedFile)| {
-        wanted == found || may_vary(wanted) && wanted.name == found.name
+        wanted == found || varies(wanted) && wanted.name == found.name
     };
     let outputs = reference.outputs_of_success();
     ran.stdout == reference.stdout()

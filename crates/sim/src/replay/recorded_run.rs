@@ -96,6 +96,7 @@ impl RecordedRun {
             | MasterEvent::Checkpointed(..)
             | MasterEvent::AttemptFailed(..)
             | MasterEvent::Outdated(..)
+            | MasterEvent::LeasedAhead(_)
             | MasterEvent::Amended(_)
             | MasterEvent::OutputsDropped(_)
             | MasterEvent::DataRead(..)

@@ -170,7 +170,7 @@ fn eviction(workload: &Workload, worker: usize, back: Span) -> String {
 /// The name of the master in the model's scenario.
 pub const MASTER: &str = "master";
 /// The time after which the work is submitted: all workers run by then.
-const SUBMIT_AT: Span = Span::secs(60);
+pub(super) const SUBMIT_AT: Span = Span::secs(60);
 
 #[cfg(test)]
 mod tests {

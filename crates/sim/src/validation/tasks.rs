@@ -102,7 +102,7 @@ fn seconds(length: Span) -> String {
 }
 
 /// Generates incompressible bytes that differ for each seed.
-fn contents(bytes: u64, seed: u64) -> Vec<u8> {
+pub(super) fn contents(bytes: u64, seed: u64) -> Vec<u8> {
     let mut rng = Rng::new(seed);
     let mut contents: Vec<u8> = (0..bytes.div_ceil(8))
         .flat_map(|_| rng.next().to_le_bytes())

@@ -65,6 +65,8 @@ pub struct Bandwidth {
 #[derive(Debug)]
 struct Channel {
     bytes_per_s: u64,
+    /// The time at which the files that have got their turn have left, if nothing else is sent.
+    turns_end: Time,
     /// The paths across it that have transfers.
     paths: Vec<usize>,
     /// The last round that has visited it.
@@ -99,6 +101,7 @@ impl Bandwidth {
     pub fn add_channel(&mut self, bytes_per_s: u64) -> ChannelId {
         self.channels.push(Channel {
             bytes_per_s: bytes_per_s.max(1),
+            turns_end: Time(0),
             paths: Vec::new(),
             round: 0,
             left: 0.0,
@@ -121,6 +124,20 @@ impl Bandwidth {
         active.transfers.insert((completes_at, transfer));
         self.changed.extend(&active.path.channels);
         StartedTransfer { path, completes_at }
+    }
+
+    /// Returns the time, from `ready` on, at which a file starts that is sent after the earlier ones of its kind.
+    pub fn take_turn(&mut self, ready: Time, path: &Path, bytes: u64) -> Time {
+        let ends = path
+            .channels
+            .iter()
+            .map(|it| self.channels[it.0 as usize].turns_end);
+        let start = ends.fold(ready, Time::max);
+        for channel in &path.channels {
+            let channel = &mut self.channels[channel.0 as usize];
+            channel.turns_end = start + Span(bytes * 1_000_000 / channel.bytes_per_s);
+        }
+        start
     }
 
     /// Cancels a transfer that is not complete.

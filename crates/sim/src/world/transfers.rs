@@ -1,8 +1,9 @@
 //! Transfers of contents between stores.
 
+use muster_proto::limits::PUSHED_BYTES_MAX;
 use muster_proto::machine::{FetchResult, Input};
 use muster_proto::wire::Frame;
-use muster_proto::{Digest, LinkId, Span};
+use muster_proto::{Digest, LinkId, Role, Span};
 
 use crate::actor::{ActorId, Observation, Observer, RoleStateMachine};
 use crate::network::Route;
@@ -33,7 +34,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let latency_us = latency_us.max(self.actors[parent.0].details.spec.latency_us);
         let mut other_sources = self.choose_sources(actor, parent, (digest, bytes));
         let source = other_sources.pop().unwrap_or(parent);
-        let trips = if source == parent {
+        let trips = if self.is_pushed(actor, source, bytes) {
+            // It has left together with the frame that names it.
+            0
+        } else if source == parent {
             1
         } else {
             PEER_ROUND_TRIPS
@@ -98,7 +102,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 incarnation,
                 fetch,
             };
-            return self.event_queue.schedule(self.now + travel, event);
+            let mut start = self.now + travel;
+            if self.is_pushed(actor, source, bytes)
+                && let Some(path) = self.path_between(actor, source)
+            {
+                start = self.bandwidth.take_turn(start, &path, bytes);
+            }
+            return self.event_queue.schedule(start, event);
         }
         self.event_queue.schedule(
             self.now + travel + self.transfer_time(bytes),
@@ -108,6 +118,13 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 fetch,
             },
         );
+    }
+
+    /// Returns whether a file is sent with the frame that names it, after those before it.
+    fn is_pushed(&self, actor: ActorId, source: ActorId, bytes: u64) -> bool {
+        let is_scheduler =
+            |actor: ActorId| matches!(self.actors[actor.0].role, Role::Master | Role::Foreman);
+        is_scheduler(actor) && is_scheduler(source) && bytes <= PUSHED_BYTES_MAX
     }
 
     /// Returns how long a transfer without a channel takes.

@@ -122,4 +122,4 @@ impl Controller for AdaptiveController {
 }
 
 /// The shortest round trip of a distant peer. Campuses span a millisecond or two.
-const LONG_RTT_MIN: Duration = Duration::from_millis(5);
+pub(super) const LONG_RTT_MIN: Duration = Duration::from_millis(5);

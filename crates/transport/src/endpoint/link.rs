@@ -122,6 +122,11 @@ impl Link {
         Ok(self.connection.accept_bi().await?)
     }
 
+    /// Whether the peer is further away than a campus is wide.
+    pub fn is_distant(&self) -> bool {
+        self.connection.min_rtt() >= super::congestion::LONG_RTT_MIN
+    }
+
     /// Traffic over the connection so far.
     pub fn statistics(&self) -> Statistics {
         let stats = self.connection.stats();

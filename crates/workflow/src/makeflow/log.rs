@@ -15,6 +15,7 @@
 //! | `# DONE <rule> <fingerprint>` | what the rule was when it succeeded |
 //! | `# STAMP <fingerprint> <inputs> <coarse> <outputs> <coarse> <directories> <coarse> <time>` | follows `# DONE`; see [`Stamp`] |
 //! | `# TASK <fingerprint> <task> <incarnation> <key>` | which task a rule is at a running master; the key is a digest of all that the task was made from |
+//! | `# SITE <fingerprint> <task> <incarnation> <checksum>` | follows `# STAMP`; this task has left outputs with this checksum at its site |
 //! | `# FORGET TASKS` | voids the `# TASK` lines before it |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +54,8 @@ pub struct Logged {
     pub running: BTreeMap<u32, u64>,
     /// Tasks at the master of a project, by the fingerprints of their rules. They may go on without the command.
     pub tasks: BTreeMap<u64, LoggedTask>,
+    /// The tasks that have left outputs at their sites, by the fingerprints of their rules.
+    pub site_tasks: BTreeMap<u64, SiteTask>,
     /// The fingerprints of rules that have succeeded after their last `# TASK` line.
     pub finished: BTreeSet<u64>,
     /// Files that were removed because no rule needed them any more.
@@ -250,6 +253,22 @@ impl LoggedTask {
     }
 }
 
+/// The task by which a rule has succeeded, and whose outputs have stayed at its site.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SiteTask {
+    /// The task. Its key is the checksum of these outputs.
+    pub task: LoggedTask,
+    /// Whether a run has completed since, so that the master computes them no more.
+    pub is_checked: bool,
+}
+
+impl SiteTask {
+    /// Returns its line, for the rule with this fingerprint.
+    pub fn line(&self, fingerprint: u64) -> String {
+        self.task.line(fingerprint).replacen("TASK", "SITE", 1)
+    }
+}
+
 /// The line that voids the tasks before it.
 pub const FORGET_TASKS: &str = "# FORGET TASKS\n";
 
@@ -289,6 +308,8 @@ struct Reader {
     line: u64,
     /// The time of the last change of a rule.
     at_us: u64,
+    /// The rules with a `# SITE` line since the last run that has completed.
+    unchecked: Vec<u64>,
 }
 
 impl Reader {
@@ -331,27 +352,23 @@ impl Reader {
                     .done
                     .insert(fingerprint, logged.inherited.complete.remove(&rule)?);
                 logged.finished.insert(fingerprint);
+                logged.site_tasks.remove(&fingerprint);
             }
             ["#", "STAMP", fingerprint, ref hashes @ .., read_us] => {
                 let stamp = Stamp::parse(hashes, read_us)?;
                 logged.done.get_mut(&from_hex(&[fingerprint])?[0])?.stamp = Some(stamp);
             }
             ["#", "FORGET", "TASKS"] => logged.tasks.clear(),
-            ["#", "TASK", fingerprint, task, incarnation, ref key @ ..] => {
-                let (rule, task) = (from_hex(&[fingerprint])?[0], task.parse().ok()?);
-                let (incarnation, key) =
-                    (incarnation.to_owned(), key.first().map(ToString::to_string));
-                logged.finished.remove(&rule);
-                logged.tasks.insert(
-                    rule,
-                    LoggedTask {
-                        task,
-                        incarnation,
-                        key,
-                        at_us: self.at_us,
-                    },
-                );
+            ["#", "TASK" | "SITE", rule, task, incarnation, ref key @ ..] => {
+                let task = LoggedTask {
+                    task: task.parse().ok()?,
+                    incarnation: incarnation.to_owned(),
+                    key: key.first().map(ToString::to_string),
+                    at_us: self.at_us,
+                };
+                self.read_task(words[1], from_hex(&[rule])?[0], task);
             }
+            ["#", "COMPLETED", _] => self.mark_checked(),
             ["#", "FILE", at, .., state, _] => {
                 let name = line.splitn(4, ' ').nth(3)?.rsplitn(3, ' ').nth(2)?;
                 self.read_file_state(name_hash(name), at.parse().ok()?, state);
@@ -362,6 +379,27 @@ impl Reader {
             _ => {}
         }
         Some(())
+    }
+
+    /// Notes that a run has completed, and has compared its files at sites with those that were read.
+    fn mark_checked(&mut self) {
+        for rule in std::mem::take(&mut self.unchecked) {
+            let task = self.logged.site_tasks.entry(rule);
+            task.and_modify(|it| it.is_checked = true);
+        }
+    }
+
+    fn read_task(&mut self, kind: &str, rule: u64, task: LoggedTask) {
+        if kind == "SITE" {
+            let is_checked = false;
+            self.logged
+                .site_tasks
+                .insert(rule, SiteTask { task, is_checked });
+            self.unchecked.push(rule);
+        } else {
+            self.logged.finished.remove(&rule);
+            self.logged.tasks.insert(rule, task);
+        }
     }
 
     fn read_rule_state(&mut self, at_us: u64, rule: u32, state: &str, job: &str) -> Option<()> {

@@ -244,6 +244,18 @@ impl Schedule {
         self.counts[state as usize] += 1;
     }
 
+    /// Whether a file is of no use when the rules that read it are complete.
+    pub fn is_collected(&self, file: u32) -> bool {
+        self.uses[file as usize].is_some()
+    }
+
+    /// Notes that a waiting rule need not run after all.
+    pub fn pass_over(&mut self, makeflow: &Makeflow, graph: &Graph, rule: u32) {
+        self.ready.remove(&self.places[rule as usize]);
+        self.complete(makeflow, graph, rule);
+        self.unneeded.clear();
+    }
+
     /// Whether a rule is complete.
     pub fn is_complete(&self, rule: u32) -> bool {
         self.states[rule as usize] == State::Complete

@@ -68,6 +68,7 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
         outputs: vec![state],
         interruption: None,
         site: None,
+        basis: muster_proto::task::Basis::default(),
     };
     Outcome {
         task: TaskId(1),

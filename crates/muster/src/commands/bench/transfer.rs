@@ -14,6 +14,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_transfer::netbench::{self, BenchError, Measurement, NetworkConditions};
 use serde::Serialize;
 
+use super::median;
 use crate::args::values::parse_size;
 use crate::error::SystemError;
 
@@ -165,11 +166,6 @@ fn speed(took: &[Measurement], bytes: u64) -> Speed {
         bytes_per_s: bytes as f64 / seconds,
         processor_s_per_gb: processors * 1e9 / bytes.max(1) as f64,
     }
-}
-
-fn median(mut of: Vec<f64>) -> f64 {
-    of.sort_by(f64::total_cmp);
-    of[of.len() / 2]
 }
 
 fn print(measured: &Measured) {

@@ -258,6 +258,7 @@ mod tests {
             outputs: Vec::new(),
             interruption: None,
             site: None,
+            basis: muster_proto::task::Basis::default(),
         };
         OutcomeKind::Ran {
             attempt_no,

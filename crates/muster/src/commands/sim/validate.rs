@@ -4,10 +4,6 @@
 //! Both have the same tasks, run times and files, and lose the same workers at the same times. The simulation uses no
 //! result of the real run.
 
-mod calibrate;
-mod files;
-mod real;
-
 use std::fs;
 use std::path::PathBuf;
 
@@ -26,7 +22,7 @@ use serde_json::json;
 use crate::error::JsonError;
 use crate::output::print;
 use crate::runtime::runtime;
-use crate::simulation::SimError;
+use crate::simulation::{SimError, calibrate, real_run, workload_files};
 
 /// Measure the simulator's error: run workloads for real and simulated; exit code 1 if a makespan is off by more than
 /// 10 %
@@ -84,7 +80,7 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
     let scratch = command_scratch(Cleanup::Remove)?;
     let runtime = runtime()?;
     eprintln!("muster: measuring this machine");
-    let host = runtime.block_on(calibrate::measure(scratch.path()))?;
+    let host = runtime.block_on(calibrate::measure(scratch.path(), true))?;
     if !args.json {
         print(&(host_table(&host).plain() + "\n"))?;
     }
@@ -115,8 +111,8 @@ async fn both(
     host: &HostParameters,
 ) -> Result<ValidationResult, CommandError> {
     let dir = scratch.path().join(workload.kind.name());
-    let staged = files::stage(workload, &dir.join("inputs"))?;
-    let real = real::run(workload, &staged, &dir).await?;
+    let staged = workload_files::stage(workload, &dir.join("inputs"))?;
+    let real = real_run::run(workload, &staged, &dir).await?;
     let model = Model::new(workload, host, site_name);
     if let Some(keep) = &args.keep {
         for (name, text) in model.files() {

@@ -46,6 +46,7 @@ impl Draw {
             task: self.task(),
         };
         HeldAttempt {
+            basis: muster_proto::task::Basis(self.number()),
             attempt: AttemptId {
                 key,
                 attempt_no: self.attempt_no(),

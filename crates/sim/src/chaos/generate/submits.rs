@@ -34,10 +34,32 @@ pub(super) struct SubmitContext {
 /// A submit for whose tasks later ones may wait.
 pub(super) struct EarlierSubmit {
     /// Its first and last task, counted among those of its user.
-    first: u64,
-    last: u64,
+    pub first: u64,
+    pub last: u64,
     /// What a success returns.
     outputs: Vec<RelPath>,
+}
+
+impl SubmitContext {
+    /// Notes a submit of `count` tasks.
+    pub fn add_submit(&mut self, template: &Template, count: u64) {
+        let first = self.earlier.last().map_or(1, |it| it.last + 1);
+        let is_returned = |it: &&OutputFile| {
+            template.in_place.is_none()
+                && matches!(it.when, ReturnWhen::Always | ReturnWhen::Success)
+        };
+        let outputs = template
+            .outputs
+            .iter()
+            .filter(is_returned)
+            .map(|it| it.name.clone())
+            .collect();
+        self.earlier.push(EarlierSubmit {
+            first,
+            last: first + count - 1,
+            outputs,
+        });
+    }
 }
 
 impl TopologyBuilder {
@@ -72,29 +94,18 @@ impl TopologyBuilder {
             };
             tasks.push(draw_body(rng, &template, &task, dependencies));
         }
-        let first = context.earlier.last().map_or(1, |it| it.last + 1);
-        let is_returned = |it: &&OutputFile| {
-            template.in_place.is_none()
-                && matches!(it.when, ReturnWhen::Always | ReturnWhen::Success)
-        };
-        let outputs = template
-            .outputs
-            .iter()
-            .filter(is_returned)
-            .map(|it| it.name.clone())
-            .collect();
-        context.earlier.push(EarlierSubmit {
-            first,
-            last: first + count - 1,
-            outputs,
-        });
+        context.add_submit(&template, count);
         UserAction::Submit(Arc::new(template), tasks)
     }
 }
 
 /// Draws the template of a submit whose tasks take about `slow` microseconds. It leaves out what
 /// clients refuse together with a run in place.
-fn draw_template(rng: &mut Rng, context: &SubmitContext, (number, slow): (u64, u64)) -> Template {
+pub(super) fn draw_template(
+    rng: &mut Rng,
+    context: &SubmitContext,
+    (number, slow): (u64, u64),
+) -> Template {
     let is_in_place = rng.permille(200);
     let is_batch_job = is_in_place && rng.permille(500);
     let checkpoint = is_batch_job || rng.permille(450);
@@ -157,6 +168,7 @@ fn draw_template(rng: &mut Rng, context: &SubmitContext, (number, slow): (u64, u
         speculation: counted.is_empty() && in_sandbox(rng, 600),
         counted,
         keep_failed: rng.permille(100).then_some(Span::secs(60)),
+        side_effects: rng.permille(100),
         // The master sets these two, whatever a user sends.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
         body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
@@ -189,7 +201,7 @@ fn draw_policy(rng: &mut Rng, slow: u64) -> Policy {
     }
 }
 
-fn draw_body(
+pub(super) fn draw_body(
     rng: &mut Rng,
     template: &Template,
     task: &ChaosTask,
@@ -217,7 +229,12 @@ fn draw_body(
     }
 }
 
-fn draw_program(rng: &mut Rng, template: &Template, task_uid: u64, run_time_us: u64) -> ChaosTask {
+pub(super) fn draw_program(
+    rng: &mut Rng,
+    template: &Template,
+    task_uid: u64,
+    run_time_us: u64,
+) -> ChaosTask {
     let is_batch_job = template.batch_job.is_some();
     let steps = if template.checkpoint && !is_batch_job {
         rng.between(1, 6)
@@ -261,7 +278,7 @@ fn draw_program(rng: &mut Rng, template: &Template, task_uid: u64, run_time_us: 
 }
 
 /// Returns an upper bound of the time that a task takes without faults, with two calls of `retry`.
-fn work_max(template: &Template, task: &ChaosTask) -> Span {
+pub(super) fn work_max(template: &Template, task: &ChaosTask) -> Span {
     let tries = 3 * (2 + u64::from(template.policy.retries));
     let pause = template.start_interval.unwrap_or_default() + Span::secs(2);
     Span(tries * (2 * task.run_time_us + task.steps * pause.0))
@@ -278,23 +295,8 @@ fn draw_dependencies(
         // Several tasks read the same outputs.
         let first = rng.between(submit.first, submit.last.min(submit.first + 7));
         let mut last = first;
-        let kind = if !submit.outputs.is_empty() && template.in_place.is_none() && rng.permille(800)
-        {
-            let at_site = submit
-                .outputs
-                .iter()
-                .find(|it| it.as_str() == SITE_OUTPUT)
-                .filter(|_| rng.permille(800));
-            let mut output = at_site.unwrap_or_else(|| rng.pick(&submit.outputs)).clone();
-            if output.as_str() == PACK {
-                output = path(&format!("{PACK}/7"));
-            }
-            let name = if n > 0 || rng.permille(300) {
-                path(&format!("made{n}"))
-            } else {
-                output.clone()
-            };
-            DependencyKind::of_output(output, name)
+        let kind = if let Some(kind) = draw_dependency_kind(rng, template, submit, n) {
+            kind
         } else {
             last = submit.last.min(first + rng.below(3));
             rng.pick(&[
@@ -312,6 +314,30 @@ fn draw_dependencies(
         });
     }
     dependencies
+}
+
+/// Draws the output of an earlier submit that becomes the `n`-th made input of a task, or none.
+pub(super) fn draw_dependency_kind(
+    rng: &mut Rng,
+    template: &Template,
+    submit: &EarlierSubmit,
+    n: u64,
+) -> Option<DependencyKind> {
+    if submit.outputs.is_empty() || template.in_place.is_some() || !rng.permille(800) {
+        return None;
+    }
+    let at_site = submit.outputs.iter().find(|it| it.as_str() == SITE_OUTPUT);
+    let at_site = at_site.filter(|_| rng.permille(800));
+    let mut output = at_site.unwrap_or_else(|| rng.pick(&submit.outputs)).clone();
+    if output.as_str() == PACK {
+        output = path(&format!("{PACK}/7"));
+    }
+    let name = if n > 0 || rng.permille(300) {
+        path(&format!("made{n}"))
+    } else {
+        output.clone()
+    };
+    Some(DependencyKind::of_output(output, name))
 }
 
 /// Draws a request that fits `largest`.

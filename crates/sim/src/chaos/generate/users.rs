@@ -103,6 +103,10 @@ impl TopologyBuilder {
                 ));
             }
             actions.push((at, self.draw_submit(rng, &mut context)));
+            if rng.permille(CHAINS_PERMILLE) {
+                let steps = self.draw_chains(rng, &mut context);
+                actions.extend(steps.into_iter().map(|step| (at, step)));
+            }
         }
         actions
     }
@@ -138,3 +142,6 @@ impl TopologyBuilder {
         }
     }
 }
+
+/// Submits that chains follow, per thousand.
+const CHAINS_PERMILLE: u64 = 250;

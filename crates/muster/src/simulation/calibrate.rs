@@ -16,14 +16,14 @@ use muster_sim::validation::{
 };
 use muster_transport::clock::Clock;
 
-use super::files::{self, StagedWorkload};
-use super::real::{ready, work};
+use super::real_run::{ready, work};
+use super::workload_files::{self, StagedWorkload};
 
-/// Measures all parameters, with a federation in `dir`.
+/// Measures the parameters, with a federation in `dir`. A worker's restart takes no time unless `has_losses`.
 ///
 /// # Errors
 /// The federation does not start, or its master is gone for good.
-pub async fn measure(dir: &Path) -> Result<HostParameters, CommandError> {
+pub async fn measure(dir: &Path, has_losses: bool) -> Result<HostParameters, CommandError> {
     let dir = dir.join("calibration");
     let plan = FederationPlan {
         sites: 1,
@@ -42,7 +42,11 @@ pub async fn measure(dir: &Path) -> Result<HostParameters, CommandError> {
         bytes_per_s: bytes_per_s(client, &dir).await?,
         start_us: overhead_us(client, &chain(WorkloadKind::Sleeps, &dir.join("sleeps"))?).await?,
         script_us: overhead_us(client, &chain(WorkloadKind::Files, &dir.join("files"))?).await?,
-        back_us: back_us(&federation).await?,
+        back_us: if has_losses {
+            back_us(&federation).await?
+        } else {
+            0
+        },
     };
     federation.stop().await;
     Ok(parameters)
@@ -86,7 +90,7 @@ async fn bytes_per_s(client: &Client, dir: &Path) -> Result<u64, CommandError> {
             shared_bytes: TRANSFER_BYTES + round,
             own_bytes: 1,
         });
-        let mut staged = files::stage(&workload, &dir.join(format!("transfer-{round}")))?;
+        let mut staged = workload_files::stage(&workload, &dir.join(format!("transfer-{round}")))?;
         client.put_files(&staged.files).await?;
         staged.tasks.template.outputs.clear();
         staged.tasks.bodies = vec![TaskBody::default()];
@@ -102,7 +106,7 @@ async fn bytes_per_s(client: &Client, dir: &Path) -> Result<u64, CommandError> {
 fn chain(kind: WorkloadKind, dir: &Path) -> Result<StagedWorkload, FileError> {
     let mut workload = Workload::new(kind, Some(CHAIN), 0);
     workload.lengths.fill(CHAIN_SLEEP);
-    files::stage(&workload, dir)
+    workload_files::stage(&workload, dir)
 }
 
 /// Measures the time of a task beyond its sleep, with its files already at the master.

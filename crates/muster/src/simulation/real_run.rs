@@ -13,7 +13,7 @@ use muster_sim::validation::{SITES, WORKERS, Workload, WorkloadTasks};
 use muster_transport::clock::Clock;
 use tokio::time::sleep;
 
-use super::files::StagedWorkload;
+use super::workload_files::StagedWorkload;
 
 /// Runs a workload below `dir`.
 ///

@@ -1,0 +1,209 @@
+//! Intermediate files that stay at the sites of a project, because `--gc` would remove them.
+//!
+//! The log has such a file as removed. The master keeps its rule's result until all readers have
+//! succeeded, so that a later run can take it over. If the file is made again with other bytes,
+//! its rule and all that follow run again in another pass.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_client::FileError;
+use muster_client::find_master::CONNECT_TIMEOUT;
+use muster_client::sandbox_path::local_path;
+use muster_node::runtime::runtime;
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::limits::OUTCOMES_OUT_MAX;
+use muster_proto::numbering::TaskIdentity;
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::ChangedOutputs;
+use muster_workflow::makeflow::log::{SiteTask, begin_line, fingerprint};
+use muster_workflow::makeflow::up_to_date::RuleStatus;
+use muster_workflow::makeflow::{Collection, RuleFile};
+
+use super::adoption::{identify, logged_task};
+use super::engine::Engine;
+use super::file_log::FileLog;
+use crate::jobs::JobEnd;
+
+/// The files of a run that stay at sites.
+#[derive(Debug, Default)]
+pub struct SiteFiles {
+    /// Whether there is a project whose master can keep such files.
+    pub is_supported: bool,
+    /// The task of each rule at the project, until it has succeeded.
+    pub identities: BTreeMap<u32, TaskIdentity>,
+    /// The tasks that have made some, by the fingerprints of their rules.
+    pub tasks: BTreeMap<u64, SiteTask>,
+    /// Rules whose outputs are too many to stay at a site.
+    pub too_many: BTreeSet<u32>,
+    /// Rules whose tasks an earlier run has submitted.
+    pub adopted: BTreeSet<u32>,
+    /// The results that the master keeps, each with the number of readers that are not complete.
+    held: BTreeMap<u32, (TaskId, usize)>,
+    /// Rules that have made other bytes than a reader has had.
+    changed: BTreeSet<u32>,
+    /// Whether rules are left for another pass.
+    pub needs_pass: bool,
+}
+
+impl Engine<'_> {
+    /// Returns the outputs of a rule at the project that need not come here: they would be removed,
+    /// and all their readers get them from its task.
+    pub fn staying_outputs(&self, number: u32) -> Vec<&RuleFile> {
+        let is_served =
+            |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
+        let may_stay = self.site_files.is_supported
+            && self.options.collection != Collection::None
+            && self.shared.is_none()
+            && !self.site_files.too_many.contains(&number)
+            && self.graph.followers[number as usize].iter().all(is_served);
+        let outputs = self.makeflow.rules[number as usize].outputs.iter();
+        // A file that is here already would be taken for the new one.
+        let is_absent = |it: &RuleFile| {
+            local_path(self.makeflow.name(it))
+                .symlink_metadata()
+                .is_err()
+        };
+        let staying =
+            outputs.filter(|it| may_stay && self.schedule.is_collected(it.file) && is_absent(it));
+        staying.collect()
+    }
+
+    /// Notes what a rule that has succeeded has left at its site. Returns lines for the log.
+    pub fn note_site_files(&mut self, number: u32, end: &JobEnd) -> String {
+        let rule = &self.makeflow.rules[number as usize];
+        let key = fingerprint(self.makeflow, rule);
+        let earlier = self.site_files.tasks.remove(&key);
+        let has_read = |rule: &u32| {
+            self.statuses[*rule as usize] == RuleStatus::UpToDate
+                || self.site_files.adopted.contains(rule)
+        };
+        let is_changed = self.statuses[number as usize] == RuleStatus::Collected
+            && earlier.is_some_and(|it| it.task.key != end.site_checksum)
+            && self.graph.followers[number as usize].iter().any(has_read);
+        if is_changed {
+            self.site_files.changed.insert(number);
+        }
+        let task = self.site_files.identities.remove(&number);
+        let Some((task, checksum)) = task.zip(end.site_checksum.clone()) else {
+            return String::new();
+        };
+        let task = SiteTask {
+            task: logged_task(task, checksum),
+            is_checked: false,
+        };
+        let mut lines = task.line(key);
+        self.site_files.tasks.insert(key, task);
+        let names = rule.outputs.iter().map(|it| self.makeflow.name(it));
+        for name in names.filter(|name| local_path(name).symlink_metadata().is_err()) {
+            lines += &FileLog::removal_line(name);
+        }
+        lines
+    }
+
+    /// Lets the master forget the result of a rule that has ended, unless readers need its files.
+    /// A success also releases the results that only this rule still needed.
+    pub fn accept_result(&mut self, number: u32, task: Option<TaskId>) {
+        let Some(manager) = &self.manager else {
+            return;
+        };
+        let held = &mut self.site_files.held;
+        if !self.schedule.is_complete(number) {
+            return manager.accept(task);
+        }
+        for maker in &self.graph.needed[number as usize] {
+            if let Some((task, readers)) = held.get_mut(maker) {
+                *readers -= 1;
+                if *readers == 0 {
+                    manager.accept(Some(*task));
+                    held.remove(maker);
+                }
+            }
+        }
+        let key = fingerprint(self.makeflow, &self.makeflow.rules[number as usize]);
+        let followers = self.graph.followers[number as usize].iter();
+        let readers = followers
+            .filter(|it| !self.schedule.is_complete(**it))
+            .count();
+        let is_held =
+            readers > 0 && held.len() < HELD_MAX && self.site_files.tasks.contains_key(&key);
+        match task.filter(|_| is_held) {
+            Some(task) => drop(held.insert(number, (task, readers))),
+            None => manager.accept(task),
+        }
+    }
+
+    /// Makes the rules outdated whose files were made again with other bytes after they were used.
+    /// Returns whether another pass has to follow.
+    pub fn void_changed_rules(&mut self) -> Result<bool, CommandError> {
+        let recomputed = self.recomputed_rules()?;
+        for (number, how) in &recomputed {
+            let outputs = self.makeflow.rules[*number as usize].outputs.iter();
+            let has_kept = { outputs }.any(|it| !self.schedule.is_collected(it.file));
+            // A lost chain is made again as a whole.
+            let is_reader_new = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
+            if has_kept || *how == ChangedOutputs::Read && !is_reader_new {
+                self.site_files.changed.insert(*number);
+            }
+        }
+        self.void_rules()?;
+        Ok(self.site_files.needs_pass)
+    }
+
+    /// Logs that the results of the changed rules, and of their readers, are void.
+    pub fn void_rules(&mut self) -> Result<(), FileError> {
+        for number in std::mem::take(&mut self.site_files.changed) {
+            self.reporter.message(&format!(
+                "a file of {} was made again with other bytes; the rule and its readers run again",
+                self.describe(number)
+            ));
+            let rule = &self.makeflow.rules[number as usize];
+            let mut lines = begin_line(self.makeflow, rule) + &self.outputs.lines(number);
+            let key = fingerprint(self.makeflow, rule);
+            if let Some(earlier) = self.site_files.tasks.remove(&key) {
+                // With the checksum for its key, the task is not taken over.
+                lines += &earlier.task.line(key);
+            }
+            self.log.write(&lines)?;
+            self.site_files.needs_pass = true;
+        }
+        Ok(())
+    }
+
+    /// Returns the complete rules whose lost files the master has computed again with other bytes.
+    fn recomputed_rules(&self) -> Result<BTreeMap<u32, ChangedOutputs>, CommandError> {
+        let rules = (0..).zip(&self.makeflow.rules);
+        let unchecked = rules.filter_map(|(number, rule)| {
+            let found = self
+                .site_files
+                .tasks
+                .get(&fingerprint(self.makeflow, rule))?;
+            (!found.is_checked && self.schedule.is_complete(number))
+                .then_some((number, &found.task))
+        });
+        let has_any = self.site_files.tasks.values().any(|it| !it.is_checked);
+        let Some(master) = self.options.place.master().filter(|_| has_any) else {
+            return Ok(BTreeMap::new());
+        };
+        runtime()?.block_on(async {
+            let client = master.connect(CONNECT_TIMEOUT).await?;
+            let numbering = client.numbering().await?;
+            let rules: BTreeMap<TaskId, u32> = unchecked
+                .filter_map(|(number, task)| Some((identify(task, &numbering)?.task, number)))
+                .collect();
+            let tasks: TaskSet = rules.keys().map(|task| (*task, *task)).collect();
+            let states = client.durable_states(&tasks).await?.unwrap_or_default();
+            client.close().await;
+            let changed = states
+                .iter()
+                .filter(|it| it.changed != ChangedOutputs::None);
+            let changed = changed.flat_map(|it| tasks_of(it.range).map(|task| (task, it.changed)));
+            Ok(changed
+                .filter_map(|(task, how)| Some((*rules.get(&task)?, how)))
+                .collect())
+        })
+    }
+}
+
+/// Results that the master keeps for their readers. It sends no more while too many are unanswered.
+const HELD_MAX: usize = OUTCOMES_OUT_MAX / 4;

@@ -1,0 +1,211 @@
+//! Leases that wait at the site for the results of others.
+
+use std::sync::Arc;
+
+use muster_proto::machine::{FetchResult, Relation};
+use muster_proto::outcome::{AttemptEnd, Failure, Loss};
+use muster_proto::task::{Basis, Dependency, DependencyKind, LeaseAhead, TaskBody};
+use muster_proto::wire::{Assign, Assigned, Frame, Recall};
+use muster_proto::{Capabilities, Epoch, LinkId, RelPath, Role, TaskId, TemplateId};
+use muster_testkit::samples::offer;
+
+use crate::harness::{Harness, MASTER, digest, first, peer, ran, reports};
+
+/// Returns a task that reads the output `out9` of the task before it.
+fn successor(task: u64) -> Assigned {
+    let path = |name| RelPath::new(name).expect("a good path");
+    let predecessor = TaskId(task - 1);
+    let mut body = TaskBody {
+        dependencies: [Dependency {
+            first: predecessor,
+            last: predecessor,
+            kind: DependencyKind::of_output(path("out9"), path("in")),
+        }]
+        .into(),
+        ..TaskBody::default()
+    };
+    let (task, attempt_no) = first(task);
+    body.progress.get_or_insert_default().lease_ahead = Some(LeaseAhead {
+        attempt_no,
+        awaited: vec![predecessor],
+        basis: Basis::default(),
+    });
+    Assigned {
+        task,
+        attempt_no,
+        template: TemplateId(1),
+        body,
+    }
+}
+
+fn lease_ahead(harness: &mut Harness, master: LinkId, tasks: &[u64]) {
+    let assign = Assign {
+        master: MASTER,
+        epoch: Epoch(1),
+        templates: vec![(TemplateId(1), Arc::new(harness.template.clone()))],
+        tasks: tasks.iter().copied().map(successor).collect(),
+    };
+    harness.receive(master, assign);
+    harness.tick();
+}
+
+/// A site whose worker runs task 1. Tasks 2 and 3 follow it.
+fn site_with_chain() -> (Harness, LinkId, LinkId) {
+    let mut harness = Harness::new();
+    let master = harness.connect_parent("m1");
+    let worker = harness.add_worker("w1", 4);
+    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    lease_ahead(&mut harness, master, &[2, 3]);
+    assert_eq!(harness.take_summary(worker).assigned, [first(1)]);
+    (harness, master, worker)
+}
+
+#[test]
+fn a_successor_starts_without_the_master_when_the_result_before_it_is_durable() {
+    let (mut harness, master, worker) = site_with_chain();
+    harness.disconnect(master);
+
+    harness.finish(worker, first(1), &[9]);
+    assert_eq!(harness.take_summary(worker).assigned, []);
+    harness.finish_fetch(worker, 9, FetchResult::Stored);
+
+    let mut frames = harness.take_gated_frames(worker).into_iter();
+    let assigned = frames.find_map(|(frame, gate)| match frame {
+        Frame::Assign(assign) => Some((assign.tasks, gate)),
+        _ => None,
+    });
+    let (tasks, gate) = assigned.expect("the next step");
+    assert_eq!(gate, harness.lsn(), "the spool has the result first");
+    let [Assigned { task, body, .. }] = &tasks[..] else {
+        panic!("{tasks:?}")
+    };
+    assert_eq!(*task, TaskId(2));
+    let inputs = body.files().map(|it| (it.name.as_str(), it.file.digest));
+    assert_eq!(Vec::from_iter(inputs), [("in", digest(9))]);
+    let mut expected = successor(2).body.lease_ahead().cloned().expect("a lease");
+    expected.follow(TaskId(1), Some((first(1).1, &ran(Ok(()), &[9]))));
+    assert_eq!(body.basis(), expected.basis);
+}
+
+#[test]
+fn a_successor_goes_to_the_worker_that_has_made_its_input() {
+    for maker in 0..3 {
+        let mut harness = Harness::new();
+        let master = harness.connect_parent("m1");
+        let workers = ["w1", "w2", "w3"].map(|name| harness.add_worker(name, 1));
+        harness.assign(master, (MASTER, 1), &[1, 3, 5].map(first), &[]);
+        let held = workers.map(|worker| harness.take_summary(worker).assigned[0]);
+        let next = held[maker].0.0 + 1;
+        lease_ahead(&mut harness, master, &[next]);
+        for other in (0..3).filter(|it| *it != maker) {
+            harness.finish(workers[other], held[other], &[]);
+        }
+
+        harness.finish(workers[maker], held[maker], &[9]);
+        harness.finish_fetch(workers[maker], 9, FetchResult::Stored);
+
+        assert_eq!(harness.take_summary(workers[maker]).assigned, [first(next)]);
+    }
+}
+
+#[test]
+fn a_lease_that_comes_after_the_result_before_it_starts_at_once() {
+    let mut harness = Harness::new();
+    let master = harness.connect_parent("m1");
+    let worker = harness.add_worker("w1", 1);
+    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+    harness.finish(worker, first(1), &[9]);
+    harness.finish_fetch(worker, 9, FetchResult::Stored);
+    harness.take_frames(worker);
+
+    lease_ahead(&mut harness, master, &[2, 8]);
+
+    assert_eq!(harness.take_summary(worker).assigned, [first(2)]);
+    let without_predecessor = (first(8), Loss::Returned);
+    assert_eq!(harness.take_summary(master).lost, [without_predecessor]);
+}
+
+#[test]
+fn successors_are_returned_unless_their_predecessor_succeeds_with_their_input() {
+    let ends = [
+        AttemptEnd::Ran(ran(Err(Failure::Exit(1)), &[])),
+        AttemptEnd::Ran(ran(Ok(()), &[])),
+    ];
+    for end in ends {
+        let (mut harness, master, worker) = site_with_chain();
+
+        harness.receive(worker, reports(first(1), end));
+        harness.tick();
+
+        let returned = [2, 3].map(|task| (first(task), Loss::Returned));
+        assert_eq!(harness.take_summary(master).lost, returned);
+        assert_eq!(harness.take_summary(worker).assigned, []);
+    }
+}
+
+#[test]
+fn a_recalled_or_cancelled_lease_never_starts() {
+    for is_recalled in [true, false] {
+        let (mut harness, master, worker) = site_with_chain();
+
+        if is_recalled {
+            let attempts = vec![first(2)];
+            let recall = Recall {
+                master: MASTER,
+                attempts,
+            };
+            harness.receive(master, recall);
+            harness.tick();
+        } else {
+            harness.cancel(master, MASTER, &[first(2)]);
+        }
+        harness.finish(worker, first(1), &[9]);
+        harness.finish_fetch(worker, 9, FetchResult::Stored);
+
+        assert_eq!(harness.take_summary(worker).assigned, []);
+        let lost = harness.take_summary(master).lost;
+        assert!(lost.contains(&(first(3), Loss::Returned)), "{lost:?}");
+    }
+}
+
+#[test]
+fn a_foreman_below_gets_the_successors_of_its_tasks() {
+    let mut harness = Harness::new();
+    let master = harness.connect_parent("m1");
+    let below = harness.connect(&peer(Role::Foreman, "f2"), Relation::Child);
+    harness.receive(below, offer(1));
+    harness.list_held(below, &[]);
+    harness.assign(master, (MASTER, 1), &[first(1)], &[]);
+
+    lease_ahead(&mut harness, master, &[2, 3]);
+
+    assert_eq!(harness.take_summary(below).assigned, [1, 2, 3].map(first));
+    harness.finish(below, first(1), &[9]);
+    harness.finish_fetch(below, 9, FetchResult::Stored);
+    assert_eq!(harness.take_summary(below).assigned, [], "it has them");
+}
+
+#[test]
+fn a_site_with_a_worker_of_an_earlier_release_takes_no_leases_ahead() {
+    let mut harness = Harness::new();
+    let master = harness.connect_parent("m1");
+    let takes_them = |harness: &mut Harness| {
+        let mut frames = harness.take_frames(master).into_iter().rev();
+        let offered = frames.find_map(|frame| match frame {
+            Frame::Offer(offer) => Some(offer.capabilities),
+            _ => None,
+        });
+        offered.is_some_and(|it| it.contains(Capabilities::LEASES_AHEAD))
+    };
+    harness.add_worker("w1", 1);
+    assert!(takes_them(&mut harness));
+
+    let earlier = harness.connect(&peer(Role::Worker, "w2"), Relation::Child);
+    let mut its_offer = offer(1);
+    its_offer.capabilities = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
+    harness.receive(earlier, its_offer);
+    harness.list_held(earlier, &[]);
+    harness.tick();
+
+    assert!(!takes_them(&mut harness));
+}

@@ -1,0 +1,88 @@
+//! Records which runs of its predecessors a task that was leased ahead must have followed (M10).
+//! A part of the durable state's fold.
+
+use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::task::{Basis, LeaseAhead};
+use muster_proto::{AttemptNo, TaskId};
+use serde::{Deserialize, Serialize};
+
+use crate::DurableState;
+
+/// An attempt that is leased while predecessors of its task are open. A part of the journal's format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeasedAhead {
+    /// The task.
+    pub task: TaskId,
+    /// The attempt.
+    pub attempt_no: AttemptNo,
+    /// The open predecessors.
+    pub awaited: Vec<TaskId>,
+}
+
+impl DurableState {
+    /// Whether an attempt has followed the runs that count, as far as these are known.
+    ///
+    /// An attempt that was leased ahead fails this test if a child has dropped its `basis`.
+    pub(crate) fn accepts_basis(&self, task: TaskId, attempt_no: AttemptNo, basis: Basis) -> bool {
+        let Some(open) = self.open.get(&task) else {
+            return true;
+        };
+        let lease = open.body.lease_ahead();
+        match lease.filter(|it| attempt_no <= it.attempt_no) {
+            Some(lease) => !lease.awaited.is_empty() || basis == lease.basis,
+            None => open.body.dependencies.is_empty(),
+        }
+    }
+
+    /// Returns the tasks that were leased ahead of an open task.
+    pub(crate) fn successors_of(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
+        let range = (task, TaskId(0))..=(task, TaskId(u64::MAX));
+        self.successors.range(range).map(|(_, it)| *it)
+    }
+
+    /// Returns the open predecessors of a task that was leased ahead.
+    pub(crate) fn awaited_by(&self, task: TaskId) -> &[TaskId] {
+        let lease = self.open.get(&task).and_then(|it| it.body.lease_ahead());
+        lease.map_or(&[], |it| &it.awaited)
+    }
+
+    pub(crate) fn lease_ahead(&mut self, leased: &LeasedAhead) {
+        let Some(open) = self.open.get_mut(&leased.task) else {
+            return;
+        };
+        let (weight, basis) = (open.body.weight(), open.body.basis());
+        let lease = LeaseAhead {
+            attempt_no: leased.attempt_no,
+            awaited: leased.awaited.clone(),
+            basis,
+        };
+        let progress = open.body.progress.get_or_insert_default();
+        let earlier = progress.lease_ahead.replace(lease);
+        self.open_weight = self.open_weight + open.body.weight() - weight;
+        self.forget_predecessors(leased.task, earlier.as_ref());
+        let pairs = leased.awaited.iter().map(|it| (*it, leased.task));
+        self.successors.extend(pairs);
+    }
+
+    /// Adds an outcome to the basis of the tasks that were leased ahead of it.
+    pub(crate) fn follow_outcome(&mut self, outcome: &Outcome) {
+        let run = match &outcome.kind {
+            OutcomeKind::Ran { attempt_no, ran } => Some((*attempt_no, &**ran)),
+            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
+        };
+        for successor in Vec::from_iter(self.successors_of(outcome.task)) {
+            self.successors.remove(&(outcome.task, successor));
+            let open = self.open.get_mut(&successor);
+            let progress = open.and_then(|open| open.body.progress.as_mut());
+            if let Some(lease) = progress.and_then(|it| it.lease_ahead.as_mut()) {
+                lease.follow(outcome.task, run);
+            }
+        }
+    }
+
+    pub(crate) fn forget_predecessors(&mut self, task: TaskId, lease: Option<&LeaseAhead>) {
+        for predecessor in lease.into_iter().flat_map(|it| &it.awaited) {
+            self.successors.remove(&(*predecessor, task));
+        }
+    }
+}

@@ -1,0 +1,304 @@
+//! Tasks that are leased to the site of their open predecessors.
+
+use std::sync::Arc;
+
+use muster_proto::limits::{DEPTH_AHEAD_MAX, FOREMAN_GRACE};
+use muster_proto::machine::FetchResult;
+use muster_proto::outcome::{AttemptEnd, Failure, Loss, OutcomeKind, RunResult};
+use muster_proto::task::{Basis, Dependency, DependencyKind, LeaseAhead, TaskBody, Template};
+use muster_proto::wire::{Frame, Submit};
+use muster_proto::{Capabilities, LinkId, Role, TaskId};
+use muster_testkit::samples::{self, first};
+
+use crate::harness::{Harness, TaskAttempt, acked, attempt_no, cancelled, peer, ran, template};
+
+/// Submits a task that waits for others.
+fn submit_after(
+    harness: &mut Harness,
+    template: Template,
+    tasks: (u64, u64),
+    kind: DependencyKind,
+) {
+    let dependency = Dependency {
+        first: TaskId(tasks.0),
+        last: TaskId(tasks.1),
+        kind,
+    };
+    let user = harness.add_user();
+    let submit = Submit {
+        session: 7,
+        sequence: harness.journal.len() as u64,
+        template: Arc::new(template),
+        tasks: vec![TaskBody {
+            dependencies: [dependency].into(),
+            ..TaskBody::default()
+        }],
+        ..Submit::default()
+    };
+    harness.receive(user, submit);
+    harness.tick();
+}
+
+/// A master with a chain of tasks, and a site of one core that has not taken its frames.
+fn chain(steps: u64) -> (Harness, LinkId) {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 1);
+    for task in 1..steps {
+        submit_after(&mut harness, template(0), (task, task), Succeeded);
+    }
+    let site = harness.add_foreman("f1");
+    (harness, site)
+}
+
+/// Returns the basis of a task that has followed this run.
+fn basis_after((task, attempt_no): TaskAttempt, run: &RunResult) -> Basis {
+    let mut lease = LeaseAhead {
+        attempt_no,
+        awaited: vec![task],
+        basis: Basis::default(),
+    };
+    lease.follow(task, Some((attempt_no, run)));
+    lease.basis
+}
+
+/// Returns the success of a task that has followed this run.
+fn success_after(attempt: TaskAttempt, run: &RunResult) -> Arc<RunResult> {
+    let mut result = ran(Ok(()), &[]);
+    Arc::make_mut(&mut result).basis = basis_after(attempt, run);
+    result
+}
+
+fn done(harness: &Harness) -> Vec<u64> {
+    let outcomes = harness.outcomes().into_iter().filter(|it| it.is_done());
+    outcomes.map(|outcome| outcome.task.0).collect()
+}
+
+fn recalled(frames: Vec<Frame>) -> Vec<TaskAttempt> {
+    let recalls = frames.into_iter().filter_map(|frame| match frame {
+        Frame::Recall(recall) => Some(recall.attempts),
+        _ => None,
+    });
+    recalls.flatten().collect()
+}
+
+use DependencyKind::{Ended, Failed, Succeeded};
+
+#[test]
+fn a_site_of_one_slot_gets_a_whole_chain_and_each_step_runs_once() {
+    let (mut harness, site) = chain(3);
+
+    let tasks = harness.take_tasks(site);
+
+    let awaited = tasks.iter().map(|it| it.body.dependencies.len());
+    assert_eq!(Vec::from_iter(awaited), [0, 1, 1]);
+    assert_eq!((harness.counts().leased, harness.counts().attempts), (1, 1));
+    assert!(harness.explain(3).concat().contains("leased ahead to"));
+    let mut result = ran(Ok(()), &[]);
+    for task in 1..=3 {
+        harness.end(site, first(task), AttemptEnd::Ran(result.clone()));
+        result = success_after(first(task), &result);
+    }
+    assert_eq!(done(&harness), [1, 2, 3]);
+    assert_eq!(harness.take_assigned(site), []);
+    assert_eq!(harness.counts().attempts, 3);
+}
+
+#[test]
+fn a_chain_is_leased_to_the_stated_depth_and_further_as_it_advances() {
+    let (mut harness, site) = chain(DEPTH_AHEAD_MAX as u64 + 5);
+    assert_eq!(harness.take_assigned(site).len(), DEPTH_AHEAD_MAX + 1);
+
+    harness.succeed(site, first(1));
+
+    let next = first(DEPTH_AHEAD_MAX as u64 + 2);
+    assert_eq!(harness.take_assigned(site), [next]);
+}
+
+#[test]
+fn a_result_that_has_followed_another_run_is_discarded_and_runs_again() {
+    let counted = ran(Ok(()), &[101]);
+    let other_bytes = basis_after(first(1), &ran(Ok(()), &[102]));
+    let other_attempt = basis_after((TaskId(1), attempt_no(1, 2)), &counted);
+    for basis in [other_bytes, other_attempt, Basis::default()] {
+        let (mut harness, site) = chain(3);
+        harness.take_assigned(site);
+        harness.end(site, first(1), AttemptEnd::Ran(counted.clone()));
+        let mut result = ran(Ok(()), &[]);
+        Arc::make_mut(&mut result).basis = basis;
+
+        harness.end(site, first(2), AttemptEnd::Ran(result));
+
+        assert_eq!(done(&harness), [1]);
+        let summary = samples::summarize(&harness.take_frames(site));
+        let again = [2, 3].map(|task| (TaskId(task), attempt_no(1, 2)));
+        assert_eq!(summary.assigned, again);
+        assert!(summary.cancelled.contains(&first(3)), "{summary:?}");
+        assert!(harness.explain(2).concat().contains("discarded"));
+    }
+}
+
+#[test]
+fn a_result_counts_only_after_that_of_its_predecessor() {
+    let (mut harness, site) = chain(2);
+    harness.take_assigned(site);
+    let with_file = ran(Ok(()), &[9]);
+    harness.end(site, first(1), AttemptEnd::Ran(with_file.clone()));
+
+    let result = success_after(first(1), &with_file);
+    harness.end(site, first(2), AttemptEnd::Ran(result));
+
+    assert_eq!(done(&harness), []);
+    assert_eq!(acked(&harness.take_frames(site)), []);
+    harness.finish_fetch(site, 9, FetchResult::Stored);
+    assert_eq!(done(&harness), [1, 2]);
+}
+
+#[test]
+fn a_site_that_returns_late_adds_no_result_to_the_run_of_another_site() {
+    let (mut harness, lost) = chain(2);
+    harness.take_assigned(lost);
+    harness.disconnect(lost);
+    harness.advance(FOREMAN_GRACE);
+    let other = harness.add_foreman("f2");
+    let again = harness.take_assigned(other);
+    let counted = ran(Ok(()), &[101]);
+    harness.end(other, again[0], AttemptEnd::Ran(counted.clone()));
+
+    let returned = harness.add_foreman("f1");
+    let late = ran(Ok(()), &[102]);
+    harness.end(returned, first(1), AttemptEnd::Ran(late.clone()));
+    let follower = success_after(first(1), &late);
+    harness.end(returned, first(2), AttemptEnd::Ran(follower));
+
+    assert_eq!(done(&harness), [1]);
+    let follower = success_after(again[0], &counted);
+    harness.end(other, again[1], AttemptEnd::Ran(follower));
+    assert_eq!(done(&harness), [1, 2]);
+}
+
+#[test]
+fn a_restarted_master_adopts_leases_ahead_and_still_checks_their_results() {
+    for is_right in [true, false] {
+        let (mut harness, site) = chain(3);
+        let held = harness.take_assigned(site);
+        let mut harness = harness.restart();
+        let site = harness.connect(&peer(Role::Foreman, "f1"));
+        harness.offer(site, 1);
+        harness.list_held(site, &held);
+        harness.tick();
+        assert_eq!(samples::summarize(&harness.take_frames(site)).assigned, []);
+
+        harness.finish(site, first(1), &[101]);
+        let followed = ran(Ok(()), &[if is_right { 101 } else { 102 }]);
+        let result = success_after(first(1), &followed);
+        harness.end(site, first(2), AttemptEnd::Ran(result));
+
+        assert_eq!(done(&harness).contains(&2), is_right);
+    }
+}
+
+#[test]
+fn a_failure_fails_the_leases_ahead_of_it() {
+    let (mut harness, site) = chain(3);
+    harness.take_assigned(site);
+
+    harness.fail(site, first(1));
+
+    let cause = OutcomeKind::GivenUp(Failure::Dependency(TaskId(2)));
+    assert_eq!(harness.outcomes()[2].kind, cause);
+    assert_eq!(cancelled(&harness.take_frames(site)), [first(3), first(2)]);
+}
+
+#[test]
+fn a_cancelled_step_is_taken_from_its_site_with_those_after_it() {
+    let (mut harness, site) = chain(3);
+    harness.take_assigned(site);
+    let user = harness.add_user();
+
+    harness.cancel(user, &[(2, 2)]);
+
+    let mut taken = cancelled(&harness.take_frames(site));
+    taken.sort_unstable();
+    assert_eq!(taken, [first(2), first(3)]);
+    harness.succeed(site, first(1));
+    assert_eq!(done(&harness), [1]);
+    assert_eq!(harness.take_assigned(site), []);
+}
+
+#[test]
+fn a_task_of_a_higher_priority_gets_the_slot_before_the_next_step() {
+    let (mut harness, site) = chain(2);
+    harness.take_assigned(site);
+    let mut urgent = template(0);
+    urgent.policy.priority = 5;
+
+    harness.submit_tasks(urgent, 1);
+
+    assert_eq!(recalled(harness.take_frames(site)), [first(2)]);
+    harness.lose(site, first(2), Loss::Returned);
+    harness.succeed(site, first(1));
+    assert_eq!(harness.take_assigned(site)[0], first(3));
+    assert_eq!(harness.status().losses, []);
+}
+
+#[test]
+fn what_only_the_master_can_decide_waits_for_it() {
+    let plain = template(0);
+    let with_effects = Template {
+        side_effects: true,
+        ..template(0)
+    };
+    let limited = Template {
+        running_max: Some(5),
+        ..template(0)
+    };
+    let cases = [
+        (&plain, &plain, Succeeded, 2),
+        (&plain, &plain, Ended, 1),
+        (&plain, &plain, Failed, 1),
+        (&plain, &with_effects, Succeeded, 1),
+        (&with_effects, &plain, Succeeded, 1),
+        (&plain, &limited, Succeeded, 1),
+    ];
+    for (number, (predecessor, successor, kind, leased)) in cases.into_iter().enumerate() {
+        let mut harness = Harness::new();
+        harness.submit_tasks(predecessor.clone(), 1);
+        submit_after(&mut harness, successor.clone(), (1, 1), kind);
+
+        let site = harness.add_foreman("f1");
+
+        assert_eq!(harness.take_assigned(site).len(), leased, "case {number}");
+    }
+}
+
+#[test]
+fn a_task_whose_predecessors_are_at_two_sites_waits_until_one_site_has_the_rest() {
+    let mut harness = Harness::new();
+    harness.submit_tasks(template(0), 2);
+    submit_after(&mut harness, template(0), (1, 2), Succeeded);
+    let sites = ["f1", "f2"].map(|name| harness.add_foreman(name));
+    let held = sites.map(|site| harness.take_assigned(site));
+    assert_eq!(held.each_ref().map(Vec::len), [1, 1]);
+
+    harness.succeed(sites[0], held[0][0]);
+
+    assert_eq!(harness.take_assigned(sites[1]), [first(3)]);
+}
+
+#[test]
+fn a_worker_or_a_foreman_of_an_earlier_release_gets_no_lease_ahead() {
+    let earlier = Capabilities::ALL.without(Capabilities::LEASES_AHEAD);
+    for (role, capabilities) in [(Role::Foreman, earlier), (Role::Worker, Capabilities::ALL)] {
+        let mut harness = Harness::new();
+        harness.submit_tasks(template(0), 1);
+        submit_after(&mut harness, template(0), (1, 1), Succeeded);
+        let child = harness.connect(&peer(role, "c1"));
+        let mut offer = samples::offer(4);
+        offer.capabilities = capabilities;
+
+        harness.receive(child, offer);
+        harness.list_held(child, &[]);
+
+        assert_eq!(harness.take_assigned(child), [first(1)]);
+    }
+}

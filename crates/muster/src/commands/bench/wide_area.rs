@@ -1,0 +1,179 @@
+//! `muster bench wide-area`: measures shapes of work at a site behind a slow link, and simulates them.
+//!
+//! Each run has a new master, foreman and workers on this host. A UDP proxy between master and foreman
+//! delays and limits their packets.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use clap::builder::{PossibleValuesParser, TypedValueParser as _};
+use muster_client::embedded::{ChildProcesses, Federation, FederationPlan};
+use muster_client::scratch::{Cleanup, command_scratch};
+use muster_client::{Client, FileError, OutcomeWatch};
+use muster_proto::diagnostic::CommandError;
+use muster_proto::{Digest, Span, TaskId};
+use muster_report::text_table::{Align, TextTable};
+use muster_sim::run::RecordedWork;
+use muster_sim::validation::wide_area::{
+    SITE_WORKER_CORES, SITE_WORKERS, Shape, WideAreaLink, predict_seconds,
+};
+use muster_transfer::netbench::{NetworkConditions, UdpProxy};
+use muster_transport::clock::Clock;
+use serde::Serialize;
+
+use super::median;
+use crate::error::SystemError;
+use crate::output::print;
+use crate::runtime::runtime;
+use crate::simulation::{SimError, calibrate, real_run};
+
+/// Options of `bench wide-area`.
+#[derive(Args, Debug)]
+pub struct WideAreaArgs {
+    /// Shape of work to measure; may be repeated [default: all]
+    #[arg(long, value_parser = PossibleValuesParser::new(Shape::ALL.map(Shape::name)).try_map(shape_named))]
+    shape: Vec<Shape>,
+    /// Simulated one-way delay of packets in milliseconds
+    #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(0..=1_000))]
+    delay: u64,
+    /// Simulated bandwidth in megabits per second
+    #[arg(long, value_name = "MBIT", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+    rate: u64,
+    /// Number of rounds; the result is the median
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Print each shape as a line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// The results of a shape, with the JSON schema `muster.bench.wide-area/1`.
+#[derive(Debug, Serialize)]
+struct Measured {
+    schema: &'static str,
+    shape: &'static str,
+    /// From the first submit to the last outcome, median of the rounds.
+    seconds: f64,
+    least_seconds: f64,
+    /// `seconds` relative to `least_seconds`.
+    ratio: f64,
+    simulated_seconds: f64,
+}
+
+/// Runs the benchmark and prints the results.
+pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
+    let (scratch, runtime) = (command_scratch(Cleanup::Remove)?, runtime()?);
+    let link = WideAreaLink {
+        round_trip: Span::millis(2 * args.delay),
+        bytes_per_s: args.rate * 125_000,
+    };
+    eprintln!("muster: measuring this machine");
+    let host = runtime.block_on(calibrate::measure(scratch.path(), false))?;
+    let mut table = TextTable::new([
+        Align::Left,
+        Align::Right,
+        Align::Right,
+        Align::Right,
+        Align::Right,
+    ]);
+    table.row([&"work", &"time", &"least", &"ratio", &"simulated"]);
+    let is_chosen = |shape: &Shape| args.shape.is_empty() || args.shape.contains(shape);
+    for shape in Shape::ALL.into_iter().filter(is_chosen) {
+        eprintln!("muster: {}: {}", shape.name(), shape.description());
+        let mut inputs = Vec::new();
+        let work = shape.work(&host, |digest, contents| {
+            let path = scratch.path().join(digest.to_string());
+            fs::write(&path, contents).map_err(|error| FileError::new(&path, error))?;
+            inputs.push((digest, path));
+            Ok::<_, FileError>(())
+        })?;
+        let mut times = Vec::new();
+        for _ in 0..args.rounds {
+            let dir = tempfile::tempdir_in(scratch.path()).map_err(SystemError)?;
+            times.push(runtime.block_on(measure(dir.path(), link, &work, &inputs))?);
+        }
+        let (seconds, least_seconds) = (median(times), shape.least_time(link).as_secs_f64());
+        let path = shape.name().to_owned();
+        let simulated = predict_seconds(&work, &host, link);
+        let measured = Measured {
+            schema: "muster.bench.wide-area/1",
+            shape: shape.name(),
+            seconds,
+            least_seconds,
+            ratio: seconds / least_seconds,
+            simulated_seconds: simulated.map_err(|bad| SimError::Scenario { path, bad })?,
+        };
+        if args.json {
+            print(&format!("{}\n", serde_json::json!(measured)))?;
+        }
+        let [time, least, simulated] =
+            [seconds, least_seconds, measured.simulated_seconds].map(|it| format!("{it:.2} s"));
+        let ratio = format!("{:.2}", measured.ratio);
+        table.row([&shape.description(), &time, &least, &ratio, &simulated]);
+    }
+    if !args.json {
+        print(&table.to_string())?;
+    }
+    Ok(())
+}
+
+fn shape_named(name: String) -> Result<Shape, String> {
+    let mut shapes = Shape::ALL.into_iter();
+    shapes.find(|shape| shape.name() == name).ok_or(name)
+}
+
+/// Returns the seconds that `work` takes at a new site below `dir`, with `inputs` at its master.
+async fn measure(
+    dir: &Path,
+    link: WideAreaLink,
+    work: &[RecordedWork],
+    inputs: &[(Digest, PathBuf)],
+) -> Result<f64, CommandError> {
+    let plan = |name, sites, workers| FederationPlan {
+        sites,
+        workers,
+        cores_per_worker: SITE_WORKER_CORES,
+        memory_per_worker: None,
+        has_event_log: false,
+        dir: dir.join(name),
+    };
+    let home = plan("home", 0, 0);
+    let (keys, federation) = (home.keys(), Federation::start(home).await?);
+    let client = federation.client();
+    let proxy = UdpProxy::start(client.address(), 0).map_err(SystemError)?;
+    proxy.set(NetworkConditions {
+        delay: Span(link.round_trip.0 / 2),
+        bytes_per_s: Some(link.bytes_per_s),
+        ..NetworkConditions::GOOD
+    });
+    let far = plan("far", 1, SITE_WORKERS);
+    let site = ChildProcesses::start_below(proxy.address(), &keys, &far, false).await?;
+    client.put_files(inputs).await?;
+    real_run::ready(client, SITE_WORKERS * SITE_WORKER_CORES).await?;
+    let seconds = run_work(client, work).await;
+    site.kill().await;
+    federation.kill().await;
+    seconds
+}
+
+async fn run_work(client: &Client, work: &[RecordedWork]) -> Result<f64, CommandError> {
+    let (clock, mut submitted) = (Clock::start(), Vec::new());
+    for submit in work {
+        let bodies = submit.tasks.iter().map(|(body, _)| body.clone());
+        submitted.extend(client.submit(&submit.template, bodies.collect()).await?);
+    }
+    let mut watch = OutcomeWatch::of(client, submitted);
+    while let Some(outcomes) = watch.next_outcomes().await? {
+        if let Some(failed) = outcomes.iter().find(|outcome| !outcome.is_done()) {
+            let text = format!(
+                "{} has failed; the tasks need sh, sleep, cat, head and cksum",
+                failed.task
+            );
+            return Err(SystemError(std::io::Error::other(text)).into());
+        }
+        let ended: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
+        client.mark_delivered(&ended).await?;
+    }
+    Ok(Span(clock.now().0).as_secs_f64())
+}

@@ -1,0 +1,57 @@
+//! Leases of tasks whose predecessors are open (F8).
+//!
+//! A foreman starts such a task with the results that its site has. The master may record other
+//! results of the predecessors. Both sum up the results that they have followed, and the task's own
+//! result counts only if the sums are equal (M10).
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::PREDECESSORS_AHEAD_MAX;
+use crate::outcome::RunResult;
+use crate::rng::mix;
+use crate::{AttemptNo, TaskId};
+
+/// The last lease of a task that was given before its predecessors had their outcomes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseAhead {
+    /// Its attempt. All earlier attempts were leased ahead too, and no later one is.
+    pub attempt_no: AttemptNo,
+    /// The predecessors whose results are missing.
+    pub awaited: Vec<TaskId>,
+    /// The results of the others that were open at the first such lease.
+    pub basis: Basis,
+}
+
+/// A checksum of the runs of predecessors that an attempt has followed, in any order.
+///
+/// The default stands for none. The sum is a part of the wire format and of journals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Basis(pub u64);
+
+impl LeaseAhead {
+    /// An upper bound of its bytes on the wire.
+    pub const WEIGHT: usize = 5 * PREDECESSORS_AHEAD_MAX + 48;
+
+    /// Ends the wait for a predecessor, which has this result or has ended without a run.
+    pub fn follow(&mut self, task: TaskId, run: Option<(AttemptNo, &RunResult)>) {
+        self.awaited.retain(|awaited| *awaited != task);
+        let run = run.map_or(0, |(attempt_no, ran)| checksum(attempt_no, ran));
+        self.basis.0 = self.basis.0.wrapping_add(mix(mix(task.0) ^ run));
+    }
+}
+
+/// Identifies a run. A speculative run has the same attempt number, and another worker.
+fn checksum(attempt_no: AttemptNo, ran: &RunResult) -> u64 {
+    let add = |sum: u64, bytes: &[u8]| {
+        let start = mix(sum ^ bytes.len() as u64);
+        bytes
+            .iter()
+            .fold(start, |sum, byte| mix(sum ^ u64::from(*byte)))
+    };
+    let attempt = u64::from(attempt_no.epoch.0) << 32 | u64::from(attempt_no.n);
+    let run = add(mix(attempt) ^ ran.basis.0, ran.worker.as_bytes());
+    ran.outputs.iter().fold(run, |sum, output| {
+        let name = add(sum, output.name.as_str().as_bytes());
+        add(name, &output.file.digest.0)
+    })
+}

@@ -1,0 +1,76 @@
+//! Answers a master's questions about leases ahead. These hold no slot, so the scheduler has none.
+
+use muster_proto::task::Algorithm;
+use muster_proto::{Capabilities, TaskKey};
+
+use super::{ChildId, ChildKind, ClassId, Scheduler};
+
+impl Scheduler {
+    /// Whether a child is a foreman that takes leases ahead, and can be given work.
+    pub fn takes_leases_ahead(&self, child: ChildId) -> bool {
+        self.children.find(child).is_some_and(|number| {
+            let child = self.children.get(number);
+            child.kind == ChildKind::Foreman
+                && child.is_placeable()
+                && child.capabilities.contains(Capabilities::LEASES_AHEAD)
+        })
+    }
+
+    /// Whether a child may start a task of the class without asking: it could run the task, the task
+    /// prefers no other, and no limit applies that only the master can count.
+    pub fn may_start_alone(&self, class: ClassId, child: ChildId) -> bool {
+        let spec = &self.classes.get(class.0).spec;
+        self.children.find(child).is_some_and(|number| {
+            let child = self.children.get(number);
+            let prefers_other = spec.policy.algorithm == Algorithm::PreferredHosts
+                && !spec.policy.preferred.is_empty()
+                && child.preference(&spec.policy.preferred) > 0;
+            spec.group.is_none()
+                && spec.of_project.is_empty()
+                && !prefers_other
+                && self.could_run(class.0, child)
+        })
+    }
+
+    /// Returns the highest priority of the tasks that wait for a slot which this child could give.
+    pub fn waiting_priority(&self, child: ChildId) -> Option<i32> {
+        let child = self.children.get(self.children.find(child)?);
+        let mut classes = self.service_order.iter().take(CLASSES_MAX);
+        let first =
+            classes.find(|it| self.limit_of(it.class).is_none() && self.could_run(it.class, child));
+        first.map(|rank| rank.priority.0)
+    }
+
+    /// Whether a child has more leases than it can run at once.
+    pub fn is_oversubscribed(&self, child: ChildId) -> bool {
+        let number = self.children.find(child);
+        number.is_some_and(|number| self.children.get(number).prefetched_leases() > 0)
+    }
+
+    /// Notes that a lease ahead has got a slot at `child`, or waits for one there.
+    pub fn note_start_ahead(&mut self, child: ChildId) {
+        if self.is_oversubscribed(child) {
+            self.oversubscribed.insert(child);
+        }
+    }
+
+    /// Whether leases ahead have left a site with more leases than it can run at once.
+    pub fn has_oversubscribed_site(&mut self) -> bool {
+        while let Some(&child) = self.oversubscribed.first() {
+            if self.is_oversubscribed(child) {
+                return true;
+            }
+            self.oversubscribed.remove(&child);
+        }
+        false
+    }
+
+    /// Whether any child could start a task like this leased one at once. Costs O(children).
+    pub fn has_free_slot_for(&mut self, key: TaskKey) -> bool {
+        let class = self.tasks.find(key).map(|task| self.tasks.get(task).class);
+        class.is_some_and(|class| self.free_slots(class) > 0)
+    }
+}
+
+/// Classes with waiting tasks that are looked at.
+const CLASSES_MAX: usize = 64;

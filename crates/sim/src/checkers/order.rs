@@ -1,0 +1,174 @@
+//! Checks that tasks run after those for which they wait, also when they are leased ahead (M10, F8).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_foreman::SpoolEvent;
+use muster_proto::machine::Record;
+use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::task::{Dependency, DependencyKind};
+use muster_proto::task_set::tasks_of;
+use muster_proto::wire::{Assign, Frame};
+use muster_proto::{AttemptId, MasterId, TaskKey, Time};
+
+use crate::actor::Observation;
+use crate::checkers::task_book::{Origin, TaskEntry};
+use crate::checkers::{Facts, Findings, TaskBook};
+
+/// When attempts have run, and which successes sites have stored.
+#[derive(Debug, Default)]
+pub struct OrderChecker {
+    last_starts: BTreeMap<AttemptId, Time>,
+    first_successes: BTreeMap<AttemptId, Time>,
+    /// The tasks with a success in the spool of a foreman, by the numbers in their arguments.
+    spooled: BTreeSet<u64>,
+}
+
+impl OrderChecker {
+    pub(super) fn observe(
+        &mut self,
+        facts: Facts<'_>,
+        observation: &Observation<'_>,
+        findings: &mut Findings<'_>,
+    ) {
+        match observation {
+            Observation::FrameSent {
+                from,
+                frame: Frame::Assign(assign),
+                ..
+            } if facts.actors.queue_of(*from).is_some() => {
+                check_assign(facts.book, assign, findings);
+            }
+            Observation::RecordDurable { actor, record }
+                if facts.actors.foremen.contains(actor) =>
+            {
+                if let Ok(SpoolEvent::Spooled(results)) = SpoolEvent::decode(record) {
+                    let successes = results.iter().filter(|it| it.ran.result.is_ok());
+                    let tasks = successes.filter_map(|it| facts.book.get(it.attempt.key));
+                    self.spooled.extend(tasks.map(TaskEntry::uid));
+                }
+            }
+            Observation::RunStarted { run, .. } => {
+                self.last_starts.insert(run.attempt, findings.now);
+                self.check_start(facts.book, run.attempt, findings);
+            }
+            Observation::RunEnded {
+                attempt, result, ..
+            } if result.result.is_ok() => {
+                self.first_successes.entry(*attempt).or_insert(findings.now);
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks that the success of each predecessor is durable, at the master or at a site.
+    fn check_start(&self, book: &TaskBook, attempt: AttemptId, findings: &mut Findings<'_>) {
+        let master = attempt.key.master;
+        let is_durable = |key: &TaskKey| {
+            let is_spooled = |it: &TaskEntry| self.spooled.contains(&it.uid());
+            book.get(*key).is_none_or(is_spooled) || success_of(book, *key).is_some()
+        };
+        // A restore takes outcomes back.
+        if !book.is_restored(master)
+            && let Some(early) = predecessors(book, attempt.key).find(|it| !is_durable(it))
+        {
+            let what = format!("{attempt} starts before the success of {early} is durable");
+            findings.add("order", what, vec![attempt.key, early]);
+        }
+    }
+
+    /// Checks that an attempt that counts has begun after those of its predecessors that count.
+    pub(super) fn check(
+        &self,
+        book: &TaskBook,
+        key: TaskKey,
+        outcome: &Outcome,
+        findings: &mut Findings<'_>,
+    ) {
+        let OutcomeKind::Ran { attempt_no, .. } = outcome.kind else {
+            return;
+        };
+        let Some(started) = self.last_starts.get(&AttemptId { key, attempt_no }) else {
+            return;
+        };
+        for predecessor in predecessors(book, key) {
+            let ended = success_of(book, predecessor).and_then(|it| self.first_successes.get(&it));
+            if ended.is_none_or(|ended| ended > started) {
+                let what = format!(
+                    "{key} counts, and has begun before the run of {predecessor} that counts"
+                );
+                findings.add("order", what, vec![key, predecessor]);
+            }
+        }
+    }
+}
+
+/// Returns the tasks whose success a task needs.
+fn predecessors(book: &TaskBook, key: TaskKey) -> impl Iterator<Item = TaskKey> {
+    let entry = book.get(key).into_iter();
+    let dependencies = entry.flat_map(|it| &it.description.body.dependencies);
+    dependencies
+        .filter(|it| needs_success(it))
+        .flat_map(|it| tasks_of((it.first, it.last)))
+        .map(move |task| TaskKey { task, ..key })
+        .filter(|it| book.get(*it).is_some())
+}
+
+fn needs_success(dependency: &Dependency) -> bool {
+    !matches!(
+        dependency.kind,
+        DependencyKind::Ended | DependencyKind::Failed
+    )
+}
+
+/// Returns the attempt by which a task or one of its retries has succeeded.
+fn success_of(book: &TaskBook, key: TaskKey) -> Option<AttemptId> {
+    let family = book.family(key.master, key.task);
+    let outcomes = family
+        .filter(|it| it.origin != Origin::Recomputation)
+        .filter_map(|it| it.outcome.as_ref());
+    let (outcome, _) = { outcomes }.find(|(outcome, _)| outcome.is_done())?;
+    let OutcomeKind::Ran { attempt_no, .. } = outcome.kind else {
+        return None;
+    };
+    Some(AttemptId::new(key.master, outcome.task, attempt_no))
+}
+
+/// Checks that a master leases a task before its dependencies are met only where that is harmless.
+fn check_assign(book: &TaskBook, assign: &Assign, findings: &mut Findings<'_>) {
+    let master = assign.master;
+    let has_side_effects = |task| {
+        let entry = book.get(TaskKey { master, task });
+        entry.is_some_and(|it| it.description.template.has_side_effects())
+    };
+    for assigned in &assign.tasks {
+        let (task, awaited) = (assigned.task, &assigned.body.dependencies);
+        let key = TaskKey { master, task };
+        let is_harmless = !awaited.is_empty()
+            && !has_side_effects(task)
+            && !awaited.iter().any(|it| has_side_effects(it.last));
+        let is_early =
+            |it: &&Dependency| !(is_harmless && needs_success(it) || is_met(book, master, it));
+        let entry = book.get(key).into_iter();
+        let mut dependencies = entry.flat_map(|it| &it.description.body.dependencies);
+        if let Some(unmet) = dependencies.find(is_early) {
+            let what = format!("{key} is leased before {unmet:?} is met");
+            findings.add("order", what, vec![key]);
+        }
+    }
+}
+
+/// Whether the master has recorded what a dependency needs. A retry counts in the place of its task.
+pub(super) fn is_met(book: &TaskBook, master: MasterId, dependency: &Dependency) -> bool {
+    tasks_of((dependency.first, dependency.last)).all(|task| {
+        let family = book
+            .family(master, task)
+            .filter(|it| it.origin != Origin::Recomputation);
+        family
+            .filter_map(|it| it.is_done())
+            .any(|is_done| match dependency.kind {
+                DependencyKind::Ended => true,
+                DependencyKind::Failed => !is_done,
+                _ => is_done,
+            })
+    })
+}

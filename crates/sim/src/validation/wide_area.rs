@@ -1,0 +1,281 @@
+//! Shapes of work for one distant site, which `muster bench wide-area` runs and simulates.
+
+use muster_proto::outcome::{ResourceUsage, ReturnedFile, RunResult};
+use muster_proto::task::{
+    Argv, Dependency, DependencyKind, FileRef, InputFile, InputKind, OutputFile, OutputLocation,
+    OutputNeed, ReturnWhen, TaskBody,
+};
+use muster_proto::{Digest, Span, TaskId};
+
+use super::model::{HostParameters, MASTER, SUBMIT_AT};
+use super::tasks::{OUTPUT, contents, template};
+use crate::chaos_task::{digest_from_seed, path};
+use crate::run::{RecordedWork, RunOptions, run_recorded};
+use crate::scenario::{InvalidScenario, Scenario};
+
+/// The workers of the site.
+pub const SITE_WORKERS: u32 = 4;
+/// The cores of each. Tasks mostly sleep, so there may be more than the host has.
+pub const SITE_WORKER_CORES: u32 = 8;
+
+/// The link between the master and the site.
+#[derive(Clone, Copy, Debug)]
+pub struct WideAreaLink {
+    /// The time of a round trip.
+    pub round_trip: Span,
+    /// The bandwidth in each direction.
+    pub bytes_per_s: u64,
+}
+
+/// A shape of work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// Independent tasks without files.
+    Tasks,
+    /// The same with a small input and output each.
+    Files,
+    /// Chains of such tasks, without files.
+    Chains,
+    /// Chains whose tasks pass a large file on.
+    Pipelines,
+}
+
+/// One submit of a shape, whose tasks are alike.
+struct Step {
+    tasks: u64,
+    sleep: Span,
+    script: &'static str,
+    /// What each task needs of its counterpart in the step before.
+    needs: Option<DependencyKind>,
+    input_bytes: Option<u64>,
+    output: Option<(u64, OutputLocation)>,
+}
+
+impl Shape {
+    /// All shapes, in the order in which they are run.
+    pub const ALL: [Shape; 4] = [Shape::Tasks, Shape::Files, Shape::Chains, Shape::Pipelines];
+
+    /// Returns its name at the command line.
+    pub fn name(self) -> &'static str {
+        match self {
+            Shape::Tasks => "tasks",
+            Shape::Files => "files",
+            Shape::Chains => "chains",
+            Shape::Pipelines => "pipelines",
+        }
+    }
+
+    /// Describes it in a few words.
+    pub fn description(self) -> &'static str {
+        match self {
+            Shape::Tasks => "1600 tasks of 0.1 s",
+            Shape::Files => "the same, 20 kB in and out",
+            Shape::Chains => "32 chains of 30 such tasks",
+            Shape::Pipelines => "8 pipelines, 4 MB between 6 steps of 0.5 s",
+        }
+    }
+
+    /// Returns the least possible time: the sleeps, a round trip, and one more for files.
+    pub fn least_time(self, link: WideAreaLink) -> Span {
+        let slots = u64::from(SITE_WORKERS * SITE_WORKER_CORES);
+        let steps = self.steps();
+        let sleeps = steps.iter().map(|it| it.sleep.0 * it.tasks.div_ceil(slots));
+        let inputs = steps
+            .iter()
+            .filter_map(|it| Some(it.input_bytes? * it.tasks));
+        let sending = inputs.sum::<u64>() * 1_000_000 / link.bytes_per_s.max(1);
+        let has_files = steps.iter().any(|it| it.output.is_some());
+        let trips = link.round_trip.0 * (1 + u64::from(has_files));
+        Span(sleeps.sum::<u64>().max(sending) + trips)
+    }
+
+    /// Returns its submits for a new master, with the results that `host` would give. `store` takes
+    /// the contents of each input.
+    ///
+    /// # Errors
+    /// Those of `store`.
+    pub fn work<E>(
+        self,
+        host: &HostParameters,
+        mut store: impl FnMut(Digest, &[u8]) -> Result<(), E>,
+    ) -> Result<Vec<RecordedWork>, E> {
+        let (mut submits, mut number) = (Vec::new(), 0);
+        for step in self.steps() {
+            let mut tasks = Vec::new();
+            for _ in 0..step.tasks {
+                number += 1;
+                let mut body = step.body(number);
+                if let Some(bytes) = step.input_bytes {
+                    let contents = contents(bytes, number);
+                    let digest = Digest(*blake3::hash(&contents).as_bytes());
+                    store(digest, &contents)?;
+                    body.inputs.push(InputFile {
+                        name: path("in"),
+                        file: FileRef { digest, bytes },
+                        kind: InputKind::Data,
+                    });
+                }
+                tasks.push((body, step.result(number, host)));
+            }
+            submits.push(RecordedWork {
+                at: SUBMIT_AT,
+                template: template(self.name().to_owned()),
+                tasks,
+            });
+        }
+        Ok(submits)
+    }
+
+    fn steps(self) -> Vec<Step> {
+        let sleep = |tasks| Step {
+            tasks,
+            sleep: Span::millis(100),
+            script: "sleep .1",
+            needs: None,
+            input_bytes: None,
+            output: None,
+        };
+        match self {
+            Shape::Tasks => vec![sleep(1_600)],
+            Shape::Files => vec![Step {
+                script: "sleep .1; { echo; cat in; } > out",
+                input_bytes: Some(20_000),
+                output: Some((20_001, OutputLocation::Master)),
+                ..sleep(1_600)
+            }],
+            Shape::Chains => Vec::from_iter((0..30).map(|step| Step {
+                needs: (step > 0).then_some(DependencyKind::Succeeded),
+                ..sleep(32)
+            })),
+            Shape::Pipelines => pipeline_steps(),
+        }
+    }
+}
+
+fn pipeline_steps() -> Vec<Step> {
+    let reads = || Some(DependencyKind::of_output(path(OUTPUT), path("in")));
+    let large = |script, needs| Step {
+        tasks: 8,
+        sleep: Span::millis(500),
+        script,
+        needs,
+        input_bytes: None,
+        output: Some((4 << 20, OutputLocation::Site)),
+    };
+    let mut steps = vec![large("sleep .5; head -c 4194304 /dev/urandom > out", None)];
+    steps.extend((0..5).map(|_| large("sleep .5; { cat in; echo; } > out", reads())));
+    steps.push(Step {
+        sleep: Span::ZERO,
+        output: Some((20, OutputLocation::Master)),
+        ..large("cksum in > out", reads())
+    });
+    steps
+}
+
+impl Step {
+    /// Returns the task with this number, without its own input.
+    fn body(&self, number: u64) -> TaskBody {
+        let before = TaskId(number.saturating_sub(self.tasks));
+        let dependency = self.needs.clone().map(|kind| Dependency {
+            first: before,
+            last: before,
+            kind,
+        });
+        let output = self.output.map(|(_, location)| OutputFile {
+            name: path(OUTPUT),
+            need: OutputNeed::Required,
+            when: ReturnWhen::Success,
+            location,
+        });
+        TaskBody {
+            argv: Argv::new(&["/bin/sh", "-c", self.script]).unwrap_or_default(),
+            outputs: output.into_iter().collect(),
+            dependencies: dependency.into_iter().collect(),
+            ..TaskBody::default()
+        }
+    }
+
+    fn result(&self, number: u64, host: &HostParameters) -> RunResult {
+        let output = self.output.map(|(bytes, location)| ReturnedFile {
+            name: path(OUTPUT),
+            file: FileRef {
+                digest: digest_from_seed(number),
+                bytes,
+            },
+            executable: false,
+            location,
+        });
+        let start = if output.is_some() {
+            host.script_us
+        } else {
+            host.start_us
+        };
+        RunResult {
+            measured: ResourceUsage {
+                wall: self.sleep + Span(start),
+                ..ResourceUsage::default()
+            },
+            outputs: output.into_iter().collect(),
+            ..RunResult::without_run(String::new(), Ok(()))
+        }
+    }
+}
+
+/// Returns the seconds that the simulator needs for `work` at a site behind `link`.
+///
+/// # Errors
+/// The link is beyond the bounds of a scenario.
+pub fn predict_seconds(
+    work: &[RecordedWork],
+    host: &HostParameters,
+    link: WideAreaLink,
+) -> Result<f64, InvalidScenario> {
+    let table = |latency_us: u64, bytes_per_s: u64| {
+        format!("{{ latency = \"{latency_us}us\", bandwidth = \"{bytes_per_s}B/s\" }}")
+    };
+    let near = table(host.latency_us, host.bytes_per_s);
+    let far = table(link.round_trip.0 / 2, link.bytes_per_s);
+    let toml = format!(
+        "about = \"A distant site.\"\n\
+         [disk]\nfsync = \"{}us\"\n\
+         [[master]]\nname = \"{MASTER}\"\nlink = {near}\n\
+         [[work]]\ncategory = \"recorded\"\ntasks = 1\nrun = \"1s\"\n\
+         [[site]]\nname = \"far\"\nlink = {far}\nlan = {near}\n\
+         [[pool]]\nname = \"w\"\nsite = \"far\"\nmachines = {SITE_WORKERS}\n\
+         at_once = {SITE_WORKERS}\ncores = {SITE_WORKER_CORES}\n",
+        host.fsync_us
+    );
+    let report = run_recorded(&Scenario::parse(&toml)?, work, &RunOptions::default());
+    Ok(report.makespan_s)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use super::*;
+
+    #[test]
+    fn f8_a_simulated_distant_site_is_near_the_least_time_for_each_shape() {
+        let host = HostParameters {
+            fsync_us: 300,
+            latency_us: 150,
+            bytes_per_s: 500_000_000,
+            start_us: 2_000,
+            script_us: 4_000,
+            back_us: 0,
+        };
+        let link = WideAreaLink {
+            round_trip: Span::millis(100),
+            bytes_per_s: 12_500_000,
+        };
+        for shape in Shape::ALL {
+            let Ok(work) = shape.work(&host, |_, _| Ok::<_, Infallible>(()));
+
+            let seconds = predict_seconds(&work, &host, link).expect("a scenario");
+
+            let ratio = seconds / shape.least_time(link).as_secs_f64();
+            assert!((1.0..1.35).contains(&ratio), "{shape:?}: {ratio}");
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! Sends small files to a distant master or foreman before it asks for them.
+//!
+//! A process that receives tasks or results requests their files a moment later. The sender begins
+//! at once, on one stream of the bulk connection, so that these files cost no round trip. The
+//! receiver keeps them in memory, and stores only what its state machine requests.
+//!
+//! A request for a file that was pushed is answered with the number of that push. If the receiver
+//! does not have the file after that push has arrived, it asks again and gets the contents.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use muster_proto::Digest;
+use muster_proto::limits::PUSHED_BYTES_MAX;
+use muster_proto::task::FileRef;
+use muster_proto::wire::bulk::{ABSENT, Request};
+use muster_transport::endpoint::Link;
+use quinn::{RecvStream, SendStream};
+use tokio::sync::Notify;
+
+use crate::store_handle::{OutgoingFile, StoreHandle};
+use crate::stream::{self, TransferError};
+use crate::{PACK_BYTES, PACK_FILES, STALL_TIMEOUT};
+
+/// The pushes of one bulk connection, in both directions.
+#[derive(Debug, Default)]
+pub struct Pushes {
+    outgoing: Mutex<Outgoing>,
+    queued: Notify,
+    incoming: Mutex<Incoming>,
+    arrived: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Outgoing {
+    /// Small files that have crossed the connection lately. Those that were pushed have the number
+    /// of their push, until the peer has asked for them.
+    known: BTreeMap<Digest, Option<u64>>,
+    known_by_age: VecDeque<Digest>,
+    queue: VecDeque<FileRef>,
+    queued_bytes: u64,
+    count: u64,
+    is_over: bool,
+}
+
+#[derive(Debug, Default)]
+struct Incoming {
+    files: BTreeMap<Digest, Vec<u8>>,
+    /// The latest pushes, with the memory that each may take. Some have been taken.
+    by_age: VecDeque<(Digest, u64)>,
+    bytes: u64,
+    count: u64,
+    is_over: bool,
+}
+
+impl Pushes {
+    /// Queues the small ones of `files` that the peer is not known to have, as far as there is room.
+    pub fn push(&self, files: impl IntoIterator<Item = FileRef>) {
+        let mut outgoing = lock(&self.outgoing);
+        for file in files.into_iter().filter(|it| it.bytes <= PUSHED_BYTES_MAX) {
+            if outgoing.is_over || outgoing.queued_bytes >= PACK_BYTES {
+                break;
+            }
+            if !outgoing.known.contains_key(&file.digest) {
+                outgoing.count += 1;
+                let number = Some(outgoing.count);
+                outgoing.remember(file.digest, number);
+                outgoing.queued_bytes += file.bytes + ENTRY_BYTES;
+                outgoing.queue.push_back(file);
+                self.queued.notify_one();
+            }
+        }
+    }
+
+    /// Notes that the peer has, or gets, these files. Returns the number of the push of each that it
+    /// asks for the first time since.
+    pub(super) fn note_transfers(&self, digests: &[Digest]) -> Vec<Option<u64>> {
+        let mut outgoing = lock(&self.outgoing);
+        let is_open = !outgoing.is_over;
+        let numbers = digests.iter().map(|it| outgoing.remember(*it, None));
+        numbers.map(|number| number.filter(|_| is_open)).collect()
+    }
+
+    /// Sends what is queued, until the connection or the stream fails.
+    pub(super) async fn send(&self, link: &Link, store: &StoreHandle) {
+        self.queued.notified().await;
+        if let Ok((mut sending, _receiving)) = link.open().await {
+            // Before all answers, which are for later tasks. This fails only for a stream that has ended.
+            sending.set_priority(2).ok();
+            let Err(error) = self.send_queued(&mut sending, link, store).await;
+            tracing::debug!(peer = %link.peer(), why = %error, "files are pushed no longer");
+        }
+        lock(&self.outgoing).is_over = true;
+    }
+
+    async fn send_queued(
+        &self,
+        sending: &mut SendStream,
+        link: &Link,
+        store: &StoreHandle,
+    ) -> Result<std::convert::Infallible, TransferError> {
+        stream::write(sending, &Request::Push.encode()).await?;
+        loop {
+            let digests = lock(&self.outgoing).take_pack();
+            if digests.is_empty() {
+                self.queued.notified().await;
+                continue;
+            }
+            let files = store.open_files(digests.clone(), u64::MAX).await;
+            let mut files = files.unwrap_or_default().into_iter();
+            let mut bytes = Vec::new();
+            for digest in digests {
+                bytes.extend(digest.0);
+                match files.next() {
+                    Some(OutgoingFile::Small(contents))
+                        if contents.len() as u64 <= PUSHED_BYTES_MAX =>
+                    {
+                        bytes.extend((contents.len() as u64).to_le_bytes());
+                        bytes.extend(contents);
+                    }
+                    Some(_) | None => bytes.extend(ABSENT.to_le_bytes()),
+                }
+            }
+            stream::write_owned(sending, bytes, link.rate_limiter()).await?;
+        }
+    }
+
+    /// Receives the peer's pushes until their stream ends.
+    pub(super) async fn receive(
+        &self,
+        receiving: &mut RecvStream,
+        link: &Link,
+    ) -> Result<(), TransferError> {
+        let Err(error) = self.receive_files(receiving, link).await;
+        lock(&self.incoming).is_over = true;
+        self.arrived.notify_waiters();
+        Err(error)
+    }
+
+    async fn receive_files(
+        &self,
+        receiving: &mut RecvStream,
+        link: &Link,
+    ) -> Result<std::convert::Infallible, TransferError> {
+        loop {
+            let mut digest = Digest([0; 32]);
+            // The stream is idle for as long as there is no work.
+            let begun = receiving.read_exact(&mut digest.0).await;
+            begun.map_err(|_| TransferError::ConnectionLost)?;
+            let contents = match stream::read_length(receiving).await? {
+                ABSENT => None,
+                bytes if bytes > PUSHED_BYTES_MAX => return Err(TransferError::Protocol),
+                bytes => Some(stream::read_small(receiving, bytes, link.rate_limiter()).await?),
+            };
+            lock(&self.incoming).add(digest, contents);
+            self.arrived.notify_waiters();
+        }
+    }
+
+    /// Takes the contents of a file, if they have arrived. They are not verified.
+    pub(super) fn take(&self, digest: Digest) -> Option<Vec<u8>> {
+        lock(&self.incoming).files.remove(&digest)
+    }
+
+    /// Waits until all these files have arrived; cancel safe.
+    pub(super) async fn wait_for_files(&self, mut digests: &[Digest]) {
+        loop {
+            let arrived = self.arrived.notified();
+            while let [first, rest @ ..] = digests
+                && lock(&self.incoming).files.contains_key(first)
+            {
+                digests = rest;
+            }
+            if digests.is_empty() {
+                return;
+            }
+            arrived.await;
+        }
+    }
+
+    /// Waits until the push with this number has arrived, or cannot any more.
+    ///
+    /// # Errors
+    /// No push arrives for too long.
+    pub(super) async fn wait_for_push(&self, number: u64) -> Result<(), TransferError> {
+        loop {
+            let arrived = self.arrived.notified();
+            if lock(&self.incoming).has_passed(number) {
+                return Ok(());
+            }
+            stream::with_timeout(STALL_TIMEOUT, arrived).await?;
+        }
+    }
+}
+
+impl Outgoing {
+    /// Notes that a file crosses the connection. Returns the number that it had.
+    fn remember(&mut self, digest: Digest, number: Option<u64>) -> Option<u64> {
+        let before = self.known.insert(digest, number);
+        if before.is_none() {
+            self.known_by_age.push_back(digest);
+        }
+        if self.known.len() > KNOWN_FILES_MAX
+            && let Some(oldest) = self.known_by_age.pop_front()
+        {
+            self.known.remove(&oldest);
+        }
+        before.flatten()
+    }
+
+    fn take_pack(&mut self) -> Vec<Digest> {
+        // A short pack is on its way sooner.
+        let count = self.queue.len().min(PACK_FILES / 8);
+        let files: Vec<FileRef> = self.queue.drain(..count).collect();
+        self.queued_bytes -= files.iter().map(|it| it.bytes + ENTRY_BYTES).sum::<u64>();
+        files.into_iter().map(|file| file.digest).collect()
+    }
+}
+
+impl Incoming {
+    /// Counts a push, and keeps its contents in the place of the oldest.
+    fn add(&mut self, digest: Digest, contents: Option<Vec<u8>>) {
+        self.count += 1;
+        let Some(contents) = contents else { return };
+        let bytes = contents.len() as u64 + ENTRY_BYTES;
+        self.files.insert(digest, contents);
+        self.by_age.push_back((digest, bytes));
+        self.bytes += bytes;
+        while self.bytes > KEPT_BYTES_MAX
+            && let Some((oldest, bytes)) = self.by_age.pop_front()
+        {
+            self.files.remove(&oldest);
+            self.bytes -= bytes;
+        }
+    }
+
+    fn has_passed(&self, number: u64) -> bool {
+        self.count >= number || self.is_over
+    }
+}
+
+fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    // What a panic leaves half done costs a second transfer at most.
+    of.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Files that a connection remembers, so that it pushes none twice.
+const KNOWN_FILES_MAX: usize = 16_384;
+/// Memory for pushed files that are not requested yet: what may be queued, and as much on its way.
+const KEPT_BYTES_MAX: u64 = 2 * PACK_BYTES;
+/// The memory of an entry beside its contents.
+const ENTRY_BYTES: u64 = 128;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(n: u8, bytes: u64) -> FileRef {
+        let digest = Digest([n; 32]);
+        FileRef { digest, bytes }
+    }
+
+    #[test]
+    fn a_small_file_is_pushed_once_and_its_second_request_gets_the_contents() {
+        let pushes = Pushes::default();
+        let (small, large, sent) = (file(1, 10), file(2, PUSHED_BYTES_MAX + 1), file(3, 10));
+        pushes.note_transfers(&[sent.digest]);
+
+        pushes.push([small, large, sent, small]);
+
+        assert_eq!(lock(&pushes.outgoing).take_pack(), [small.digest]);
+        let asked = [small.digest, large.digest, small.digest];
+        assert_eq!(pushes.note_transfers(&asked), [Some(1), None, None]);
+    }
+
+    #[test]
+    fn files_that_nothing_requests_take_bounded_memory() {
+        let mut incoming = Incoming::default();
+
+        for n in 0..=u8::MAX {
+            incoming.add(file(n, 0).digest, Some(vec![0; PUSHED_BYTES_MAX as usize]));
+        }
+
+        let kept: usize = incoming.files.values().map(Vec::len).sum();
+        assert!((1..=KEPT_BYTES_MAX).contains(&(kept as u64)), "{kept}");
+        assert!(incoming.files.contains_key(&file(u8::MAX, 0).digest));
+        assert!(incoming.has_passed(256) && !incoming.has_passed(257));
+    }
+}

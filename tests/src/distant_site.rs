@@ -1,0 +1,194 @@
+//! A site behind a slow link: it runs chains by itself, and keeps the files between their steps.
+
+use std::fs;
+
+use muster_proto::Span;
+use muster_transfer::netbench::{NetworkConditions, UdpProxy};
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Running, sh};
+use crate::rng::Rng;
+use crate::wait::{LONG, SOON, until_true};
+
+/// A master, and a site of four slots that is 20 ms away.
+struct Federation<'a> {
+    _master: Daemon<'a>,
+    link: UdpProxy,
+    foreman: Daemon<'a>,
+    worker: Daemon<'a>,
+}
+
+fn start(fixture: &Fixture) -> Federation<'_> {
+    let mut master = Daemon::master(fixture, "p");
+    let link = UdpProxy::start(master.address().parse().unwrap(), 1).unwrap();
+    link.set(NetworkConditions {
+        delay: Span::millis(10),
+        ..NetworkConditions::GOOD
+    });
+    let mut foreman = Daemon::foreman(fixture, "far", &[link.address().to_string()]);
+    let worker = Daemon::worker(fixture, "w", &foreman.address(), 4);
+    Federation {
+        _master: master,
+        link,
+        foreman,
+        worker,
+    }
+}
+
+/// Returns a command that notes a run.
+fn note(fixture: &Fixture, name: &str) -> String {
+    format!("echo {name} >> {}", fixture.path("runs").display())
+}
+
+fn runs(fixture: &Fixture) -> Vec<String> {
+    let text = fs::read_to_string(fixture.path("runs")).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
+/// Returns a command that ends when [`open_gate`] was called.
+fn wait_at_gate(fixture: &Fixture) -> String {
+    let gate = fixture.path("gate");
+    format!("until [ -e {} ]; do sleep 0.05; done", gate.display())
+}
+
+fn open_gate(fixture: &Fixture) {
+    fs::write(fixture.path("gate"), "").unwrap();
+}
+
+/// F8.
+#[test]
+fn a_site_that_is_cut_off_after_step_2_finishes_its_chains_and_nothing_runs_again() {
+    let fixture = Fixture::new();
+    let federation = start(&fixture);
+    let (chains, steps) = (3, 20);
+    for task in 1..=chains * steps {
+        let (chain, step) = ((task - 1) / steps, (task - 1) % steps + 1);
+        let input = match step {
+            1 => String::new(),
+            _ => format!("--input-from {}:sum=before", task - 1),
+        };
+        let wait = match step {
+            3 => wait_at_gate(&fixture),
+            _ => ":".to_owned(),
+        };
+        let script = format!(
+            "{wait}; echo $(($(cat before 2>/dev/null || echo {chain}) + {step})) > sum; {}",
+            note(&fixture, &task.to_string())
+        );
+        let options = format!("{input} --output sum --output-dir out/{task}");
+        let line = format!("submit {options} -- {}", sh(&script));
+        fixture.run(line, SOON).ended_with(0);
+    }
+    // The link keeps its order, so the site has the leases when it has run a later task.
+    fixture.run("submit --wait true", SOON).ended_with(0);
+    until_true("each chain is at step 3", SOON, || {
+        runs(&fixture).len() == 2 * chains
+    });
+
+    federation.link.cut();
+    open_gate(&fixture);
+    until_true("the site has run all steps", LONG, || {
+        runs(&fixture).len() == chains * steps
+    });
+    federation.link.restore();
+
+    fixture.run("wait all", LONG).ended_with(0);
+    for chain in 0..chains {
+        let sum = fixture.read(&format!("out/{}/sum", (chain + 1) * steps));
+        assert_eq!(sum, format!("{}\n", chain + steps * (steps + 1) / 2));
+    }
+    assert_eq!(runs(&fixture).len(), chains * steps);
+}
+
+#[test]
+fn small_files_arrive_whole_also_if_they_are_equal_or_empty() {
+    let fixture = Fixture::new();
+    let _federation = start(&fixture);
+    let sizes = [0, 1, 20_000, 20_000, 64 << 10, (64 << 10) + 1];
+    let contents = |n: usize| Rng::new(n as u64 / 4).bytes(sizes[n % sizes.len()]);
+    (1..=60).for_each(|n| fixture.write(&format!("{n}.in"), contents(n)));
+    let script = sh("cat {}.in {}.in > {}.out");
+
+    for _ in 0..2 {
+        let line = format!("run --on p --array 1-60 --input {{}}.in --output {{}}.out -- {script}");
+        fixture.run(line, LONG).ended_with(0);
+
+        for n in 1..=60 {
+            let path = fixture.work().join(format!("{n}.out"));
+            assert!(fs::read(&path).unwrap() == contents(n).repeat(2), "{n}");
+            fs::remove_file(path).unwrap();
+        }
+    }
+}
+
+#[test]
+fn intermediate_files_of_a_workflow_stay_at_the_site_and_a_later_run_takes_them_over() {
+    let fixture = Fixture::new();
+    let federation = start(&fixture);
+    let gate = fixture.path("gate").display().to_string();
+    let [a, b, c] = ["a", "b", "c"].map(|rule| note(&fixture, rule));
+    let rules = format!(
+        "MAKEFLOW_OUTPUTS=size\n\
+         a:\n\t{a}; head -c 3000000 /dev/urandom > a\n\
+         b: a\n\t{b}; cat a a > b; chmod 750 b\n\
+         size: b\n\t{c}; test -e {gate} && stat -c '%s %a' b > size\n"
+    );
+    fixture.write("Makeflow", rules);
+    let line = "makeflow --on p --gc ref_cnt --retry-count 0";
+    fixture.run(line, LONG).ended_with(1);
+
+    open_gate(&fixture);
+    fixture.run(line, LONG).ended_with(0);
+    fixture.run(line, LONG).ended_with(0);
+
+    assert_eq!(fixture.read("size"), "6000000 750\n");
+    assert_eq!(runs(&fixture), ["a", "b", "c", "c"]);
+    assert!(!fixture.work().join("b").exists());
+    let passed = federation.link.passed();
+    assert!(passed.up + passed.down < 1 << 20, "{passed:?}");
+}
+
+#[test]
+fn finished_readers_run_again_if_a_lost_file_is_made_again_with_other_bytes() {
+    let fixture = Fixture::new();
+    let mut federation = start(&fixture);
+    let rules = format!(
+        "MAKEFLOW_OUTPUTS=early late\n\
+         x:\n\thead -c 100 /dev/urandom > x\n\
+         early: x\n\tcksum x > early\n\
+         open:\n\t{}; touch open\n\
+         late: x open\n\tcksum x > late\n",
+        wait_at_gate(&fixture)
+    );
+    fixture.write("Makeflow", rules);
+    let running = Running::start(fixture.muster("makeflow --on p --gc ref_cnt"));
+    until_true("the first reader has ended", SOON, || {
+        fixture.work().join("early").exists()
+    });
+    let first = fixture.read("early");
+
+    federation.worker.kill();
+    federation.foreman.kill();
+    fs::remove_dir_all(federation.foreman.state_dir().join("files")).unwrap();
+    federation.foreman.start();
+    let _fresh = Daemon::worker(&fixture, "w2", &federation.foreman.address(), 4);
+    open_gate(&fixture);
+
+    running.finish(LONG).ended_with(0);
+    assert_ne!(fixture.read("late"), first);
+    assert_eq!(fixture.read("early"), fixture.read("late"));
+}
+
+#[test]
+fn the_wide_area_benchmark_measures_and_simulates_a_shape() {
+    let fixture = Fixture::new();
+    let line = "bench wide-area --shape pipelines --delay 5 --rounds 1 --json";
+
+    let bench = fixture.run(line, LONG).ended_with(0).json();
+
+    assert_eq!(bench["schema"], "muster.bench.wide-area/1");
+    let least = bench["least_seconds"].as_f64().unwrap();
+    for field in ["seconds", "simulated_seconds"] {
+        assert!(bench[field].as_f64() > Some(least), "{field}: {bench}");
+    }
+}
