@@ -57,6 +57,17 @@ fn a_killed_workflow_goes_on_without_running_a_complete_rule_again() {
 }
 
 #[test]
+fn a_removed_file_is_made_again_when_it_becomes_an_output_of_the_workflow() {
+    let fixture = Fixture::new();
+    let rules = "a:\n\thead -c 9 /dev/urandom | cksum > a\nb: a\n\tcp a b\n";
+    for outputs in ["b", "a b"] {
+        fixture.write("Makeflow", format!("MAKEFLOW_OUTPUTS={outputs}\n{rules}"));
+        fixture.run("makeflow --gc ref_cnt", SOON).ended_with(0);
+    }
+    assert_eq!(fixture.read("a"), fixture.read("b"));
+}
+
+#[test]
 fn a_failed_rule_is_named_and_the_others_run() {
     let fixture = Fixture::new();
     fixture.write(
@@ -147,7 +158,8 @@ fn a_table_goes_on_where_it_was_interrupted() {
         .run("allpairs -O out set set ./slow", LONG)
         .ended_with(0);
     assert_eq!(fixture.read("out").lines().count(), 16);
-    assert!(runs(&fixture).len() <= 17, "{:?}", runs(&fixture));
+    // The next block starts while the result of the last one is being written.
+    assert!(runs(&fixture).len() <= 18, "{:?}", runs(&fixture));
 }
 
 #[test]
