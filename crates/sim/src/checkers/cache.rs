@@ -30,6 +30,8 @@ pub struct CacheChecker {
     disk_full: BTreeSet<ActorId>,
     /// Actors that return new leases at once, because they leave or have rules.
     refusing: BTreeSet<ActorId>,
+    /// Those of them that leave, whatever their rules become.
+    leaving: BTreeSet<ActorId>,
     /// The leases that foremen had when they got a later attempt.
     replaced: BTreeMap<(ActorId, TaskKey), Lease>,
     /// The tasks that children have listed for foremen, which may have adopted them.
@@ -71,6 +73,7 @@ impl CacheChecker {
             leases: BTreeMap::new(),
             disk_full: BTreeSet::new(),
             refusing: BTreeSet::new(),
+            leaving: BTreeSet::new(),
             replaced: BTreeMap::new(),
             listed: BTreeSet::new(),
             features: actors.features.clone(),
@@ -162,17 +165,7 @@ impl CacheChecker {
                 self.mark_uncertain(*actor, |_| true);
             }
             Observation::Operated { actor, action } => self.operated(*actor, action),
-            Observation::ProcessKilled { actor } => {
-                self.disk_full.remove(actor);
-                if self.workers.contains(actor) {
-                    self.refusing.remove(actor);
-                }
-                self.leases.retain(|(holder, _), _| holder != actor);
-                self.epochs.retain(|(holder, _), _| holder != actor);
-                if self.workers.contains(actor) {
-                    self.results.retain(|(holder, _), _| holder != actor);
-                }
-            }
+            Observation::ProcessKilled { actor } => self.killed(actor),
             Observation::RecordDurable { actor, record } if self.foremen.contains(actor) => {
                 self.record_durable(*actor, record);
             }
@@ -187,7 +180,23 @@ impl CacheChecker {
         }
     }
 
+    fn killed(&mut self, actor: &ActorId) {
+        self.disk_full.remove(actor);
+        self.leaving.remove(actor);
+        if self.workers.contains(actor) {
+            self.refusing.remove(actor);
+        }
+        self.leases.retain(|(holder, _), _| holder != actor);
+        self.epochs.retain(|(holder, _), _| holder != actor);
+        if self.workers.contains(actor) {
+            self.results.retain(|(holder, _), _| holder != actor);
+        }
+    }
+
     fn operated(&mut self, actor: ActorId, action: &OperatorAction) {
+        if matches!(action, OperatorAction::Terminate) {
+            self.leaving.insert(actor);
+        }
         match action {
             OperatorAction::SetRules(rules) if *rules == SiteRules::default() => {
                 self.refusing.remove(&actor);
@@ -338,6 +347,7 @@ impl CacheChecker {
             // A foreman keeps an adopted attempt if that is far ahead.
             let is_refused = self.listed.remove(&(to, key))
                 || self.refusing.contains(&to)
+                || self.leaving.contains(&to)
                 || self
                     .features
                     .get(&to)

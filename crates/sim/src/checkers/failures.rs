@@ -107,25 +107,15 @@ impl FailureChecker {
                     >= KILLS_MIN
             }
             Failure::Dependency(other) => is_prevented(facts.book, key, entry, *other),
-            Failure::OutputGone(producer, output) => {
-                is_dropped(
-                    facts.book,
-                    TaskKey {
-                        task: *producer,
-                        ..key
-                    },
-                    output,
-                ) || is_lost(facts.book, key, *producer)
-            }
+            Failure::OutputGone(producer, output) => is_gone(facts.book, key, *producer, output),
             Failure::InputMissing(name) if name.as_str() == SITE_DATA => {
                 facts.book.is_restored(key.master)
             }
-            Failure::InputMissing(_) => entry
-                .description
-                .body
-                .dependencies
-                .iter()
-                .any(|it| it.output().is_some() && is_lost(facts.book, key, it.last)),
+            // The master may forget how to make a dropped output after it has accepted a late reader.
+            Failure::InputMissing(_) => entry.description.body.dependencies.iter().any(|it| {
+                it.output()
+                    .is_some_and(|output| is_gone(facts.book, key, it.last, output))
+            }),
             Failure::NoCheckpoint(_) => {
                 facts
                     .runs
@@ -175,6 +165,12 @@ fn is_prevented(book: &TaskBook, key: TaskKey, entry: &TaskEntry, other: TaskId)
             && it.kind != DependencyKind::Ended
             && is_done == (it.kind == DependencyKind::Failed)
     })
+}
+
+/// Returns whether the task `key` cannot expect an output of `producer` any more.
+fn is_gone(book: &TaskBook, key: TaskKey, producer: TaskId, output: &RelPath) -> bool {
+    let task = producer;
+    is_dropped(book, TaskKey { task, ..key }, output) || is_lost(book, key, producer)
 }
 
 /// Returns whether an output has left the master's cache, or has stayed at a site only until its

@@ -22,6 +22,8 @@ pub struct LeaseChecker {
     inventories: BTreeMap<(ActorId, ActorId), BTreeSet<AttemptId>>,
     /// The time since which a parent's link to a child is up.
     linked_since: BTreeMap<(ActorId, ActorId), Time>,
+    /// The tasks that each parent has leased ahead of a task.
+    successors: BTreeMap<(ActorId, TaskKey), BTreeSet<TaskKey>>,
     suspects: Vec<SuspectedConflict>,
     /// Templates whose tasks may be aborted as stragglers at any time.
     fast_abort_templates: BTreeSet<(MasterId, TemplateId)>,
@@ -78,6 +80,7 @@ impl LeaseChecker {
             held: BTreeMap::new(),
             inventories: BTreeMap::new(),
             linked_since: BTreeMap::new(),
+            successors: BTreeMap::new(),
             suspects: Vec::new(),
             fast_abort_templates: BTreeSet::new(),
         }
@@ -115,12 +118,13 @@ impl LeaseChecker {
                 ..
             } => self.attempts_replaced(*to, assign),
             Observation::FrameReceived {
+                from,
                 to,
                 frame: Frame::Reports(reports),
                 ..
             } => {
                 for report in &reports.reports {
-                    self.attempt_reported(*to, reports.master, report);
+                    self.attempt_reported((*to, *from), reports.master, report);
                 }
             }
             Observation::LinkUp { actor, peer } => {
@@ -184,6 +188,10 @@ impl LeaseChecker {
                     at: now,
                 });
             }
+            for task in assigned.body.dependencies.iter().map(|it| it.last) {
+                let successors = self.successors.entry((parent, TaskKey { task, ..key }));
+                successors.or_default().insert(key);
+            }
             let holding = HeldAttempt::new(child, assigned.attempt_no, sent);
             self.held.insert((parent, key), holding);
         }
@@ -220,6 +228,20 @@ impl LeaseChecker {
         }
     }
 
+    /// The run of a task at `child` may count. Then the leases ahead of it at other children cannot.
+    fn release_successors(&mut self, (parent, child): (ActorId, ActorId), key: TaskKey) {
+        let mut ended = vec![key];
+        while let Some(key) = ended.pop() {
+            for &successor in self.successors.get(&(parent, key)).into_iter().flatten() {
+                let held = self.held.get(&(parent, successor));
+                if held.is_some_and(|it| it.child != child) {
+                    self.held.remove(&(parent, successor));
+                    ended.push(successor);
+                }
+            }
+        }
+    }
+
     fn attempt_ended(&mut self, parent: ActorId, attempt: AttemptId) {
         let place = (parent, attempt.key);
         if self
@@ -231,7 +253,12 @@ impl LeaseChecker {
         }
     }
 
-    fn attempt_reported(&mut self, parent: ActorId, master: MasterId, report: &AttemptReport) {
+    fn attempt_reported(
+        &mut self,
+        (parent, child): (ActorId, ActorId),
+        master: MasterId,
+        report: &AttemptReport,
+    ) {
         let key = TaskKey {
             master,
             task: report.task,
@@ -240,6 +267,7 @@ impl LeaseChecker {
             // The result of any attempt ends the others, as far as children can be told.
             AttemptEnd::Ran(_) => {
                 self.held.remove(&(parent, key));
+                self.release_successors((parent, child), key);
             }
             AttemptEnd::Lost(_) => self.attempt_ended(
                 parent,
@@ -252,6 +280,9 @@ impl LeaseChecker {
     }
 
     fn inventory_received(&mut self, parent: ActorId, child: ActorId, told: &Inventory, now: Time) {
+        for held in told.held.iter().filter(|it| it.run_time > Span::ZERO) {
+            self.release_successors((parent, child), held.attempt.key);
+        }
         let listing = self.inventories.entry((parent, child)).or_default();
         for held in &told.held {
             let AttemptId { key, attempt_no } = held.attempt;

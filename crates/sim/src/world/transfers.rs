@@ -402,7 +402,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             && is_coming
             && !host.details.contents.contains_key(&digest)
         {
-            if !is_last && self.waits_in_circle(peer, actor, digest) {
+            if self.waits_in_circle(peer, actor, digest) {
+                if is_last {
+                    // Real transfers without progress are given up after a time.
+                    return self.finish_fetch(actor, fetch, FetchResult::Failed);
+                }
                 return self.fetch_from_next_source(actor, fetch);
             }
             // Everything that has arrived there has arrived here; the rest follows.
