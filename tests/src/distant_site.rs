@@ -35,6 +35,17 @@ fn start(fixture: &Fixture) -> Federation<'_> {
     }
 }
 
+impl<'a> Federation<'a> {
+    /// Restarts the site without its files.
+    fn lose_files(&mut self, fixture: &'a Fixture) {
+        self.worker.kill();
+        self.foreman.kill();
+        fs::remove_dir_all(self.foreman.state_dir().join("files")).unwrap();
+        self.foreman.start();
+        self.worker = Daemon::worker(fixture, "fresh", &self.foreman.address(), 4);
+    }
+}
+
 /// Returns a command that notes a run.
 fn note(fixture: &Fixture, name: &str) -> String {
     format!("echo {name} >> {}", fixture.path("runs").display())
@@ -167,16 +178,44 @@ fn finished_readers_run_again_if_a_lost_file_is_made_again_with_other_bytes() {
     });
     let first = fixture.read("early");
 
-    federation.worker.kill();
-    federation.foreman.kill();
-    fs::remove_dir_all(federation.foreman.state_dir().join("files")).unwrap();
-    federation.foreman.start();
-    let _fresh = Daemon::worker(&fixture, "w2", &federation.foreman.address(), 4);
+    federation.lose_files(&fixture);
     open_gate(&fixture);
 
     running.finish(LONG).ended_with(0);
     assert_ne!(fixture.read("late"), first);
     assert_eq!(fixture.read("early"), fixture.read("late"));
+}
+
+#[test]
+fn a_workflow_goes_on_after_a_lost_file_could_not_be_made_again_or_has_to_come_home() {
+    for (fails_again, options) in [(true, "--gc ref_cnt"), (false, "")] {
+        let fixture = Fixture::new();
+        let mut federation = start(&fixture);
+        let [gate, broken] = ["gate", "broken"].map(|it| fixture.path(it).display().to_string());
+        let rules = format!(
+            "MAKEFLOW_OUTPUTS=early late\n\
+             x:\n\ttest ! -e {broken} && head -c 100 /dev/urandom > x\n\
+             early: x\n\tcksum x > early\n\
+             late: x early\n\ttest -e {gate} && cksum x > late\n"
+        );
+        fixture.write("Makeflow", rules);
+        fixture
+            .run("makeflow --on p --gc ref_cnt", LONG)
+            .ended_with(1);
+        federation.lose_files(&fixture);
+        open_gate(&fixture);
+        let line = format!("makeflow --on p {options}");
+        if fails_again {
+            fs::write(&broken, "").unwrap();
+            let failed = fixture.run(line.as_str(), LONG).ended_with(1);
+            assert!(failed.stderr.contains("The first: rule x"), "{failed:?}");
+            fs::remove_file(&broken).unwrap();
+        }
+
+        fixture.run(line, LONG).ended_with(0);
+
+        assert_eq!(fixture.read("early"), fixture.read("late"));
+    }
 }
 
 #[test]

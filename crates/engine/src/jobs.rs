@@ -144,6 +144,10 @@ pub struct JobEnd {
     pub skipped: Option<Skipped>,
     /// Whether it has failed because its outputs are too many or too large.
     pub has_too_much_output: bool,
+    /// Whether it has failed because one of its inputs could not be had.
+    pub lacks_input: bool,
+    /// Whether it has failed because one of its outputs could not be brought here.
+    pub lacks_output: bool,
     /// The checksum of the outputs that stay at its site, if any do.
     pub site_checksum: Option<String>,
     /// Whether it was cancelled.

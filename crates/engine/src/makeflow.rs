@@ -155,10 +155,10 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     if nesting_check::is_too_deep(&makeflow, nesting.depth()) {
         return Err(nesting.refusal().into());
     }
-    let mut too_many = BTreeSet::new();
+    let (mut too_many, mut lost) = (BTreeSet::new(), BTreeSet::new());
     loop {
         let mut site_files = SiteFiles::default();
-        site_files.too_many = too_many;
+        (site_files.too_many, site_files.lost) = (too_many, lost);
         let workflow = (&makeflow, &graph);
         if let Some(exit) = run_pass(
             options,
@@ -169,7 +169,7 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
         )? {
             return Ok(exit);
         }
-        too_many = site_files.too_many;
+        (too_many, lost) = (site_files.too_many, site_files.lost);
     }
 }
 

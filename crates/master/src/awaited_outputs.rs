@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::machine::Deadline;
-use muster_proto::{Digest, TaskId, Time};
+use muster_proto::{Digest, Peer, TaskId, Time};
 
 use crate::file_timers::FileTimers;
 
@@ -13,6 +13,8 @@ pub(crate) struct AwaitedOutputs {
     tasks: BTreeMap<Digest, BTreeSet<TaskId>>,
     /// Outputs of disconnected sites, by the time at which they are computed again.
     timeouts: FileTimers,
+    /// The time since which each disconnected foreman is known to be away.
+    absent: BTreeMap<Peer, Time>,
 }
 
 impl AwaitedOutputs {
@@ -36,6 +38,16 @@ impl AwaitedOutputs {
     /// Returns all outputs for which a task waits.
     pub fn digests(&self) -> Vec<Digest> {
         self.tasks.keys().copied().collect()
+    }
+
+    /// Returns since when a disconnected foreman is away; `now` unless an earlier call has said so.
+    pub fn absent_since(&mut self, foreman: Peer, now: Time) -> Time {
+        *self.absent.entry(foreman).or_insert(now)
+    }
+
+    /// Notes that a foreman is connected.
+    pub fn note_return(&mut self, foreman: &Peer) {
+        self.absent.remove(foreman);
     }
 
     /// Limits the wait for the site of an output, unless there is a limit already.

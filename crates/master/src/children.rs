@@ -34,6 +34,9 @@ impl Master {
         let child = self
             .children
             .disconnect(now, link, &mut self.sched, at_stake);
+        if let Some(peer) = child.and_then(|child| self.foreman_peer(child)).cloned() {
+            self.awaited_outputs.absent_since(peer, now);
+        }
         self.event_log.mark_slots_changed(child);
         self.fetches.disconnect(link);
         // Tasks that waited for a file from this site wait for the site now.
@@ -107,6 +110,9 @@ impl Master {
     ) {
         let (attempt, task) = (held.attempt, held.attempt.key.task);
         let is_current = self.is_leased(attempt, child) || self.is_leased_ahead(attempt, child);
+        if !is_current && self.is_refused(link, attempt) {
+            return;
+        }
         if !self
             .state
             .accepts_basis(task, attempt.attempt_no, held.basis)
@@ -114,13 +120,13 @@ impl Master {
             if is_current {
                 return self.discard_attempt(now, attempt, out);
             }
-            return self.outbox.cancel(link, attempt);
+            return self.refuse(link, attempt);
         }
         if self.state.is_dependent(task) {
             if is_current {
                 self.children.mark_held(child, attempt.key);
             } else if !self.may_exist(attempt) || !self.adopt_ahead(now, child, held, out) {
-                self.outbox.cancel(link, attempt);
+                self.refuse(link, attempt);
             }
             return;
         }
@@ -130,14 +136,14 @@ impl Master {
         };
         let is_unwanted = open.is_none_or(is_behind) && !self.is_leased(attempt, child);
         if is_unwanted || !self.may_exist(attempt) {
-            return self.outbox.cancel(link, attempt);
+            return self.refuse(link, attempt);
         }
         match self.live_tasks.get(&task) {
             None => self.adopt(now, child, held, out),
             Some(LiveTask {
                 closed: Some(closed),
                 ..
-            }) if *closed == attempt.attempt_no => self.outbox.cancel(link, attempt),
+            }) if *closed == attempt.attempt_no => self.refuse(link, attempt),
             Some(LiveTask {
                 stage: TaskStage::Ready,
                 ..
@@ -162,13 +168,13 @@ impl Master {
                 if self.is_ahead(now, held) {
                     self.switch_attempt(now, child, held, out);
                 } else {
-                    self.outbox.cancel(link, attempt);
+                    self.refuse(link, attempt);
                 }
             }
             Some(LiveTask {
                 stage: TaskStage::Ahead { .. } | TaskStage::Arriving { .. },
                 ..
-            }) => self.outbox.cancel(link, attempt),
+            }) => self.refuse(link, attempt),
         }
     }
 

@@ -118,6 +118,7 @@ use crate::leases_ahead::LeasesAhead;
 use crate::output_cache::CacheEviction;
 use crate::recovery::Recovery;
 use crate::retry::FailedTaskTimers;
+use crate::returned_runs::RefusedAttempts;
 use crate::second_tries::SecondTries;
 use crate::site_data::DataRequests;
 use crate::starts::Start;
@@ -176,6 +177,7 @@ pub struct Master {
     /// Tasks that wait for others.
     dependents: Dependents,
     ahead: LeasesAhead,
+    refused: RefusedAttempts,
     awaited_outputs: AwaitedOutputs,
     watchers: BTreeMap<LinkId, Watcher>,
     cancellations: Cancellations,
@@ -237,6 +239,7 @@ impl Master {
             unrecorded_outputs: Vec::new(),
             dependents,
             ahead: LeasesAhead::default(),
+            refused: RefusedAttempts::new(),
             awaited_outputs: AwaitedOutputs::default(),
             watchers: BTreeMap::new(),
             cancellations: Cancellations::default(),

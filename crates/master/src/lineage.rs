@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_proto::batch::cut;
-use muster_proto::outcome::{Failure, Outcome, OutcomeKind, RunResult};
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::{Digest, Span, TaskId};
 use serde::{Deserialize, Serialize};
@@ -134,6 +134,12 @@ impl Lineage {
                     .or_insert(outcome.task);
             }
         }
+        // Outputs that have gone home stay those of the first run.
+        let has_gone_home = |it: &ReturnedFile| {
+            it.location.is_kept() && !it.location.is_at_site() && !it.location.is_unchanged()
+        };
+        let first_run = body.progress.as_ref().and_then(|it| it.recomputes);
+        let first_run = first_run.filter(|_| ran.outputs.iter().any(has_gone_home));
         self.add_maker(outcome.task, ran, (template, body), is_kept);
         let mut changed = Recomputed::default();
         for digest in wanted? {
@@ -144,6 +150,9 @@ impl Lineage {
                 changed.lost.extend(ran.result.is_ok().then_some(digest));
                 self.forget(digest);
             }
+        }
+        if !changed.lost.is_empty() {
+            changed.reader = changed.reader.or(first_run);
         }
         changed.outputs.extend(
             ran.outputs

@@ -57,9 +57,14 @@ impl Master {
     pub(crate) fn await_site(&mut self, now: Time, digest: Digest) {
         if let Some((_, maker)) = self.state.lineage.maker(digest)
             && self.is_site_disconnected(digest)
+            && let Some(output) = self.state.site_outputs.get(&digest)
         {
-            let timeout = maker.wall.max(FOREMAN_GRACE);
-            self.awaited_outputs.start_timeout(now + timeout, digest);
+            // The outputs of a lost chain are missed one after the other, and share one wait.
+            let since = self
+                .awaited_outputs
+                .absent_since(output.holder.clone(), now);
+            let due = since + maker.wall.max(FOREMAN_GRACE);
+            self.awaited_outputs.start_timeout(due.max(now), digest);
         }
     }
 

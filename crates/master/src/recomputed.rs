@@ -21,7 +21,7 @@ pub struct Recomputed {
     pub lost: Vec<Digest>,
     /// The site outputs of the last run.
     pub outputs: Vec<ReturnedFile>,
-    /// The first task that has read lost contents.
+    /// The first task that has read lost contents, or the task itself if it has other outputs of that run.
     pub reader: Option<TaskId>,
 }
 

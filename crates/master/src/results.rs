@@ -119,6 +119,7 @@ impl Master {
         for outcomes in cut(outcomes, Outcome::weight) {
             for outcome in &outcomes {
                 self.live_tasks.remove(&outcome.task);
+                self.refused.remove(&outcome.task);
                 self.second_tries.tasks.remove(&outcome.task);
                 self.dependents.note_end(outcome.task);
                 let event = TaskEvent::of_outcome(outcome);

@@ -1,16 +1,37 @@
 //! Decides between two attempts at a task when a child that was given up returns: the one that has
 //! run longer goes on.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use muster_proto::outcome::RunResult;
 use muster_proto::wire::HeldAttempt;
-use muster_proto::{Span, TaskId, Time};
+use muster_proto::{AttemptId, AttemptNo, LinkId, Span, TaskId, Time};
 use muster_sched::ChildId;
 
 use crate::history::TaskEvent;
 use crate::leases::TaskStage;
 use crate::{Effect, Master};
 
+/// The attempts at each open task that were cancelled on a link. A foreman may list one again before
+/// it has read that, and never reports it.
+pub(crate) type RefusedAttempts = BTreeMap<TaskId, BTreeSet<(LinkId, AttemptNo)>>;
+
 impl Master {
+    /// Cancels an attempt, so that no later inventory on this link brings it back.
+    pub(crate) fn refuse(&mut self, link: LinkId, attempt: AttemptId) {
+        if self.state.open.contains_key(&attempt.key.task) {
+            let refused = self.refused.entry(attempt.key.task).or_default();
+            refused.insert((link, attempt.attempt_no));
+        }
+        self.outbox.cancel(link, attempt);
+    }
+
+    /// Whether an attempt was [refused](Master::refuse) on this link.
+    pub(crate) fn is_refused(&self, link: LinkId, attempt: AttemptId) -> bool {
+        let refused = self.refused.get(&attempt.key.task);
+        refused.is_some_and(|it| it.contains(&(link, attempt.attempt_no)))
+    }
+
     /// Whether an attempt that has no lease is to take the place of the leased one.
     pub(crate) fn is_ahead(&self, now: Time, held: &HeldAttempt) -> bool {
         let task = held.attempt.key.task;

@@ -93,9 +93,10 @@ impl Master {
     /// Handles the reconnect of a foreman: the scheduler learns which outputs it has, and it learns which of its copies are
     /// surplus by now.
     pub(crate) fn restore_site_outputs(&mut self, child: ChildId) {
-        let Some(peer) = self.foreman_peer(child) else {
+        let Some(peer) = &self.foreman_peer(child).cloned() else {
             return;
         };
+        self.awaited_outputs.note_return(peer);
         let outputs = self.state.site_outputs.iter();
         let held: Vec<FileRef> = outputs
             .filter(|(_, output)| output.holder == *peer)

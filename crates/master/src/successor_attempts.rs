@@ -207,7 +207,7 @@ impl Master {
         };
         self.sched.forget(key);
         if let Some(link) = self.children.link_of(child) {
-            self.outbox.cancel(link, AttemptId { key, attempt_no });
+            self.refuse(link, AttemptId { key, attempt_no });
         }
         true
     }

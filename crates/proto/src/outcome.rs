@@ -463,7 +463,7 @@ pub struct Outcome {
 pub struct MixedInput {
     /// The task that made them.
     pub producer: TaskId,
-    /// The first task that has read the earlier bytes.
+    /// The first task that has read the earlier bytes; the producer if only its own other outputs rest on them.
     pub earlier_reader: TaskId,
 }
 
@@ -475,8 +475,13 @@ impl fmt::Display for MixedInput {
         } = self;
         write!(
             f,
-            "an output of {producer} was lost and computed again with other bytes; {earlier_reader} has read the earlier bytes"
-        )
+            "an output of {producer} was lost and computed again with other bytes; "
+        )?;
+        if earlier_reader == producer {
+            f.write_str("its other outputs are those of the earlier run")
+        } else {
+            write!(f, "{earlier_reader} has read the earlier bytes")
+        }
     }
 }
 

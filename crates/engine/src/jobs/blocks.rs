@@ -174,6 +174,8 @@ fn compute_blocks(
         };
         let end = JobEnd {
             has_too_much_output: false,
+            lacks_input: false,
+            lacks_output: false,
             site_checksum: None,
             is_cancelled: false,
             number,

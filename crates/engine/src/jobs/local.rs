@@ -194,6 +194,8 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
         .map(|file| take(file).unwrap_or_default());
     JobEnd {
         has_too_much_output: false,
+        lacks_input: false,
+        lacks_output: false,
         site_checksum: None,
         number: started.job.number,
         failure,

@@ -483,6 +483,8 @@ fn end_of(ended: EndedTask) -> JobEnd {
             _ => None,
         },
         has_too_much_output: ended.kind == "too_much_output",
+        lacks_input: ended.kind == "input_missing",
+        lacks_output: ended.kind == "not_brought",
         site_checksum: site_checksum(&ended),
         is_cancelled: ended.kind == "cancelled",
         stdout: read(&ended.downloaded.stdout),

@@ -36,6 +36,10 @@ impl Engine<'_> {
             return self.log_change(number, RuleState::Waiting);
         }
         self.reporter.clear_progress();
+        if end.failure.is_some() && self.void_lost_rules(number, &end)? {
+            self.skip(number, Skipped::Dependency);
+            return self.log_change(number, RuleState::Waiting);
+        }
         if end.failure.is_some() && self.has_misjudged_directories(number, &running, &end) {
             self.other_way.insert(number);
             self.schedule.retry(number);

@@ -53,8 +53,7 @@ impl Engine<'_> {
                 0
             },
             category: rule.category.to_string(),
-            has_side_effects: { rule.outputs.iter() }
-                .any(|it| self.name_there(it).starts_with('/')),
+            has_side_effects: self.has_side_effects(number),
             ..Job::default()
         };
         if !place.is_in_place {
@@ -115,6 +114,12 @@ impl Engine<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a rule writes outside its sandbox.
+    pub fn has_side_effects(&self, number: u32) -> bool {
+        let mut outputs = self.makeflow.rules[number as usize].outputs.iter();
+        outputs.any(|it| self.name_there(it).starts_with('/'))
     }
 
     /// Returns the names at workers of the outputs of a rule that stay at their site.

@@ -36,12 +36,14 @@ pub struct SiteFiles {
     pub tasks: BTreeMap<u64, SiteTask>,
     /// Rules whose outputs are too many to stay at a site.
     pub too_many: BTreeSet<u32>,
+    /// Rules that have run again because their files were lost for good. That happens once.
+    pub lost: BTreeSet<u32>,
     /// Rules whose tasks an earlier run has submitted.
     pub adopted: BTreeSet<u32>,
     /// The results that the master keeps, each with the number of readers that are not complete.
     held: BTreeMap<u32, (TaskId, usize)>,
-    /// Rules that have made other bytes than a reader has had.
-    changed: BTreeSet<u32>,
+    /// Rules whose results are void, each with what has happened to its file.
+    changed: BTreeMap<u32, &'static str>,
     /// Whether rules are left for another pass.
     pub needs_pass: bool,
 }
@@ -53,6 +55,7 @@ impl Engine<'_> {
         let is_served =
             |rule: &u32| self.is_at_project[*rule as usize] || self.schedule.is_complete(*rule);
         let may_stay = self.site_files.is_supported
+            && !self.has_side_effects(number)
             && self.options.collection != Collection::None
             && self.shared.is_none()
             && !self.site_files.too_many.contains(&number)
@@ -82,7 +85,7 @@ impl Engine<'_> {
             && earlier.is_some_and(|it| it.task.key != end.site_checksum)
             && self.graph.followers[number as usize].iter().any(has_read);
         if is_changed {
-            self.site_files.changed.insert(number);
+            self.site_files.changed.insert(number, OTHER_BYTES);
         }
         let task = self.site_files.identities.remove(&number);
         let Some((task, checksum)) = task.zip(end.site_checksum.clone()) else {
@@ -133,6 +136,25 @@ impl Engine<'_> {
         }
     }
 
+    /// Makes the rules outdated whose files a job has missed, if these were at a site. The master
+    /// could not make them again. Returns whether the job is left for another pass.
+    pub fn void_lost_rules(&mut self, number: u32, end: &JobEnd) -> Result<bool, FileError> {
+        let own = end.lacks_output.then_some(&number);
+        let makers = self.graph.needed[number as usize].iter();
+        let suspects = makers.filter(|_| end.lacks_input).chain(own);
+        let files = &mut self.site_files;
+        let mut has_lost = false;
+        for &rule in suspects {
+            let key = fingerprint(self.makeflow, &self.makeflow.rules[rule as usize]);
+            if files.tasks.contains_key(&key) && files.lost.insert(rule) {
+                files.changed.insert(rule, "was lost at its site");
+            }
+            has_lost |= files.lost.contains(&rule);
+        }
+        self.void_rules()?;
+        Ok(has_lost && self.site_files.needs_pass)
+    }
+
     /// Makes the rules outdated whose files were made again with other bytes after they were used.
     /// Returns whether another pass has to follow.
     pub fn void_changed_rules(&mut self) -> Result<bool, CommandError> {
@@ -143,7 +165,7 @@ impl Engine<'_> {
             // A lost chain is made again as a whole.
             let is_reader_new = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
             if has_kept || *how == ChangedOutputs::Read && !is_reader_new {
-                self.site_files.changed.insert(*number);
+                self.site_files.changed.insert(*number, OTHER_BYTES);
             }
         }
         self.void_rules()?;
@@ -152,9 +174,9 @@ impl Engine<'_> {
 
     /// Logs that the results of the changed rules, and of their readers, are void.
     pub fn void_rules(&mut self) -> Result<(), FileError> {
-        for number in std::mem::take(&mut self.site_files.changed) {
+        for (number, reason) in std::mem::take(&mut self.site_files.changed) {
             self.reporter.message(&format!(
-                "a file of {} was made again with other bytes; the rule and its readers run again",
+                "a file of {} {reason}; the rule and its readers run again",
                 self.describe(number)
             ));
             let rule = &self.makeflow.rules[number as usize];
@@ -205,5 +227,6 @@ impl Engine<'_> {
     }
 }
 
+const OTHER_BYTES: &str = "was made again with other bytes";
 /// Results that the master keeps for their readers. It sends no more while too many are unanswered.
 const HELD_MAX: usize = OUTCOMES_OUT_MAX / 4;

@@ -53,6 +53,27 @@ fn m10_an_earlier_reader_of_the_lost_bytes_is_reported() {
 }
 
 #[test]
+fn m10_a_reader_is_told_that_other_outputs_are_those_of_the_earlier_run() {
+    let (mut harness, site) = with_output();
+    harness.submit_reader(template(0), 1, SITE_OUTPUT);
+    let reader = harness.take_assigned(site)[0];
+    harness.fail_without_input(site, reader);
+    harness.finish_fetch(site, SITE_OUTPUT, FetchResult::Absent);
+    let maker = harness.take_assigned(site)[0];
+    let mut ran = crate::harness::ran(Ok(()), &[SITE_OUTPUT, 9]);
+    std::sync::Arc::make_mut(&mut ran).outputs[0].file = file(OTHER_BYTES);
+    harness.end(site, maker, muster_proto::outcome::AttemptEnd::Ran(ran));
+    harness.finish_fetch(site, 9, FetchResult::Stored);
+
+    let again = harness.take_assigned(site)[0];
+    harness.succeed(site, again);
+
+    let mixture = last_mixture(&harness).map(|it| it.to_string());
+    let text = mixture.expect("a warning");
+    assert!(text.contains("its other outputs are those"), "{text}");
+}
+
+#[test]
 fn m13_a_reader_drops_what_it_has_computed_from_the_lost_bytes() {
     let (mut harness, site) = with_output();
     harness.submit_reader(saving(0), 1, SITE_OUTPUT);

@@ -197,6 +197,29 @@ fn a_restarted_master_adopts_leases_ahead_and_still_checks_their_results() {
     }
 }
 
+/// The site will read the cancellation, and never report the attempt.
+#[test]
+fn a_successor_that_was_cancelled_is_not_adopted_when_its_site_lists_it_again() {
+    let (mut harness, site) = chain(2);
+    harness.take_assigned(site);
+    harness.lose(site, first(1), Loss::Evicted);
+    let again = harness.take_assigned(site);
+    harness.succeed(site, again[0]);
+    harness.lose(site, again[1], Loss::Evicted);
+    let last = harness.take_assigned(site)[0];
+    let mut listed = samples::inventory(&[first(2)], false);
+    listed.last = false;
+    listed.held[0].run_time = muster_proto::Span::secs(60);
+    listed.held[0].basis = basis_after(again[0], &ran(Ok(()), &[]));
+
+    harness.receive(site, listed);
+    harness.tick();
+
+    assert!(!cancelled(&harness.take_frames(site)).contains(&last));
+    harness.succeed(site, last);
+    assert_eq!(done(&harness), [1, 2]);
+}
+
 #[test]
 fn a_failure_fails_the_leases_ahead_of_it() {
     let (mut harness, site) = chain(3);

@@ -174,6 +174,19 @@ fn a_disconnected_site_is_awaited_as_long_as_recomputing_would_take() {
 }
 
 #[test]
+fn the_wait_for_a_site_counts_from_its_disconnect() {
+    let (mut harness, holder, other) = Harness::with_output();
+    harness.disconnect(holder);
+    harness.advance(FOREMAN_GRACE);
+    harness.submit_needing();
+    let needing = harness.take_assigned(other)[0];
+
+    harness.fail_without_input(other, needing);
+
+    assert_eq!(harness.take_assigned(other)[0].0, TaskId(3), "the repeat");
+}
+
+#[test]
 fn a_site_that_disconnects_during_a_fetch_is_awaited() {
     let (mut harness, holder, other) = Harness::with_output();
     harness.offer(holder, 0);

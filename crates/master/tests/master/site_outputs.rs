@@ -124,6 +124,7 @@ fn a_result_that_is_arriving_is_not_run_again_when_the_input_is_back() {
     let second = harness.take_assigned(other)[0];
     assert_eq!(second.0, attempt.0);
     harness.fail_without_input(other, second);
+    assert_eq!(harness.take_assigned(other)[0].0, TaskId(3), "the repeat");
     // It has run at the site of its input after all.
     let holder = harness.connect(&peer(Role::Foreman, "f2"));
     harness.offer(holder, 1);

@@ -263,7 +263,7 @@ impl Schedule {
 }
 
 /// Returns how many rules need each file that may go then: one that a rule makes, and that is not wanted in the end.
-fn uses_of_files(makeflow: &Makeflow, graph: &Graph) -> Vec<Option<u32>> {
+pub(super) fn uses_of_files(makeflow: &Makeflow, graph: &Graph) -> Vec<Option<u32>> {
     let mut uses = vec![None; makeflow.files.len()];
     for rule in &makeflow.rules {
         let mut seen = BTreeSet::new();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::log::{Logged, Owned, Success, TextHash, fingerprint, name_hash};
+use super::schedule::uses_of_files;
 use super::{Action, BATCH_OPTIONS, Graph, Makeflow, Rule, RuleResources};
 
 /// The files of the user's host.
@@ -60,7 +61,7 @@ pub enum RuleStatus {
 /// 5. The inputs that no rule makes have the sizes and times that they had when it began. In a
 ///    directory among them this holds for every file, or else no inode has changed since it read them.
 /// 6. Its outputs have the sizes and times that they had when it ended, or were removed to save
-///    space. Of a directory, this concerns what the rule has put there.
+///    space and are still not wanted in the end. Of a directory, this concerns what the rule has put there.
 ///
 /// The original and earlier releases did not log the states of 4 to 6. For their successes, no file
 /// of the rule may be newer than the success instead. The original did not log commands either.
@@ -74,6 +75,7 @@ pub fn up_to_date(
     // The last line at which each rule has begun, or else ended if the log has no beginnings.
     let mut made_at = vec![0; makeflow.rules.len()];
     let order = graph.order();
+    let uses = uses_of_files(makeflow, graph);
     for &number in &order {
         let rule = &makeflow.rules[number as usize];
         let Some(success) = last_success(makeflow, logged, number) else {
@@ -93,7 +95,15 @@ pub fn up_to_date(
             statuses[*maker as usize] == RuleStatus::UpToDate
                 && made_at[*maker as usize] < success.line
         };
+        let mut wanted = rule
+            .outputs
+            .iter()
+            .filter(|it| uses[it.file as usize].is_none());
         if begun < Some(success.line)
+            && wanted.all(|it| {
+                !logged.removed.contains(&name_hash(makeflow.name(it)))
+                    || files.state(makeflow.name(it)).is_some()
+            })
             && graph.needed[number as usize].iter().all(is_made_before)
             && has_same_inputs(makeflow, graph, number, &success, files)
             && has_same_outputs(makeflow, logged, rule, &success, files)
