@@ -15,6 +15,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::{Digest, Span, TaskId};
 use muster_report::text_table::{Align, TextTable};
 use muster_sim::run::RecordedWork;
+use muster_sim::validation::HostParameters;
 use muster_sim::validation::wide_area::{
     SITE_WORKER_CORES, SITE_WORKERS, Shape, WideAreaLink, predict_seconds,
 };
@@ -69,7 +70,7 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         bytes_per_s: args.rate * 125_000,
     };
     eprintln!("muster: measuring this machine");
-    let host = runtime.block_on(calibrate::measure(scratch.path(), false))?;
+    let host = runtime.block_on(measure_host(scratch.path(), args.rounds))?;
     let mut table = TextTable::new([
         Align::Left,
         Align::Right,
@@ -116,6 +117,20 @@ pub fn run(args: &WideAreaArgs) -> Result<(), CommandError> {
         print(&table.to_string())?;
     }
     Ok(())
+}
+
+/// Returns the best of several measurements of each parameter. Other load only makes them worse.
+async fn measure_host(dir: &Path, rounds: u32) -> Result<HostParameters, CommandError> {
+    let mut best = calibrate::measure(dir, false).await?;
+    for round in 1..rounds.min(CALIBRATIONS_MAX) {
+        let next = calibrate::measure(&dir.join(format!("round-{round}")), false).await?;
+        best.fsync_us = best.fsync_us.min(next.fsync_us);
+        best.latency_us = best.latency_us.min(next.latency_us);
+        best.bytes_per_s = best.bytes_per_s.max(next.bytes_per_s);
+        best.start_us = best.start_us.min(next.start_us);
+        best.script_us = best.script_us.min(next.script_us);
+    }
+    Ok(best)
 }
 
 fn shape_named(name: String) -> Result<Shape, String> {
@@ -177,3 +192,6 @@ async fn run_work(client: &Client, work: &[RecordedWork]) -> Result<f64, Command
     }
     Ok(Span(clock.now().0).as_secs_f64())
 }
+
+/// Measurements of the host. Each takes about five seconds.
+const CALIBRATIONS_MAX: u32 = 3;
