@@ -219,6 +219,28 @@ fn a_workflow_goes_on_after_a_lost_file_could_not_be_made_again_or_has_to_come_h
 }
 
 #[test]
+fn a_reader_gets_the_files_of_one_run_if_a_lost_directory_comes_back_with_other_names() {
+    for contents in ["same", "$MUSTER_TASK_ID"] {
+        let fixture = Fixture::new();
+        let mut federation = start(&fixture);
+        let script = format!(
+            "mkdir d; echo {contents} > d/part$MUSTER_TASK_ID; echo part$MUSTER_TASK_ID > d/index"
+        );
+        let line = format!("submit --wait --output-at-site d -- {}", sh(&script));
+        fixture.run(line, LONG).ended_with(0);
+        federation.lose_files(&fixture);
+
+        let line = format!(
+            "submit --wait --input-from 1:d -- {}",
+            sh("ls d; cat d/index")
+        );
+        let ran = fixture.run(line, LONG).ended_with(0);
+
+        assert_eq!(ran.stdout, "2\nindex\npart3\npart3\n");
+    }
+}
+
+#[test]
 fn the_wide_area_benchmark_measures_and_simulates_a_shape() {
     let fixture = Fixture::new();
     let line = "bench wide-area --shape pipelines --delay 5 --rounds 1 --json";

@@ -111,7 +111,8 @@ impl Master {
         let (attempt, task) = (held.attempt, held.attempt.key.task);
         let is_current = self.is_leased(attempt, child) || self.is_leased_ahead(attempt, child);
         if !is_current && self.is_refused(link, attempt) {
-            return;
+            // A foreman may have taken it back from a worker since.
+            return self.refuse(link, attempt);
         }
         if !self
             .state

@@ -1,7 +1,7 @@
 //! Lost outputs that were computed again with other bytes. Their readers get the new ones, and a
 //! mixture of both is reported (M10). A part of the durable state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::{FILES_PER_TASK_MAX, RECOMPUTED_TASKS_MAX};
 use muster_proto::outcome::{MixedInput, ReturnedFile};
@@ -47,22 +47,27 @@ impl RecomputedOutputs {
     /// Returns an input with the new contents, if it has lost ones.
     pub fn update(&self, made: &MadeInput) -> Option<MadeInput> {
         let changed = self.0.get(&made.producer)?;
-        let new_file = |input: &InputFile| {
-            let name = input
-                .name
-                .moved(&made.name, &made.output)
-                .filter(|_| changed.lost.contains(&input.file.digest))?;
-            let new = changed.outputs.iter().find(|output| output.name == name)?;
+        let is_lost = |input: &InputFile| changed.lost.contains(&input.file.digest);
+        if !made.files.iter().any(is_lost) {
+            return None;
+        }
+        // The new run may have other files in a directory, so it is listed anew.
+        let renamed = |output: &ReturnedFile| {
             Some(InputFile {
-                name: input.name.clone(),
-                ..new.to_input()?
+                name: output.name.moved(&made.output, &made.name)?,
+                ..output.to_input()?
             })
         };
-        let files: Vec<InputFile> = made
-            .files
-            .iter()
-            .map(|input| new_file(input).unwrap_or_else(|| input.clone()))
-            .collect();
+        let mut files: Vec<InputFile> = changed.outputs.iter().filter_map(renamed).collect();
+        if files.is_empty() {
+            return None;
+        }
+        let names = BTreeSet::from_iter(files.iter().map(|it| it.name.clone()));
+        let digests = BTreeSet::from_iter(files.iter().map(|it| it.file.digest));
+        let has_gone_home = |it: &&InputFile| {
+            !is_lost(it) && !names.contains(&it.name) && !digests.contains(&it.file.digest)
+        };
+        files.extend(made.files.iter().filter(has_gone_home).cloned());
         (files != made.files).then(|| MadeInput {
             files,
             ..made.clone()

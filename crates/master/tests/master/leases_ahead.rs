@@ -215,7 +215,7 @@ fn a_successor_that_was_cancelled_is_not_adopted_when_its_site_lists_it_again() 
     harness.receive(site, listed);
     harness.tick();
 
-    assert!(!cancelled(&harness.take_frames(site)).contains(&last));
+    assert_eq!(cancelled(&harness.take_frames(site)), [first(2)]);
     harness.succeed(site, last);
     assert_eq!(done(&harness), [1, 2]);
 }
