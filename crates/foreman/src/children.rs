@@ -34,7 +34,7 @@ impl Foreman {
                 self.record_lessee(child, out);
                 self.children.mark_held(child, attempt.key);
                 self.adopt(child, held, RunClock::start(now, held.run_time));
-            } else if self.is_ahead(now, held) {
+            } else if self.has_come_further(now, held) {
                 self.take_back_run(now, child, held, out);
             } else {
                 self.outbox.cancel(link, attempt);

@@ -51,7 +51,7 @@ impl Foreman {
 
     /// Whether an attempt without a lease is worth keeping: it has run for long, and is ahead of
     /// the attempt that has the lease here.
-    pub(crate) fn is_ahead(&self, now: Time, held: &HeldAttempt) -> bool {
+    pub(crate) fn has_come_further(&self, now: Time, held: &HeldAttempt) -> bool {
         let HeldAttempt {
             attempt, run_time, ..
         } = *held;
@@ -107,8 +107,8 @@ impl Foreman {
         if held.attempt.attempt_no >= new.attempt_no {
             return false;
         }
-        let is_ahead = !lease.is_revoked && held.run_time >= saved + KEPT_RUN_TIME_MIN;
-        let ended = if is_ahead {
+        let has_come_further = !lease.is_revoked && held.run_time >= saved + KEPT_RUN_TIME_MIN;
+        let ended = if has_come_further {
             self.list_for_parent(held, out);
             new
         } else {
@@ -116,7 +116,7 @@ impl Foreman {
             held.attempt
         };
         self.report(key, ended.attempt_no, AttemptEnd::Lost(Loss::Evicted));
-        !is_ahead
+        !has_come_further
     }
 
     /// Lists an attempt for its parent, which adopts or cancels it.

@@ -166,7 +166,7 @@ impl Master {
                     return;
                 }
                 self.note_worker_return(task);
-                if self.is_ahead(now, held) {
+                if self.has_come_further(now, held) {
                     self.switch_attempt(now, child, held, out);
                 } else {
                     self.refuse(link, attempt);

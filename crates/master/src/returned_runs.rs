@@ -33,7 +33,7 @@ impl Master {
     }
 
     /// Whether an attempt that has no lease is to take the place of the leased one.
-    pub(crate) fn is_ahead(&self, now: Time, held: &HeldAttempt) -> bool {
+    pub(crate) fn has_come_further(&self, now: Time, held: &HeldAttempt) -> bool {
         let task = held.attempt.key.task;
         let Some(TaskStage::Leased { attempt_no, child }) =
             self.live_tasks.get(&task).map(|live| &live.stage)
@@ -43,8 +43,8 @@ impl Master {
         // Its worker has moved from a lost foreman to another.
         let has_moved =
             *attempt_no == held.attempt.attempt_no && self.children.link_of(*child).is_none();
-        let is_ahead = has_moved || held.run_time > self.run_time(now, task);
-        is_ahead && held.run_time > Span::ZERO && !self.cancellations.is_stopping(task)
+        let has_come_further = has_moved || held.run_time > self.run_time(now, task);
+        has_come_further && held.run_time > Span::ZERO && !self.cancellations.is_stopping(task)
     }
 
     /// Whether the snapshot of an attempt without a lease is ahead of what its task has otherwise.
