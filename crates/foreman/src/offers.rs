@@ -21,6 +21,8 @@ pub(crate) struct ChildOffers {
     sum: BTreeMap<Resources, u64>,
     /// Whether the sum may have changed since the last offer to parents.
     has_changed: bool,
+    /// Whether that offer has said that the disk is full.
+    is_disk_full: bool,
 }
 
 #[derive(Debug, Default)]
@@ -237,7 +239,9 @@ impl Foreman {
 
     /// Tells parents what the site can run, if they do not know it. A draining foreman offers nothing, nor does a site that is not open.
     pub(crate) fn send_offers(&mut self, out: &mut Vec<Effect>) {
-        let has_changed = std::mem::take(&mut self.offers.has_changed);
+        let was_disk_full = std::mem::replace(&mut self.offers.is_disk_full, self.is_disk_full);
+        let has_changed =
+            std::mem::take(&mut self.offers.has_changed) || was_disk_full != self.is_disk_full;
         if !has_changed && self.is_open() && !self.parents.needs_update() {
             return;
         }
@@ -254,6 +258,7 @@ impl Foreman {
             counted: self.offers.counted(),
             sites: self.sites_below(),
             protection: self.children.protection(),
+            is_disk_full: self.is_disk_full,
         };
         self.parents.send_offer(&offer, out);
     }

@@ -13,6 +13,14 @@ impl Master {
     pub(crate) fn accept_offer(&mut self, link: LinkId, offer: &Offer) {
         self.children.set_offer(link, offer, &mut self.sched);
         self.second_tries.is_stale = true;
+        if let Some(peer) = self
+            .children
+            .child_at(link)
+            .and_then(|child| self.children.peer_of(child))
+        {
+            self.intermediate_outputs
+                .set_disk_full(peer, offer.is_disk_full);
+        }
         self.event_log
             .mark_slots_changed(self.children.child_at(link));
         self.pools.set_offer(link, offer, &self.children);

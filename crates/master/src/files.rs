@@ -24,6 +24,10 @@ impl Master {
                 }
             }
         }
+        let holder_of = |digest| Some(&self.state.site_outputs.get(&digest)?.holder);
+        for digest in self.intermediate_outputs.take_at_full_sites(holder_of) {
+            self.files.schedule_at_site(now, digest);
+        }
         for digest in self.state.lineage.take_unneeded() {
             self.files.schedule_here(now, digest);
             // Without a timer the site's grace for the file is over.

@@ -1,11 +1,11 @@
 //! Site outputs that were made for other tasks. When these tasks have ended, sites keep the newest
-//! of them for later readers, within the limit of the output cache.
+//! of them for later readers, within the limit of the output cache and while they have room.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::Digest;
 use muster_proto::limits::{DISK_BLOCK_BYTES, OUTPUT_CACHE_FILES_MAX};
 use muster_proto::task::FileRef;
+use muster_proto::{Digest, Peer};
 
 /// The site outputs that tasks have taken with `--input-from`.
 #[derive(Debug, Default)]
@@ -16,6 +16,10 @@ pub(crate) struct IntermediateOutputs {
     release_numbers: BTreeMap<Digest, u64>,
     releases: u64,
     unused_bytes: u64,
+    /// The foremen whose disks are full.
+    full_sites: BTreeSet<Peer>,
+    /// Whether one of them may hold an unused output.
+    needs_room: bool,
 }
 
 impl IntermediateOutputs {
@@ -41,6 +45,7 @@ impl IntermediateOutputs {
             self.unused_bytes += disk_bytes(file);
         }
         self.unused.insert(self.releases, file);
+        self.needs_room = !self.full_sites.is_empty();
         let mut evicted = Vec::new();
         while (self.unused_bytes > bytes_max || self.unused.len() > OUTPUT_CACHE_FILES_MAX)
             && let Some((_, oldest)) = self.unused.pop_first()
@@ -50,6 +55,35 @@ impl IntermediateOutputs {
             evicted.push(oldest.digest);
         }
         evicted
+    }
+
+    /// Notes whether the disk of a foreman is full.
+    pub fn set_disk_full(&mut self, foreman: &Peer, is_full: bool) {
+        if is_full {
+            self.needs_room |= self.full_sites.insert(foreman.clone());
+        } else {
+            self.full_sites.remove(foreman);
+        }
+    }
+
+    /// Takes the unused outputs whose holders have full disks.
+    pub fn take_at_full_sites<'a>(
+        &mut self,
+        holder_of: impl Fn(Digest) -> Option<&'a Peer>,
+    ) -> Vec<Digest> {
+        if !std::mem::take(&mut self.needs_room) {
+            return Vec::new();
+        }
+        let is_at_full =
+            |file: &FileRef| holder_of(file.digest).is_some_and(|it| self.full_sites.contains(it));
+        let taken: Vec<FileRef> = self.unused.values().copied().filter(is_at_full).collect();
+        for file in &taken {
+            if let Some(number) = self.release_numbers.remove(&file.digest) {
+                self.unused.remove(&number);
+            }
+            self.unused_bytes -= disk_bytes(*file);
+        }
+        taken.into_iter().map(|file| file.digest).collect()
     }
 }
 
@@ -76,5 +110,36 @@ mod tests {
         assert_eq!([read(1, 1), read(2, 1), read(1, 1)].concat(), []);
         assert_eq!(read(3, 3), [Digest([3; 32])]);
         assert_eq!(read(4, 1), [Digest([2; 32])]);
+    }
+
+    #[test]
+    fn a_site_with_a_full_disk_keeps_no_output_without_a_reader() {
+        let site = |name: &str| Peer {
+            role: muster_proto::Role::Foreman,
+            site: name.to_owned(),
+            name: "f".to_owned(),
+        };
+        let sites = [site("full"), site("other")];
+        let holder_of = |digest: Digest| Some(&sites[usize::from(digest.0[0] % 2)]);
+        let read = |outputs: &mut IntermediateOutputs, n| {
+            outputs.add_reader(Digest([n; 32]));
+            outputs.release(
+                FileRef {
+                    digest: Digest([n; 32]),
+                    bytes: 1,
+                },
+                u64::MAX,
+            );
+            outputs.take_at_full_sites(holder_of)
+        };
+        let mut outputs = IntermediateOutputs::default();
+        assert_eq!(read(&mut outputs, 0), []);
+
+        outputs.set_disk_full(&sites[0], true);
+
+        assert_eq!(read(&mut outputs, 1), [Digest([0; 32])]);
+        assert_eq!(read(&mut outputs, 2), [Digest([2; 32])]);
+        outputs.set_disk_full(&sites[0], false);
+        assert_eq!(read(&mut outputs, 4), []);
     }
 }

@@ -144,6 +144,7 @@ mod tests {
             counted: Vec::new(),
             sites: Vec::new(),
             protection: Vec::new(),
+            is_disk_full: false,
         };
         let peers = [
             (Role::Worker, "muster-big-gpu-0a12ff-1"),

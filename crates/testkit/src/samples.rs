@@ -140,6 +140,7 @@ pub fn offer(cores: u32) -> Offer {
         counted: Vec::new(),
         sites: Vec::new(),
         protection: Vec::new(),
+        is_disk_full: false,
     }
 }
 

@@ -342,6 +342,7 @@ impl Worker {
             capabilities: muster_proto::Capabilities::ALL,
             sites: Vec::new(),
             protection: self.protection.clone(),
+            is_disk_full: false,
         };
         out.push(send_now(link, offer));
     }

@@ -107,6 +107,7 @@ fn tasks_that_wait_at_a_site_without_workers_are_returned() {
             counted: Vec::new(),
             sites: Vec::new(),
             protection: Vec::new(),
+            is_disk_full: false,
         },
     );
     assert_eq!(summarize(&harness.take_frames(large)).assigned, [first(3)]);

@@ -182,6 +182,7 @@ fn a_foreman_can_be_the_parent_of_a_foreman() {
             counted: Vec::new(),
             sites: Vec::new(),
             protection: Vec::new(),
+            is_disk_full: false,
         },
     );
     harness.list_held(below, &[]);

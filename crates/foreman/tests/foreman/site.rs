@@ -59,6 +59,7 @@ fn an_offer_of_too_many_shapes_is_folded_and_loses_no_worker() {
             counted: Vec::new(),
             sites: Vec::new(),
             protection: Vec::new(),
+            is_disk_full: false,
         },
     );
     harness.list_held(worker, &[]);

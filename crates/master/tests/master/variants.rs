@@ -33,6 +33,7 @@ fn offer(harness: &mut Harness, worker: LinkId, shape: Resources, processor_leve
             sites: Vec::new(),
             protection: Vec::new(),
             counted: Vec::new(),
+            is_disk_full: false,
         },
     );
 }

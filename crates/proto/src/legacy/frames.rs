@@ -341,6 +341,7 @@ fn decode_offer(version: u16, schema: u16, payload: &[u8]) -> Result<Frame, Deco
         counted: Vec::new(),
         sites: Vec::new(),
         protection: Vec::new(),
+        is_disk_full: false,
     }
     .into())
 }

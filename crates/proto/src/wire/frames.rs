@@ -238,12 +238,14 @@ pub struct Offer {
     pub protection: ProtectionCounts,
     /// The workers among `shapes` that have counted resources, and how many there are of each kind.
     pub counted: Vec<(crate::counted::CountedWorker, u32)>,
+    /// Whether a foreman has no room for files. Its masters release what they keep there as a cache.
+    pub is_disk_full: bool,
 }
 
 tagged_fields!(Offer {
     fixed: [host, shapes, processor_level, capabilities],
     required: [],
-    ignorable: [featured, sites, protection, counted],
+    ignorable: [featured, sites, protection, counted, is_disk_full],
 });
 
 /// Tasks of one master for a child.

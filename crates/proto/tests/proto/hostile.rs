@@ -314,6 +314,7 @@ fn offers_that_make_no_sense_are_refused() {
         counted: Vec::new(),
         sites: Vec::new(),
         protection: Vec::new(),
+        is_disk_full: false,
     };
     let (small, large) = (Resources::cores(1), Resources::cores(2));
     assert!(received(offer(vec![(small, 1), (large, WORKERS_PER_SHAPE_MAX)])).is_ok());
@@ -337,6 +338,7 @@ fn offers_that_make_no_sense_are_refused() {
                 counted: Vec::new(),
                 sites: Vec::new(),
                 protection: Vec::new(),
+                is_disk_full: false,
             },
             host,
         );

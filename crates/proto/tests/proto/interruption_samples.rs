@@ -41,6 +41,7 @@ pub fn samples() -> Vec<Frame> {
         sites: Vec::new(),
         protection: Vec::new(),
         counted: Vec::new(),
+        is_disk_full: false,
     };
     let held = HeldAttempt {
         basis: muster_proto::task::Basis(0x1234_5678_9abc),

@@ -86,6 +86,7 @@ pub fn seventh_samples() -> Vec<Frame> {
         counted: Vec::new(),
         sites: Vec::new(),
         protection: Vec::new(),
+        is_disk_full: false,
     };
     vec![reports.into(), outcomes.into(), offer.into()]
 }

@@ -348,6 +348,7 @@ fn empty_offer() -> Frame {
         counted: Vec::new(),
         sites: Vec::new(),
         protection: Vec::new(),
+        is_disk_full: false,
     })
 }
 
@@ -432,6 +433,7 @@ fn offer() -> Frame {
         counted: Vec::new(),
         sites: Vec::new(),
         protection: Vec::new(),
+        is_disk_full: false,
     })
 }
 

@@ -43,6 +43,7 @@ fn a_new_parent_gets_the_offer_and_an_empty_inventory() {
             sites: Vec::new(),
             counted: Vec::new(),
             protection: Vec::new(),
+            is_disk_full: false,
         })
     );
     assert!(
@@ -191,6 +192,7 @@ fn only_the_parent_can_assign_and_cancel() {
             counted: Vec::new(),
             sites: Vec::new(),
             protection: Vec::new(),
+            is_disk_full: false,
         },
     );
     assert_eq!(harness.closed.last(), Some(&(link, CloseCode::Protocol)));

@@ -91,6 +91,7 @@ impl Draw {
                     1,
                 )
             }),
+            is_disk_full: false,
         }
     }
 
