@@ -241,6 +241,38 @@ fn a_reader_gets_the_files_of_one_run_if_a_lost_directory_comes_back_with_other_
 }
 
 #[test]
+fn readers_of_a_directory_agree_if_only_its_links_subdirectories_or_programs_differ() {
+    for make in [
+        "mkdir d/$n",
+        "echo > d/a; ln -s a d/$n",
+        "echo > d/1; echo > d/2; chmod +x d/$n",
+    ] {
+        let fixture = Fixture::new();
+        let _federation = start(&fixture);
+        let count = format!(
+            "{}; n=$(wc -l < {} | tr 3 1)",
+            note(&fixture, "d"),
+            fixture.path("runs").display()
+        );
+        fixture.write("make.sh", format!("{count}; mkdir d; {make}"));
+        fixture.write(
+            "Makeflow",
+            "d: make.sh\n\tsh make.sh\none: d\n\tls -F d > one\ntwo: d\n\tls -F d > two\n",
+        );
+        fixture
+            .run("makeflow --on p --gc ref_cnt", LONG)
+            .ended_with(0);
+        fs::remove_file(fixture.work().join("two")).unwrap();
+
+        fixture
+            .run("makeflow --on p --gc ref_cnt", LONG)
+            .ended_with(0);
+
+        assert_eq!(fixture.read("one"), fixture.read("two"), "{make}");
+    }
+}
+
+#[test]
 fn the_wide_area_benchmark_measures_and_simulates_a_shape() {
     let fixture = Fixture::new();
     let line = "bench wide-area --shape pipelines --delay 5 --rounds 1 --json";

@@ -134,9 +134,10 @@ impl Lineage {
                     .or_insert(outcome.task);
             }
         }
-        // Outputs that have gone home stay those of the first run.
+        // Outputs that have gone home stay those of the first run, as do links and empty directories.
         let has_gone_home = |it: &ReturnedFile| {
-            it.location.is_kept() && !it.location.is_at_site() && !it.location.is_unchanged()
+            it.location.is_pack()
+                || it.location.is_kept() && !it.location.is_at_site() && !it.location.is_unchanged()
         };
         let first_run = body.progress.as_ref().and_then(|it| it.recomputes);
         let first_run = first_run.filter(|_| ran.outputs.iter().any(has_gone_home));

@@ -108,6 +108,9 @@ impl Downloader {
         let mut files = DownloadedFiles::default();
         let names = destinations.iter().map(|wanted| &wanted.name);
         files.unmatched = names.filter(|name| is_pattern(name)).cloned().collect();
+        if destinations.iter().any(|wanted| wanted.path.is_none()) {
+            files.site_layout = site_layout(ran);
+        }
         let mut is_returned = vec![false; destinations.len()];
         for output in ran
             .outputs
@@ -301,6 +304,19 @@ fn download_target<'a>(path: &'a Path, file: &ReturnedFile) -> Option<(&'a Path,
         executable: file.executable,
     };
     Some((path.parent()?, target))
+}
+
+/// See [`DownloadedFiles::site_layout`].
+fn site_layout(ran: &RunResult) -> Vec<String> {
+    let programs = ran
+        .outputs
+        .iter()
+        .filter(|it| it.location.is_at_site() && it.executable);
+    let packs = ran.outputs.iter().filter(|it| it.location.is_pack());
+    programs
+        .map(|it| it.name.to_string())
+        .chain(packs.map(|it| it.file.reference()))
+        .collect()
 }
 
 #[cfg(test)]

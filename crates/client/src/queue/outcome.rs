@@ -57,6 +57,8 @@ pub struct DownloadedFiles {
     pub outputs: Vec<ReturnedOutput>,
     /// Outputs that stay at their site: name, and the reference by which tasks get them as inputs.
     pub site_outputs: Vec<(String, String)>,
+    /// What else their readers get: the names of the executable ones, and the references of the archives with links and empty directories.
+    pub site_layout: Vec<String>,
     /// Declared outputs that were not returned.
     pub missing: Vec<String>,
     /// Sockets, pipes, devices and links that lead elsewhere. They are among the outputs, and are not sent.

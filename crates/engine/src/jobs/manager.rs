@@ -404,7 +404,11 @@ fn site_checksum(ended: &EndedTask) -> Option<String> {
     for (name, reference) in staying {
         hasher.update(format!("{name}\0{reference}\0").as_bytes());
     }
-    (!staying.is_empty()).then(|| hasher.finalize().to_hex()[..CHECKSUM_DIGITS].to_owned())
+    // An archive has times, so a directory with links differs from run to run.
+    let layout = &ended.downloaded.site_layout;
+    hasher.update(layout.join("\0").as_bytes());
+    (!staying.is_empty() || !layout.is_empty())
+        .then(|| hasher.finalize().to_hex()[..CHECKSUM_DIGITS].to_owned())
 }
 
 /// Hexadecimal digits of such a checksum.
