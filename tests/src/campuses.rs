@@ -327,13 +327,11 @@ fn a_copy_of_a_master_is_refused_until_it_takes_over() {
     };
     drop(reserved);
     let other = start("copy-1", "");
-    until_true("the copy is ready", SOON, || other.log().contains("ready"));
-    master.kill();
     until_true("the copy is refused", LONG, || {
         other.log().contains("--take-over")
     });
-    // The foreman asks it again and again.
-    until_true("the copy is not linked", SOON, || !linked(&second));
+    assert!(linked(&first));
+    master.kill();
     drop(other);
     let _taken_over = start("copy-2", "--take-over");
     until_true("it has taken over", LONG, || linked(&second));

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::fixture::{CommandLine, Fixture, Ran, finished};
-use crate::wait::{SOON, pass, until};
+use crate::wait::{SOON, pass, until, until_true};
 
 /// The hosts of one test.
 pub struct Hosts {
@@ -93,6 +93,14 @@ impl Hosts {
         self.host_of(name, None)
     }
 
+    /// Returns the host of the key, on which a replica of the catalog runs.
+    pub fn owner_with_catalog(&self) -> (Host<'_>, Process<'_>) {
+        let mut owner = self.host("owner");
+        let replica = owner.start("catalog", "catalog start");
+        owner.catalog = Some(replica.address.clone());
+        (owner, replica)
+    }
+
     /// Returns a host; with a user id, which needs root, that user's.
     pub fn host_of(&self, name: &str, uid: Option<u32>) -> Host<'_> {
         let home = self.fixture.path(name);
@@ -171,6 +179,20 @@ impl<'a> Host<'a> {
         other.output("join --token-file token")
     }
 
+    /// Starts the master of a project, and waits until the catalog has it.
+    pub fn start_registered(&self, project: &str) -> Process<'a> {
+        let master = self.start(project, format!("master --project {project}"));
+        until_true("it is registered", SOON, || {
+            self.run("projects").stdout.contains(project)
+        });
+        master
+    }
+
+    /// Returns the state directory of a project's master.
+    pub fn master_dir(&self, project: &str) -> PathBuf {
+        self.home.join(".local/state/muster/masters").join(project)
+    }
+
     /// Starts a daemon, and waits until it listens.
     pub fn start(&self, name: &str, line: impl Into<String>) -> Process<'a> {
         let mut process = Process {
@@ -227,6 +249,31 @@ impl Process<'_> {
         }
     }
 
+    /// Sends it a signal.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(
+            Pid::from_child(self.child.as_ref().expect("it runs")),
+            signal,
+        )
+        .unwrap();
+    }
+
+    /// Waits until it has ended by itself with exit code 1, and returns its log.
+    pub fn fails(&mut self) -> String {
+        let child = self.child.as_mut().expect("it runs");
+        let status = until(&format!("{} ends", self.name), 2 * SOON, || {
+            child.try_wait().unwrap()
+        });
+        assert_eq!(status.code(), Some(1), "{}", self.name);
+        self.child = None;
+        self.log()
+    }
+
+    /// Returns what it has logged.
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.log_path()).unwrap_or_default()
+    }
+
     /// Stops it, and starts it with a catalog.
     pub fn restart_with_catalog(&mut self, catalog: &str) {
         self.stop();
@@ -243,7 +290,7 @@ impl Drop for Process<'_> {
     fn drop(&mut self) {
         self.kill();
         if std::thread::panicking() {
-            let log = fs::read_to_string(self.log_path()).unwrap_or_default();
+            let log = self.log();
             let lines: Vec<&str> = log.lines().collect();
             let last = lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n");
             println!("--- the log of {}\n{last}", self.log_path().display());

@@ -10,6 +10,8 @@
 #[cfg(test)]
 mod arguments;
 #[cfg(test)]
+mod backups;
+#[cfg(test)]
 mod campuses;
 #[cfg(test)]
 mod catalog;
@@ -37,6 +39,8 @@ mod exec;
 mod fairness;
 #[cfg(test)]
 mod far_campuses;
+#[cfg(test)]
+mod fencing;
 #[cfg(test)]
 mod files;
 #[cfg(test)]
@@ -102,6 +106,8 @@ mod sim_vs_real;
 mod simulated;
 #[cfg(test)]
 mod size_limits;
+#[cfg(test)]
+mod standby;
 #[cfg(test)]
 mod submits;
 #[cfg(test)]

@@ -3,17 +3,17 @@
 use std::fs;
 
 use crate::fixture::{Running, sh};
-use crate::hosts::{Host, Hosts, Process};
+use crate::hosts::Hosts;
 use crate::wait::{SOON, until_true};
 
 #[test]
 fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
     let hosts = Hosts::new();
-    let (mut owner, _catalog) = with_catalog(&hosts);
+    let (mut owner, _catalog) = hosts.owner_with_catalog();
     let (bob, eve) = (hosts.host("bob"), hosts.host("eve"));
     owner.invite(&bob, "--role master --name bob");
     owner.invite(&eve, "--role submitter --name eve");
-    let _master = start_registered(&bob, "fold");
+    let _master = bob.start_registered("fold");
     eve.output("submit --array 1-2 true");
     bob.output("submit true");
     owner
@@ -48,11 +48,11 @@ fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
 #[test]
 fn a_project_belongs_to_its_creator_who_may_cancel_and_keeps_its_name() {
     let hosts = Hosts::new();
-    let (owner, _catalog) = with_catalog(&hosts);
+    let (owner, _catalog) = hosts.owner_with_catalog();
     let (bob, eve) = (hosts.host("bob"), hosts.host("eve"));
     owner.invite(&bob, "--role master --name bob");
     owner.invite(&eve, "--role master --name eve");
-    let mut master = start_registered(&bob, "fold");
+    let mut master = bob.start_registered("fold");
     eve.output("submit --project fold true");
     bob.output("submit true");
 
@@ -143,7 +143,7 @@ fn p7_status_and_the_list_warn_a_week_ahead_and_a_restored_key_renews() {
     let catalog = replica.start("c", "catalog start");
     owner.catalog = Some(catalog.address.clone());
     owner.invite(&bob, "--role master --name bob");
-    let _master = start_registered(&bob, "fold");
+    let _master = bob.start_registered("fold");
     owner.output(format!("key backup {}/backup", spare.home.display()));
     key_master.kill();
     assert!(!bob.output("status").contains("warning"));
@@ -168,7 +168,7 @@ fn p7_status_and_the_list_warn_a_week_ahead_and_a_restored_key_renews() {
 #[test]
 fn a_member_finds_replicas_that_were_added_after_it_joined() {
     let hosts = Hosts::new();
-    let (home, mut founder) = with_catalog(&hosts);
+    let (home, mut founder) = hosts.owner_with_catalog();
     let carol = hosts.host("carol");
     home.invite(&carol, "--role submitter --name carol");
     let _later = ["second", "third"].map(|name| {
@@ -189,7 +189,7 @@ fn a_member_finds_replicas_that_were_added_after_it_joined() {
 #[test]
 fn a_revoked_host_cannot_join_again_with_its_token() {
     let hosts = Hosts::new();
-    let (home, _catalog) = with_catalog(&hosts);
+    let (home, _catalog) = hosts.owner_with_catalog();
     let (first, again) = (hosts.host("first"), hosts.host("again"));
     let token = home.output("key invite --role foreman --site nd --uses 3");
     first.write("token", &token);
@@ -202,7 +202,7 @@ fn a_revoked_host_cannot_join_again_with_its_token() {
 #[test]
 fn the_list_shows_who_a_rotation_has_shut_out() {
     let hosts = Hosts::new();
-    let (home, _catalog) = with_catalog(&hosts);
+    let (home, _catalog) = hosts.owner_with_catalog();
     home.invite(&hosts.host("carol"), "--role submitter --name carol");
     home.output("key rotate");
     home.output("key rotate --finish --yes");
@@ -247,20 +247,4 @@ fn a_lower_site_has_its_own_data_name_and_rules() {
     assert!(attempts < Some(200), "{attempts:?}");
     fs::remove_file(owner.home.join("lab/site.toml")).unwrap();
     owner.output("wait last");
-}
-
-/// Returns the key's host, on which a replica of the catalog runs.
-fn with_catalog(hosts: &Hosts) -> (Host<'_>, Process<'_>) {
-    let mut owner = hosts.host("owner");
-    let replica = owner.start("catalog", "catalog start");
-    owner.catalog = Some(replica.address.clone());
-    (owner, replica)
-}
-
-fn start_registered<'a>(host: &Host<'a>, project: &str) -> Process<'a> {
-    let master = host.start(project, format!("master --project {project}"));
-    until_true("it is registered", SOON, || {
-        host.run("projects").stdout.contains(project)
-    });
-    master
 }

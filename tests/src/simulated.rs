@@ -86,6 +86,11 @@ fn chaos_in_the_catalog_breaks_no_guarantee() {
     assert_chaos_passes("catalog");
 }
 
+#[test]
+fn chaos_of_a_primary_and_its_standbys_breaks_no_guarantee() {
+    assert_chaos_passes("standby");
+}
+
 /// Runs the chaos tests of `profile` over [`CHAOS_SEEDS`] seeds, in one process for each processor.
 fn assert_chaos_passes(profile: &str) {
     let fixture = Fixture::new();

@@ -6,6 +6,7 @@
 
 mod claims;
 mod keys;
+mod primaries;
 mod sessions;
 mod snapshot;
 mod views;
@@ -143,7 +144,12 @@ impl Directory {
                 claim,
                 replaces,
             } => self.claim(by, (key, value, *lease), claim, *replaces),
-            Command::Release { key, master } => self.release(by, key, *master),
+            Command::Release { key, master, epoch } => self.release(by, key, *master, *epoch),
+            Command::SetPrimary {
+                master,
+                record,
+                expect,
+            } => self.set_primary(by, *master, record, *expect),
             Command::Register { key, value, lease } => self.register(by, key, value, *lease),
             Command::Renew { key, value } => self.renew(by, key, value.as_ref()),
             Command::Remove { key } => self.remove(by, key),
@@ -173,6 +179,7 @@ impl Directory {
             | KeyKind::Weight
             | KeyKind::Setting
             | KeyKind::Claim
+            | KeyKind::Primary
             | KeyKind::Member => false,
         };
         require_allowed(is_role)?;
@@ -229,7 +236,10 @@ impl Directory {
     }
 
     fn remove(&mut self, by: &Peer, key: &Key) -> CommandResult {
-        require_allowed(!matches!(key.kind, KeyKind::Member | KeyKind::Claim))?;
+        require_allowed(!matches!(
+            key.kind,
+            KeyKind::Member | KeyKind::Claim | KeyKind::Primary
+        ))?;
         let item = self.items.get(key).ok_or(Refusal::NotFound)?;
         if item.owner != *by && by.role != Role::User {
             return Err(Refusal::OwnedByOther);

@@ -44,6 +44,7 @@ impl Leases {
             Command::Invite { hash, .. } | Command::Redeem { hash } => token_key(hash),
             Command::OpenSession
             | Command::Put { .. }
+            | Command::SetPrimary { .. }
             | Command::Delete { .. }
             | Command::SetCommandVersion { .. }
             | Command::CheckHash { .. } => return,

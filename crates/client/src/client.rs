@@ -1,7 +1,7 @@
 //! The connection of a user's program to a master: submits tasks, receives outcomes, transfers files.
 //!
 //! A [`Client`] has one control connection, and a bulk connection once files move. After an interruption or a restart
-//! of the master it reconnects and repeats the requests that were not answered. A submit is counted once, and an
+//! or move of the master it reconnects and repeats the requests that were not answered. A submit is counted once, and an
 //! outcome is returned once. When the master cannot be reached for [`ClientOptions::reconnect_timeout`], all methods
 //! return a [`ClientError`]. So they do when a restored master lacks a task that the client has used.
 //!
@@ -33,11 +33,13 @@ use muster_transport::tasks::Tasks;
 
 use crate::result_places::ResultPlaces;
 
+mod connect;
 mod data_finder;
 mod error;
 mod files;
 mod identity_check;
 mod local_store;
+mod master_address;
 mod outcome_watch;
 mod receive_files;
 mod send_files;
@@ -49,6 +51,7 @@ pub(crate) mod write_files;
 pub use data_finder::DataFinder;
 pub use error::ClientError;
 pub(crate) use local_store::buffer_name;
+pub use master_address::Relocation;
 pub use muster_proto::task_set::TaskRange;
 pub use muster_transfer::host_share::ShareDir;
 pub use outcome_watch::{Arrivals, OutcomeWatch};
@@ -58,6 +61,7 @@ pub use write_files::ResultFile;
 
 use files::FileTransfers;
 use identity_check::IdentityCheck;
+use master_address::MasterAddress;
 use session::{ReplySender, Session, SessionRequest};
 use submits::SubmitSequence;
 
@@ -82,7 +86,7 @@ pub struct Client {
     submits: Mutex<SubmitSequence>,
     /// Makes the keys of this client's submits differ from those of every other client.
     session_key: u64,
-    files: FileTransfers,
+    files: Arc<FileTransfers>,
     /// Number of [`Client::read_output`] calls so far; matches replies to them.
     reads: AtomicU64,
     failure: Arc<OnceLock<ClientError>>,
@@ -103,6 +107,8 @@ pub struct ClientOptions {
     pub role: Role,
     /// The project that the master must have; none if it was named by its address.
     pub project: Option<String>,
+    /// Where it looks for a master that has moved.
+    pub relocation: Relocation,
     /// The user's certificate.
     pub credentials: Arc<Credentials>,
     /// The time that the master may be unreachable before the client fails.
@@ -124,8 +130,11 @@ impl Client {
         let failure = Arc::new(OnceLock::new());
         let (connected, connected_receiver) = oneshot::channel();
         let identity = IdentityCheck::default();
+        let address = Arc::new(MasterAddress::new(&options));
+        let files = Arc::new(FileTransfers::new(options.clone(), Arc::clone(&address)));
         let session = Session::new(
             options.clone(),
+            Arc::clone(&files),
             receiver,
             Arc::clone(&failure),
             identity.clone(),
@@ -146,7 +155,7 @@ impl Client {
                 sequence: 0,
             }),
             session_key: RandomState::new().hash_one(1),
-            files: FileTransfers::new(options),
+            files,
             reads: AtomicU64::new(0),
             failure,
             identity,
@@ -155,6 +164,7 @@ impl Client {
         connected_receiver
             .await
             .map_err(|_| client.session_error())?;
+        client.address = address.get();
         if is_at_master && client.user.role == Role::Submitter {
             let owner = client.queue_info().await?.owner;
             if let Some(user) = as_project_owner(&client.user, owner.as_deref()) {
@@ -164,9 +174,19 @@ impl Client {
         Ok(client)
     }
 
-    /// The master's address.
+    /// The address at which the master has first answered.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// The address at which it has answered last.
+    pub fn current_address(&self) -> SocketAddr {
+        self.files.address.get()
+    }
+
+    /// The certificate of this connection.
+    pub fn credentials(&self) -> &Credentials {
+        &self.files.options.credentials
     }
 
     /// Who uses this connection.

@@ -143,6 +143,7 @@ impl Federation {
             role: Role::Master,
             address,
             project: None,
+            relocation: crate::Relocation::None,
             credentials: Arc::new(credentials),
             reconnect_timeout: RECONNECT_TIMEOUT,
             share_dir: ShareDir::Path(share_dir.into()),

@@ -47,7 +47,7 @@ impl EmbeddedMaster {
     pub fn start(options: EmbeddedMasterOptions) -> Result<EmbeddedMaster, DaemonError> {
         let daemon_options = MasterOptions {
             resources: muster_proto::counted::Counted::NONE,
-            takes_over: false,
+            start: muster_node::daemon::MasterStart::Plain,
             site_grace: muster_node::daemon::SiteGrace::default(),
             output_cache_bytes: muster_proto::limits::OUTPUT_CACHE_BYTES,
             open_max: QueueSize::DEFAULT_MAX,

@@ -10,7 +10,6 @@ use std::time::Duration;
 use muster_node::catalog::{self, CatalogError, addresses};
 use muster_node::daemon::host_name;
 use muster_proto::Role;
-use muster_proto::catalog::{Freshness, Key, KeyKind, Value};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
 use muster_transport::identity::Credentials;
@@ -18,7 +17,9 @@ use muster_transport::keys::{Keys, block_on};
 
 use crate::address::{BadAddress, resolve_address};
 use crate::running_runs::{RunningRun, running_runs};
-use crate::{Client, ClientOptions, FileError, ShareDir, dirs, joined, user_credentials};
+use crate::{
+    Client, ClientOptions, FileError, Relocation, ShareDir, dirs, joined, user_credentials,
+};
 
 /// The ways in which a user names a master.
 #[derive(Clone, Debug, Default)]
@@ -119,6 +120,20 @@ impl MasterLocation {
         Ok(found.ok_or(NoMaster::NotInFederation { name })?)
     }
 
+    /// Returns where the master is looked for if it moves.
+    pub fn relocation(&self) -> Relocation {
+        let catalog = self
+            .catalog
+            .clone()
+            .or_else(|| joined::catalog(self.keys.as_deref()));
+        // The master of a program may have keys of its own, which the catalog refuses.
+        Relocation::by(
+            catalog
+                .filter(|_| self.keys_of_master() == self.keys)
+                .unwrap_or_default(),
+        )
+    }
+
     /// Returns the keys for the master: the user's, unless it is a program's own on a host that has joined.
     fn keys_of_master(&self) -> Option<PathBuf> {
         let name = (self.address.is_none() && self.catalog.is_none())
@@ -148,6 +163,11 @@ impl MasterLocation {
                 (None, None) => Some(self.name()?),
                 _ => None,
             },
+            relocation: if run.is_some() {
+                Relocation::None
+            } else {
+                self.relocation()
+            },
             credentials,
             reconnect_timeout: CONNECT_TIMEOUT,
             share_dir: ShareDir::PerUser,
@@ -156,8 +176,10 @@ impl MasterLocation {
         if reconnect_timeout <= CONNECT_TIMEOUT {
             return Ok(client);
         }
+        let address = client.address();
         client.close().await;
         let options = ClientOptions {
+            address,
             reconnect_timeout,
             ..options
         };
@@ -207,22 +229,9 @@ pub async fn find_in_catalog(
     credentials: &Arc<Credentials>,
 ) -> Result<Option<SocketAddr>, CatalogError> {
     let client = catalog::Client::new(catalog, Arc::clone(credentials));
-    let key = Key {
-        kind: KeyKind::Project,
-        name: project.to_owned(),
-    };
-    let found = client
-        .get(key, Freshness::Linearizable, CONNECT_TIMEOUT)
-        .await;
+    let found = catalog::find_project::find_project(&client, project, CONNECT_TIMEOUT).await;
     client.close().await;
-    let (item, _) = found?;
-    let Some(Value::Project(project)) = item.map(|item| item.value) else {
-        return Ok(None);
-    };
-    Ok(addresses::resolve(&project.addresses)
-        .await
-        .first()
-        .copied())
+    Ok(found?.first().copied())
 }
 
 /// Returns the address of a master of the user's that runs on this host; `None` if there is none of this project.

@@ -119,7 +119,7 @@ pub mod work_queue;
 #[doc(hidden)]
 pub use client::{
     Arrivals, Client, ClientError, ClientOptions, DownloadTarget, NewTasks, OutcomeStream,
-    OutcomeWatch, ResultFile, ShareDir, TaskRange, to_ranges,
+    OutcomeWatch, Relocation, ResultFile, ShareDir, TaskRange, to_ranges,
 };
 #[doc(hidden)]
 pub use embedded_master::{EmbeddedMaster, EmbeddedMasterOptions};

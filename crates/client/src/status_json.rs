@@ -53,6 +53,12 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         "pools": status.pools,
         "notes": status.notes,
         "owner": status.owner,
+        "standby": status.standby.as_ref().map(|standby| json!({
+            "host": standby.host,
+            "state": standby.state.as_str(),
+            "lag_records": standby.lag_records,
+            "lag_ms": standby.lag.0 / 1_000,
+        })),
         "certificate_seconds_left": status.certificates_left.map(|left| left.0 / 1_000_000),
         "protection": status.protection.iter().map(|(protection, workers)| (protection.as_str().to_owned(), json!(workers))).collect::<Map<_, _>>(),
     })

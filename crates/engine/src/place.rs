@@ -117,7 +117,11 @@ impl Place {
                 client.close().await;
                 Ok::<_, CommandError>(address)
             })?;
-            let place = ManagerPlace::At(address);
+            let name = master.project.unwrap_or_else(|| address.to_string());
+            let place = ManagerPlace::Remote {
+                name,
+                catalog: master.catalog.unwrap_or_default().join(","),
+            };
             return JobManager::open(&place, dirs::keys()?, self.policy.clone(), events.clone())
                 .map(Some);
         }

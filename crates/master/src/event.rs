@@ -4,7 +4,7 @@
 //! tasks or results gain tagged fields, and `legacy` reads their earlier forms. Golden bytes of each are in the tests.
 
 use muster_proto::machine::{InvalidRecord, Record};
-use muster_proto::outcome::Outcome;
+use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::record::{PLAIN, TAGGED, read, write};
 use muster_proto::task::{Checkpoint, FileRef, InputFile, MadeInput, TaskBody, Template};
 use muster_proto::wire::DrainWindow;
@@ -198,4 +198,64 @@ impl Record for MasterEvent {
             (kind, schema) => crate::legacy::decode(kind, schema, payload),
         }
     }
+
+    fn files(&self) -> Vec<Digest> {
+        match self {
+            MasterEvent::Submitted(Submitted {
+                contents, tasks, ..
+            }) => task_files(contents.as_deref(), tasks.iter()),
+            MasterEvent::Amended(Amended {
+                contents, tasks, ..
+            }) => task_files(contents.as_deref(), tasks.iter().map(|(_, body)| body)),
+            MasterEvent::Accounted(outcomes) => outcomes.iter().flat_map(outcome_files).collect(),
+            MasterEvent::Kept(_, files) => files.iter().map(|file| file.digest).collect(),
+            MasterEvent::Continued(_, inputs) => digests(inputs),
+            MasterEvent::Ready(tasks) => digests(tasks.iter().flat_map(|(_, inputs)| inputs)),
+            MasterEvent::Received(_, made) => digests(made.iter().flat_map(MadeInput::all_files)),
+            MasterEvent::Checkpointed(_, checkpoint) => digests(checkpoint.all_files()),
+            // Only a compaction writes `Restored`, and a snapshot comes with the whole store.
+            MasterEvent::Restored(_)
+            | MasterEvent::Opened(_)
+            | MasterEvent::NewIncarnation(_)
+            | MasterEvent::EpochRaised(_)
+            | MasterEvent::TemplatesNumbered(_)
+            | MasterEvent::SessionsEnded(_)
+            | MasterEvent::Delivered(_)
+            | MasterEvent::Leased(_)
+            | MasterEvent::Cleared(_)
+            | MasterEvent::Freed(_)
+            | MasterEvent::Retried(_)
+            | MasterEvent::Dropped(_)
+            | MasterEvent::LeasedAhead(_)
+            | MasterEvent::AttemptFailed(..)
+            | MasterEvent::Outdated(..)
+            | MasterEvent::OutputsDropped(_)
+            | MasterEvent::DataRead(..)
+            | MasterEvent::SubmittedBy(..)
+            | MasterEvent::Drained(_) => Vec::new(),
+        }
+    }
+}
+
+fn digests<'a>(inputs: impl IntoIterator<Item = &'a InputFile>) -> Vec<Digest> {
+    inputs.into_iter().map(|input| input.file.digest).collect()
+}
+
+fn task_files<'a>(
+    template: Option<&'a Template>,
+    bodies: impl Iterator<Item = &'a TaskBody>,
+) -> Vec<Digest> {
+    digests(
+        template
+            .into_iter()
+            .flat_map(Template::files)
+            .chain(bodies.flat_map(TaskBody::files)),
+    )
+}
+
+fn outcome_files(outcome: &Outcome) -> Vec<Digest> {
+    let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+        return Vec::new();
+    };
+    ran.files().map(|file| file.digest).collect()
 }

@@ -149,6 +149,9 @@ pub struct MasterConfig {
     pub take_over: Option<Epoch>,
     /// Identifies the directory of the journal. A copy of the directory has another value.
     pub location: u64,
+    /// Whether the catalog has made it the primary, because its journal has all that was
+    /// acknowledged. Then this is a restart, in whichever directory.
+    pub is_promoted: bool,
     /// The limit of open tasks.
     pub open_max: QueueSize,
 }

@@ -6,7 +6,7 @@ use muster_proto::limits::{TAKE_OVER_EPOCHS, TASK_NUMBER_MAX};
 use muster_proto::machine::Output;
 use muster_proto::rng::Rng;
 use muster_proto::wire::{CloseCode, CopyStarted, MasterProcess, RaiseEpoch};
-use muster_proto::{Epoch, Incarnation, LinkId, Role, Time};
+use muster_proto::{Epoch, Incarnation, LinkId, MasterId, Role, Time};
 use muster_sched::send_after;
 
 use crate::identity::NewIncarnation;
@@ -35,10 +35,11 @@ impl Start {
             Some(replaced) => take_over_epoch(state.epoch.max(replaced), config.wall.ms),
             None => Epoch(state.epoch.0.saturating_add(1)),
         };
-        let has_moved = state
-            .starts
-            .location
-            .is_some_and(|at| at != config.location);
+        let has_moved = !config.is_promoted
+            && state
+                .starts
+                .location
+                .is_some_and(|at| at != config.location);
         let mut rng = Rng::new(config.seed).fork(epoch.0.into());
         let (skipped_tasks, skipped_templates) = if is_new {
             (0, 0)
@@ -70,6 +71,20 @@ impl Start {
 }
 
 impl Master {
+    /// Returns the id, also before the start is recorded.
+    pub fn id(&self) -> MasterId {
+        self.start.opened.master
+    }
+
+    /// Returns the epoch of the last start on a copy, which may be this one.
+    pub fn copy_epoch(&self) -> Epoch {
+        if self.skipped_tasks() > 0 {
+            self.start.opened.epoch
+        } else {
+            self.state.starts.copy_epoch
+        }
+    }
+
     /// Returns the epoch, also before the start is recorded.
     pub fn epoch(&self) -> Epoch {
         self.state.epoch.max(self.start.opened.epoch)

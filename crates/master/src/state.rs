@@ -137,6 +137,13 @@ pub struct Session {
 const SUBMITTERS_MAX: usize = 1_024;
 
 impl DurableState {
+    /// Returns the fold of events.
+    pub fn of(events: &[MasterEvent]) -> DurableState {
+        let mut state = DurableState::default();
+        events.iter().for_each(|event| state.apply(event));
+        state
+    }
+
     /// Applies an event. The same events give the same state.
     pub fn apply(&mut self, event: &MasterEvent) {
         match event {

@@ -95,6 +95,7 @@ impl Master {
             .chain(below.notes)
             .collect();
         StatusReply {
+            standby: None,
             epoch: self.state.epoch.0,
             rss_bytes: 0,
             tasks: Box::new(self.counts()),
@@ -104,7 +105,7 @@ impl Master {
             pool_notes: pool_notes.into(),
             cache: Box::default(),
             sites: below.sites,
-            owner: self.owner(),
+            owner: self.owner().map(String::into_boxed_str),
             certificates_left: below.certificates_left,
             protection: self.children.protection().into(),
             failed: self.state.failed.len() as u64,

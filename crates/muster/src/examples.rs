@@ -99,7 +99,27 @@ logs
 master
     muster master --project first
     muster master --project first --listen 0.0.0.0:9123
-    muster master --project first --catalog a.example.org:9097
+    muster master --project first --standby --catalog a.example.org:9097
+master backup
+    muster master backup fold.backup
+    muster master backup /backups/fold --project fold
+    muster master backup fold.backup --json
+master restore
+    muster master restore fold.backup
+    muster master restore fold.backup --dry-run
+    muster master restore fold.backup --state-dir /srv/fold
+master hand-over
+    muster master hand-over
+    muster master hand-over --project fold
+    muster master hand-over --master host1:9123 --catalog host3:9097
+master allow-standby
+    muster master allow-standby host2
+    muster master allow-standby host2 --project fold
+    muster master allow-standby
+master deny-standby
+    muster master deny-standby host2
+    muster master deny-standby host2 --project fold
+    muster master deny-standby host2 --master host1:9123
 pool add
     muster pool add local
     muster pool add slurm --max-workers 50 --time-limit 4h -- --partition long --account bio
@@ -400,10 +420,9 @@ mod tests {
             .filter(|command| !command.is_hide_set());
         let below = below.flat_map(|command| {
             let path = format!("{above}{}", command.get_name());
-            match command.has_subcommands() {
-                true => commands(&format!("{path} "), command),
-                false => vec![path],
-            }
+            let mut all = commands(&format!("{path} "), command);
+            all.extend((!command.is_subcommand_required_set()).then_some(path));
+            all
         });
         below.collect()
     }

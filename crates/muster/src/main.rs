@@ -144,7 +144,7 @@ impl Command {
             Command::Shell(args) => shell::shell(args).map(|code| std::process::exit(code)),
             Command::Drain(args) => drain::drain(args),
             Command::Undrain(args) => drain::undrain(args),
-            Command::Master(args) => master::master(args).map(|()| ExitCode::Success),
+            Command::Master(args) => master::master(args),
             Command::Foreman(args) => foreman::foreman(args).map(|()| ExitCode::Success),
             Command::Worker(args) => worker::worker(args).map(|()| ExitCode::Success),
             Command::Catalog(command) => catalog::run(command),

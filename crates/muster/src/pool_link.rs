@@ -56,6 +56,7 @@ pub async fn connect(address: SocketAddr, role: Role, keys: &Path) -> Result<Cli
         address,
         role,
         project: None,
+        relocation: muster_client::Relocation::None,
         credentials: Arc::new(user_credentials(Some(keys.to_owned()))?),
         reconnect_timeout: CONNECT_TIMEOUT,
         share_dir: ShareDir::PerUser,

@@ -10,6 +10,7 @@ pub mod addresses;
 pub mod client;
 pub(crate) mod command_version;
 mod connection;
+pub mod find_project;
 pub mod gateway;
 mod links;
 mod name_pattern;

@@ -6,10 +6,13 @@
 
 mod catalog;
 mod compacting_journal;
+mod copies;
 mod discovery;
 mod event_log;
 mod foreman;
 mod master;
+mod master_catalog;
+mod master_roles;
 mod offered_data;
 mod project_name;
 mod state;
@@ -35,8 +38,10 @@ use muster_transport::endpoint::{EndpointError, LinkRate, Listener, listen};
 use muster_transport::identity::{Credentials, IdentityError};
 
 pub use catalog::{CatalogOptions, run_catalog};
+pub use copies::backup;
 pub use foreman::{ForemanOptions, ForemanRules, UrlPolicy, run_foreman};
-pub use master::{MasterOptions, run_embedded_master, run_master};
+pub use master::{MasterOptions, MasterStart};
+pub use master_roles::{run_embedded_master, run_master};
 pub use muster_foreman::{SiteRules, SiteState};
 pub use muster_transfer::host_share::ShareDir;
 pub use state::host_name;
@@ -136,14 +141,15 @@ pub enum DaemonError {
     CatalogUnreachable(String),
     /// Another process runs with a copy of the state.
     #[error(
-        "the catalog names another master at {0}, which runs with a copy of this state: stop it, or give --take-over, after which the \
-         other gets no results any more"
+        "the catalog names another master at {0}, which runs with a copy of this state: stop it, or give --take-over, which ends it, \
+         or --standby"
     )]
     OtherCopy(String),
     /// Another project has the name.
     #[error(
         "the name {project} is in use: the catalog names another master at {address}. Choose another name, or stop that master; if it has \
-         been killed, the name is free within 30 s. If this is a copy of its state, --take-over replaces it"
+         been killed, the name is free within 30 s. If this is a copy of its state, --take-over replaces it; with \
+         --standby, this host becomes its standby"
     )]
     NameInUse {
         /// The name.
@@ -151,6 +157,20 @@ pub enum DaemonError {
         /// The other master.
         address: String,
     },
+    /// Another process has taken the place of this master, now or before its start.
+    #[error(
+        "this master is replaced: {0}. With --standby it follows its successor; --take-over replaces that, and loses what only that has"
+    )]
+    Replaced(String),
+    /// A process that is not the primary by itself has no catalog to ask.
+    #[error(
+        "a standby, and a master that had one in sync, need the catalog: give --catalog or set MUSTER_CATALOG. If the other master is \
+         gone for good, --take-over starts without it"
+    )]
+    NeedsCatalog,
+    /// A standby is to take over before it has a snapshot.
+    #[error("the state directory {} holds no complete copy of a master's state", .0.display())]
+    NoCopy(PathBuf),
     /// The replica of the catalog has stopped.
     #[error(transparent)]
     Halted(muster_catalog::HaltReason),
@@ -158,7 +178,11 @@ pub enum DaemonError {
 
 impl Diagnostic for DaemonError {
     fn code(&self) -> &'static str {
-        "MU0202"
+        if matches!(self, DaemonError::Replaced(_)) {
+            "MU0209"
+        } else {
+            "MU0202"
+        }
     }
 }
 
@@ -179,6 +203,11 @@ impl PortFile {
             state::write_atomically(path, &format!("{port}\n"))?;
         }
         Ok(PortFile(path))
+    }
+
+    /// Takes the place of an earlier port file at the same path.
+    fn replace(&mut self, mut new: PortFile) {
+        self.0 = new.0.take();
     }
 }
 
@@ -201,7 +230,9 @@ fn open_acceptor(
     let Some(address) = common.listen else {
         return Ok(None);
     };
-    let roles: Vec<Role> = relations.iter().map(|(role, _)| *role).collect();
+    let mut roles: Vec<Role> = relations.iter().map(|(role, _)| *role).collect();
+    // A standby has no relation to its primary's state machine.
+    roles.extend(Some(credentials.peer().role).filter(|role| *role == Role::Master));
     Ok(Some(Acceptor {
         listener: open_listener(common, address, credentials, &roles)?,
         relations: relations.to_vec(),

@@ -30,7 +30,7 @@ use tokio::sync::{mpsc, watch};
 use crate::catalog::NamePattern;
 use muster_transfer::StoreHandle;
 use muster_transport::clock::Clock;
-use muster_transport::endpoint::{LinkRate, Listener};
+use muster_transport::endpoint::{Link, LinkRate, Listener};
 use muster_transport::identity::Credentials;
 
 mod child_links;
@@ -38,6 +38,8 @@ mod event_loop;
 pub(crate) mod journal_writer;
 mod link_table;
 mod link_task;
+mod linked_masters;
+pub(crate) mod mirror_feed;
 pub(crate) mod pending_effects;
 mod pushed_files;
 mod reconnect;
@@ -46,6 +48,7 @@ mod status;
 mod submit_guard;
 
 pub use journal_writer::{JournalBackend, JournalLost};
+pub use mirror_feed::{MirrorFeed, Successor};
 pub(crate) use shutdown_signals::ENDING_SIGNALS;
 pub use shutdown_signals::listen_for_shutdown;
 
@@ -65,6 +68,8 @@ pub struct DriverConfig<M, L, H> {
     pub parents: Parents,
     /// Accepts children and users; `None` for a process that does not listen.
     pub acceptor: Option<Acceptor>,
+    /// Connects a master to its standby and its backups; `None` for other roles.
+    pub copies: Option<Copies>,
     /// Observes the machine between turns.
     pub observer: Option<Observer<M>>,
     /// Performs the effects that only this role has.
@@ -79,6 +84,15 @@ pub struct DriverConfig<M, L, H> {
     pub drain_timeout: fn(&M) -> Duration,
 }
 
+/// What a master's driver shares with the tasks that make copies of its state.
+#[derive(Debug)]
+pub struct Copies {
+    /// Gets the records, and limits the acknowledgements.
+    pub feed: Arc<MirrorFeed>,
+    /// Gets the connections that ask about copies.
+    pub links: mpsc::Sender<Link>,
+}
+
 /// The parents to dial, and those that are linked.
 #[derive(Debug)]
 pub struct Parents {
@@ -90,6 +104,8 @@ pub struct Parents {
     pub linked: watch::Sender<BTreeSet<Peer>>,
     /// The projects whose masters may be linked.
     pub project_rules: watch::Receiver<ProjectRules>,
+    /// Replicas of the catalog that is asked when a master no longer answers at its given address.
+    pub catalog: Vec<String>,
 }
 
 /// The projects that a site serves; all, unless it says otherwise.
@@ -139,6 +155,7 @@ impl Parents {
             closes_unwanted,
             linked,
             project_rules: Parents::all_projects(),
+            catalog: Vec::new(),
         }
     }
 }
@@ -259,6 +276,9 @@ pub enum DriverError {
     /// Another worker of this name is connected to the parent.
     #[error("another worker of this name is connected to the parent")]
     NameTaken,
+    /// Another process has taken the place of this master.
+    #[error("this master is replaced: {0}")]
+    Replaced(Successor),
     /// The journal's thread died, so that nothing can be acknowledged any more.
     #[error(transparent)]
     Journal(#[from] JournalLost),

@@ -8,6 +8,7 @@
 //! systems, and obeys its [`site_rules`].
 
 pub mod catalog;
+pub mod copy_request;
 pub mod daemon;
 pub mod driver;
 pub mod host;

@@ -10,7 +10,7 @@ pub mod raft;
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{Epoch, MasterId};
+use crate::ids::{CopyId, Epoch, MasterId, MirrorId};
 use crate::peer::{Peer, Role};
 use crate::time::Span;
 
@@ -50,11 +50,13 @@ pub enum KeyKind {
     Member,
     /// The project that has the name of a [`KeyKind::Project`]. Only [`Command::Claim`] writes it.
     Claim,
+    /// The primary of a [`MasterId`], by that in hexadecimal. Only [`Command::SetPrimary`] writes it.
+    Primary,
 }
 
 impl KeyKind {
     /// Every kind, in order.
-    pub const ALL: [KeyKind; 9] = [
+    pub const ALL: [KeyKind; 10] = [
         KeyKind::Project,
         KeyKind::Site,
         KeyKind::Foreman,
@@ -64,6 +66,7 @@ impl KeyKind {
         KeyKind::Setting,
         KeyKind::Member,
         KeyKind::Claim,
+        KeyKind::Primary,
     ];
 }
 
@@ -74,6 +77,16 @@ pub struct Key {
     pub kind: KeyKind,
     /// Its name, unique within the kind.
     pub name: String,
+}
+
+impl Key {
+    /// Returns the key of a master's [`PrimaryRecord`].
+    pub fn of_primary(master: MasterId) -> Key {
+        Key {
+            kind: KeyKind::Primary,
+            name: format!("{:016x}", master.0),
+        }
+    }
 }
 
 /// The value of an item.
@@ -97,6 +110,8 @@ pub enum Value {
     Member(Member),
     /// Of [`KeyKind::Claim`].
     Claim(ProjectClaim),
+    /// Of [`KeyKind::Primary`].
+    Primary(PrimaryRecord),
 }
 
 impl Value {
@@ -112,6 +127,7 @@ impl Value {
             Value::Setting(_) => KeyKind::Setting,
             Value::Member(_) => KeyKind::Member,
             Value::Claim(_) => KeyKind::Claim,
+            Value::Primary(_) => KeyKind::Primary,
         }
     }
 }
@@ -146,6 +162,21 @@ pub struct ProjectClaim {
     pub master: MasterId,
     /// The person who has created it.
     pub owner: String,
+}
+
+/// The process that may acknowledge for a master, and the standby that may follow it. It has no lease.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrimaryRecord {
+    /// The name of the project.
+    pub project: String,
+    /// The epoch with which the process has started.
+    pub epoch: Epoch,
+    /// Its state directory.
+    pub copy: CopyId,
+    /// A number that it has drawn.
+    pub process: u64,
+    /// The mirror that has everything that was acknowledged, if a standby is in sync.
+    pub standby: Option<MirrorId>,
 }
 
 /// The registration of a foreman or its site.
@@ -316,12 +347,24 @@ pub enum Command {
         /// Whether it takes the name from another project of the same owner.
         replaces: bool,
     },
-    /// Removes the name of a project, if that project has it. Needs command version 2.
+    /// Removes the name of a project, unless a later process has it or a standby may take it. Needs
+    /// command version 2.
     Release {
         /// The name.
         key: Key,
         /// The project.
         master: MasterId,
+        /// The epoch of the process that asks.
+        epoch: Epoch,
+    },
+    /// Replaces the record of a master's primary, by compare-and-set. Needs command version 2.
+    SetPrimary {
+        /// The master.
+        master: MasterId,
+        /// The new record.
+        record: PrimaryRecord,
+        /// The version of the present one; 0 if there is none.
+        expect: u64,
     },
 }
 
@@ -330,7 +373,7 @@ impl Command {
     pub fn version(&self) -> u16 {
         1 + u16::from(matches!(
             self,
-            Command::Claim { .. } | Command::Release { .. }
+            Command::Claim { .. } | Command::Release { .. } | Command::SetPrimary { .. }
         ))
     }
 }

@@ -49,6 +49,15 @@ id!(
     Lsn(u64), "j"
 );
 
+id!(
+    /// One state directory of a master. A copy of the directory has another number.
+    CopyId(u64), "c"
+);
+id!(
+    /// What a primary has sent to one standby, from a snapshot on; drawn at random.
+    MirrorId(u64), "r"
+);
+
 /// The global number of a task: its master and its number there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TaskKey {

@@ -49,7 +49,8 @@ pub mod wire;
 pub use capabilities::Capabilities;
 pub use digest::{Digest, InvalidDigest};
 pub use ids::{
-    AttemptId, AttemptNo, Epoch, Incarnation, LinkId, Lsn, MasterId, TaskId, TaskKey, TemplateId,
+    AttemptId, AttemptNo, CopyId, Epoch, Incarnation, LinkId, Lsn, MasterId, MirrorId, TaskId,
+    TaskKey, TemplateId,
 };
 pub use origin::SourceUrl;
 pub use path::{HERE, InvalidPath, PARENT, RelPath};

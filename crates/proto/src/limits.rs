@@ -231,6 +231,12 @@ pub const LEASE_MIN: Span = Span::secs(10);
 pub const LEASE_MAX: Span = Span::secs(10 * 365 * 86_400);
 /// Items of one kind: five times the projects that a list must show in 50 ms.
 pub const ITEMS_PER_KIND_MAX: usize = 50_000;
+/// Masters whose primary the catalog remembers. Beyond them it forgets the oldest that has stopped.
+pub const PRIMARIES_MAX: usize = 4_096;
+/// Bytes of records that a primary keeps for its standby. One that is further behind starts again.
+pub const MIRROR_BACKLOG_BYTES_MAX: usize = 256 << 20;
+/// Hosts that the owner of a project allows as its standby.
+pub const STANDBY_HOSTS_MAX: usize = 64;
 /// Bytes of all items: with its sessions and the entries beside it a snapshot fits one record of the journal, 16 MiB.
 pub const DIRECTORY_BYTES_MAX: u64 = 11 << 20;
 /// Clients whose last command is remembered, so that a repeated one is applied once; the least recent is forgotten.

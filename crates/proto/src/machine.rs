@@ -213,6 +213,11 @@ pub trait Record: Sized {
     /// # Errors
     /// The bytes are of a kind or schema this release does not know, or damaged.
     fn decode(bytes: &[u8]) -> Result<Self, InvalidRecord>;
+
+    /// Returns the contents that it names. A standby gets them before the record.
+    fn files(&self) -> Vec<Digest> {
+        Vec::new()
+    }
 }
 
 /// What the records of a journal add up to.

@@ -13,6 +13,7 @@ mod bounds;
 pub mod bulk;
 mod catalog;
 mod codec;
+pub mod copies;
 mod demand;
 mod drains;
 mod frames;
@@ -45,9 +46,12 @@ pub use live_output::{
 pub use pools::{PoolNote, PoolSize, PoolSummary, PoolTime, Pools, job_of_worker, pool_of_worker};
 pub use project::ProjectInfo;
 pub use site_data::{DataUnavailable, FindData, FoundData};
-pub use status::{CacheStatus, FileUse, LinkStatus, SiteStatus, Status, StatusReply, TaskCounts};
+pub use status::{
+    CacheStatus, FileUse, LinkStatus, SiteStatus, StandbyState, StandbyStatus, Status, StatusReply,
+    TaskCounts,
+};
 pub use submits::{QuerySubmit, SubmitInfo, SubmitRecord};
-pub use take_over::{CopyStarted, RaiseEpoch};
+pub use take_over::{CopyStarted, RaiseEpoch, RunningMaster};
 pub use task_states::{
     ChangedOutputs, DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange,
     TaskStates,

@@ -52,6 +52,9 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
     if profile.topology == Topology::Catalog {
         return catalog::chaos::report_seed(seed, profile.name);
     }
+    if profile.topology == Topology::Standby {
+        return crate::standby::report_seed(seed, profile.name);
+    }
     let end = run_seed(seed, profile, None);
     let failure = end.violation.map(|violation| {
         let transcript = Transcript::for_tasks(
@@ -84,6 +87,9 @@ fn run_and_explain(seed: u64, profile: &Profile) -> ChaosReport {
 pub fn describe_seed(seed: u64, profile: &Profile) -> String {
     if profile.topology == Topology::Catalog {
         return catalog::chaos::describe_seed(seed);
+    }
+    if profile.topology == Topology::Standby {
+        return crate::standby::describe_seed(seed);
     }
     generate_world(seed, profile).to_string()
 }

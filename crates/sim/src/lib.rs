@@ -22,6 +22,7 @@ pub mod replay;
 pub mod role_machine;
 pub mod run;
 pub mod scenario;
+pub mod standby;
 pub mod task_model;
 pub mod user;
 pub mod validation;

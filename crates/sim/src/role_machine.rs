@@ -322,6 +322,7 @@ fn start_master(
     let has_started_here =
         fold::<muster_master::DurableState>(records).location() == Some(location);
     let config = muster_master::MasterConfig {
+        is_promoted: false,
         seed,
         new_id,
         logged: None,

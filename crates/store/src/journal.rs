@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use muster_proto::Lsn;
 
 use crate::disk;
-use crate::lock::DirLock;
+use crate::lock::{DirLock, LockWatch};
 
 mod compact;
 mod error;
@@ -59,7 +59,7 @@ pub struct Recovery {
 pub struct Journal {
     dir: PathBuf,
     limits: Limits,
-    _lock: DirLock,
+    lock: DirLock,
     /// The header of the last segment, whether or not that was created.
     header: FileHeader,
     /// `None` if no descriptor can be trusted.
@@ -109,7 +109,7 @@ impl Journal {
         let journal = Self {
             dir: dir.into(),
             limits,
-            _lock: lock,
+            lock,
             header: replay.segment.header,
             writer: Some(writer),
             batch: Vec::new(),
@@ -153,11 +153,12 @@ impl Journal {
     /// # Errors
     /// [`JournalError::Full`] or [`JournalError::Disk`]: nothing of the batch counts as durable, and all of it is
     /// kept. The next commit, with or without more records, writes it to a new segment, and any reader sees it exactly
-    /// once.
+    /// once. [`JournalError::Locked`]: a process of another host has taken the directory.
     pub fn commit(&mut self) -> Result<Lsn, JournalError> {
         if self.batch.is_empty() {
             return Ok(self.durable);
         }
+        self.check_lock()?;
         let bytes = self.batch.len() as u64;
         // Taken out, and put back only after success: an error drops the descriptor.
         let mut writer = match self
@@ -170,6 +171,8 @@ impl Journal {
         };
         writer.write(&self.batch)?;
         writer.sync()?;
+        // The process may have been paused since the check above.
+        self.check_lock()?;
         self.writer = Some(writer);
         self.batch.clear();
         self.batch.shrink_to(BATCH_BYTES_KEPT);
@@ -186,6 +189,16 @@ impl Journal {
     /// Bytes of the durable records, with their frames: decides when to compact.
     pub fn live_bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Returns what tells whether another process has taken the directory.
+    pub fn lock_watch(&self) -> LockWatch {
+        self.lock.watch().clone()
+    }
+
+    fn check_lock(&self) -> Result<(), JournalError> {
+        let checked = self.lock.watch().check();
+        checked.map_err(|error| JournalError::locked(self.dir.clone(), error))
     }
 
     /// Creates a segment for the batch: the next one, or the last one again if nothing in it was acknowledged.

@@ -27,5 +27,5 @@ pub use host_share::{FetchClaim, HostShare, ShareResult, StoreOwner};
 pub use journal::{
     CompactedRecords, Compaction, Journal, JournalError, Limits, Recovery, Report, Torn,
 };
-pub use lock::{DirLock, LockError, LockHolder};
+pub use lock::{DirLock, LockError, LockHolder, LockWatch};
 pub use private_dir::create_private;

@@ -5,7 +5,7 @@
 //!
 //! On a network file system `flock` may hold on one host only, or fail. So the file also names its holder: process, host and
 //! boot. Its time is renewed while the lock is held. A process on another host refuses the directory while that time is recent,
-//! and takes it over when it is not.
+//! and takes it over when it is not. The first holder learns that from its [`LockWatch`].
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -26,9 +26,42 @@ use rustix::io::Errno;
 #[derive(Debug)]
 pub struct DirLock {
     file: Arc<File>,
-    /// Whether the file names this process, and not something of another name.
-    is_named: bool,
+    watch: LockWatch,
     renewal: Option<Renewal>,
+}
+
+/// Tells the holder of a lock whether another process has taken it.
+#[derive(Clone, Debug)]
+pub struct LockWatch {
+    path: PathBuf,
+    /// The text by which the file names this process, unless it could not be written.
+    text: Option<String>,
+}
+
+impl LockWatch {
+    /// Reads the lock file. It is opened anew, so that a network file system asks its server.
+    ///
+    /// # Errors
+    /// [`LockError::Held`] if another process has written it. A file that cannot be read says nothing.
+    pub fn check(&self) -> Result<(), LockError> {
+        let Some(own) = &self.text else {
+            return Ok(());
+        };
+        let mut options = OpenOptions::new();
+        options
+            .read(true)
+            .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
+        let found = options
+            .open(&self.path)
+            .ok()
+            .and_then(|mut file| read_text(&mut file));
+        match found {
+            Some(text) if text != *own => Err(LockError::Held {
+                by: NamedHolder::parse(&text).map(|named| named.seen_from(&HostId::of_this())),
+            }),
+            Some(_) | None => Ok(()),
+        }
+    }
 }
 
 /// The process that holds a lock.
@@ -98,7 +131,7 @@ impl DirLock {
             }
             Ok(_) | Err(_) => {}
         }
-        let mut file = options.open(path).map_err(LockError::Disk)?;
+        let mut file = options.open(&path).map_err(LockError::Disk)?;
         let is_locked = match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => true,
             Err(Errno::WOULDBLOCK) => {
@@ -116,19 +149,24 @@ impl DirLock {
             return Err(LockError::Held { by });
         }
         // A full disk does no harm on one host. A file with other names must not be written to.
-        let is_named = file.metadata().is_ok_and(|found| found.nlink() == 1)
-            && NamedHolder::write(&mut file, this).is_ok();
+        let has_one_name = file.metadata().is_ok_and(|found| found.nlink() == 1);
+        let text = has_one_name
+            .then(|| NamedHolder::write(&mut file, this).ok())
+            .flatten();
         let file = Arc::new(file);
-        let renewal = is_named.then(|| Renewal::start(Arc::clone(&file)));
+        let renewal = text.is_some().then(|| Renewal::start(Arc::clone(&file)));
         Ok(Self {
             file,
-            is_named,
+            watch: LockWatch { path, text },
             renewal: renewal.flatten(),
         })
     }
-}
 
-impl DirLock {
+    /// Returns what tells whether another process has taken the lock.
+    pub fn watch(&self) -> &LockWatch {
+        &self.watch
+    }
+
     /// Returns a second descriptor of the lock, which holds it until it is closed too.
     ///
     /// # Errors
@@ -141,7 +179,7 @@ impl DirLock {
 impl Drop for DirLock {
     fn drop(&mut self) {
         drop(self.renewal.take());
-        if self.is_named {
+        if self.watch.text.is_some() && self.watch.check().is_ok() {
             // Otherwise another host would wait until the file is old.
             let _ = self.file.set_len(0);
         }
@@ -185,10 +223,11 @@ struct NamedHolder {
 
 impl NamedHolder {
     fn read(file: &mut File) -> Option<NamedHolder> {
-        let mut text = String::new();
         file.rewind().ok()?;
-        let mut start = file.take(HOLDER_BYTES_MAX);
-        start.read_to_string(&mut text).ok()?;
+        NamedHolder::parse(&read_text(file)?)
+    }
+
+    fn parse(text: &str) -> Option<NamedHolder> {
         let mut lines = text.lines();
         let pid = lines.next()?.trim().parse().ok()?;
         let host = lines.next().zip(lines.next());
@@ -199,13 +238,13 @@ impl NamedHolder {
         Some(NamedHolder { pid, host })
     }
 
-    /// Writes that this process holds the lock.
-    fn write(file: &mut File, this: &HostId) -> io::Result<()> {
+    /// Writes that this process holds the lock, and returns the text.
+    fn write(file: &mut File, this: &HostId) -> io::Result<String> {
         file.set_len(0)?;
         file.rewind()?;
         let pid = std::process::id();
         let text = format!("{pid}\n{}\n{}\n", this.name, this.boot);
-        file.write_all(text.as_bytes())
+        file.write_all(text.as_bytes()).map(|()| text)
     }
 
     /// Whether the holder may hold the lock although this process could lock the file, or could not try.
@@ -228,6 +267,12 @@ impl NamedHolder {
             host: host.filter(|name| *name != this.name),
         }
     }
+}
+
+fn read_text(file: &mut File) -> Option<String> {
+    let mut text = String::new();
+    file.take(HOLDER_BYTES_MAX).read_to_string(&mut text).ok()?;
+    Some(text)
 }
 
 /// Whether a lock file was renewed within [`STALE_AFTER`]. The clocks of the hosts may differ a little.

@@ -100,6 +100,14 @@ impl FetchQueue {
         }
     }
 
+    /// Cancels the removal of contents that are wanted again.
+    pub fn cancel_forget(&mut self, digest: Digest) {
+        self.forgotten.remove(&digest);
+        if let Some(in_progress) = self.in_progress.get_mut(&digest) {
+            in_progress.forget = false;
+        }
+    }
+
     /// Returns whether contents are queued or being fetched from any peer except that of the link `but`.
     pub fn is_under_way(&self, digest: Digest, but: Option<LinkId>) -> bool {
         let queue = but.and_then(|link| self.queues.get(&link));

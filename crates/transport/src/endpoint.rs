@@ -55,10 +55,17 @@ pub enum LinkKind {
     Bulk,
     /// A request for a certificate and its reply. Listeners answer it themselves.
     Certificates,
+    /// One request about copies of a master's state, with up to two streams of the dialer.
+    Copies,
 }
 
 impl LinkKind {
-    const ALL: [LinkKind; 3] = [LinkKind::Control, LinkKind::Bulk, LinkKind::Certificates];
+    const ALL: [LinkKind; 4] = [
+        LinkKind::Control,
+        LinkKind::Bulk,
+        LinkKind::Certificates,
+        LinkKind::Copies,
+    ];
 
     /// The ALPN name. Its number changes when the two ends can no longer start to talk.
     fn alpn(self) -> &'static [u8] {
@@ -66,6 +73,7 @@ impl LinkKind {
             LinkKind::Control => b"muster/1",
             LinkKind::Bulk => b"muster-bulk/2",
             LinkKind::Certificates => b"muster-certificates/1",
+            LinkKind::Copies => b"muster-copies/1",
         }
     }
 }

@@ -90,13 +90,14 @@ fn run_chaos(steps: &mut Steps, runner: &Runner, profile: &str, seeds: u64) -> R
 
 /// The other profiles, and the divisor of the number of seeds for each: faults that `default` includes get a tenth, and worlds
 /// that cost as much as a hundred others a hundredth.
-const PROFILES: [(&str, u64); 6] = [
+const PROFILES: [(&str, u64); 7] = [
     ("crashes", 10),
     ("network", 10),
     ("disks", 10),
     ("large", 100),
     ("fair", 100),
     ("catalog", 10),
+    ("standby", 1),
 ];
 
 /// The seeds within which the rarest pairs of features are reached.

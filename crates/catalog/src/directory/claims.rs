@@ -2,7 +2,7 @@
 //! so the owner of an item does not tell projects apart.
 
 use muster_proto::catalog::{Key, KeyKind, ProjectClaim, Refusal, Value};
-use muster_proto::{MasterId, Peer, Role, Span};
+use muster_proto::{Epoch, MasterId, Peer, Role, Span};
 
 use super::{CommandResult, Directory, require_allowed};
 
@@ -15,9 +15,18 @@ impl Directory {
         replaces: bool,
     ) -> CommandResult {
         require_allowed(by.role == Role::Master)?;
+        if let Value::Project(project) = value
+            && self.has_later_primary(claim.master, project.epoch)
+        {
+            return Err(Refusal::Outdated);
+        }
         let is_replaced = match self.claim_of(key) {
             Some(held) if held.master == claim.master => false,
-            Some(held) if replaces && held.owner == claim.owner => true,
+            Some(held)
+                if replaces && held.owner == claim.owner && !self.has_standby(held.master) =>
+            {
+                true
+            }
             Some(_) => return Err(Refusal::OwnedByOther),
             None => replaces && self.items.get(key).is_some_and(|item| item.owner == *by),
         };
@@ -32,9 +41,22 @@ impl Directory {
         Ok(version)
     }
 
-    pub(super) fn release(&mut self, by: &Peer, key: &Key, master: MasterId) -> CommandResult {
-        if self.claim_of(key).is_some_and(|held| held.master != master) {
+    pub(super) fn release(
+        &mut self,
+        by: &Peer,
+        key: &Key,
+        master: MasterId,
+        epoch: Epoch,
+    ) -> CommandResult {
+        if self.claim_of(key).is_some_and(|held| held.master != master) || self.has_standby(master)
+        {
             return Err(Refusal::OwnedByOther);
+        }
+        let registered = self.items.get(key).map(|item| &item.value);
+        if self.has_later_primary(master, epoch)
+            || matches!(registered, Some(Value::Project(project)) if project.epoch > epoch)
+        {
+            return Err(Refusal::Outdated);
         }
         self.remove(by, key)
     }
@@ -55,7 +77,7 @@ impl Directory {
         }
     }
 
-    fn claim_of(&self, key: &Key) -> Option<&ProjectClaim> {
+    pub(super) fn claim_of(&self, key: &Key) -> Option<&ProjectClaim> {
         let item = (key.kind == KeyKind::Project).then(|| self.items.get(&claim_key(key)))??;
         let Value::Claim(claim) = &item.value else {
             return None;

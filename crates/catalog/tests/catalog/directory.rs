@@ -383,6 +383,7 @@ fn a_claimed_name_is_for_its_project_and_for_a_new_one_of_its_owner() {
     let release = |id| Command::Release {
         key: name.clone(),
         master: MasterId(id),
+        epoch: Epoch(1),
     };
     assert_eq!(
         refused(&fixture.run(&by, claim(1, "ada", 1, false))),
@@ -413,6 +414,91 @@ fn a_claimed_name_is_for_its_project_and_for_a_new_one_of_its_owner() {
             assert_eq!(refused(&reply), Refusal::OwnedByOther, "{command:?}");
         }
     }
+}
+
+fn set_primary(id: u64, epoch: u32, standby: Option<u64>, expect: u64) -> Command {
+    let record = muster_proto::catalog::PrimaryRecord {
+        project: "fold".to_owned(),
+        epoch: Epoch(epoch),
+        copy: muster_proto::CopyId(1),
+        process: 1,
+        standby: standby.map(muster_proto::MirrorId),
+    };
+    Command::SetPrimary {
+        master: MasterId(id),
+        record,
+        expect,
+    }
+}
+
+#[test]
+fn the_record_of_a_primary_outlasts_its_name_and_fences_earlier_epochs() {
+    let (mut fixture, by) = (Fixture::default(), master("fold"));
+    fixture.run(&catalog(), Command::SetCommandVersion { version: 2 });
+    let name = key(KeyKind::Project, "fold");
+    let claim = |id, epoch| Command::Claim {
+        key: name.clone(),
+        value: project(epoch, 5),
+        lease: Span::secs(60),
+        claim: ProjectClaim {
+            master: MasterId(id),
+            owner: "ada".to_owned(),
+        },
+        replaces: true,
+    };
+    let release = |epoch| Command::Release {
+        key: name.clone(),
+        master: MasterId(1),
+        epoch: Epoch(epoch),
+    };
+    assert_eq!(
+        refused(&fixture.run(&master("other"), set_primary(1, 5, None, 0))),
+        Refusal::NotAllowed
+    );
+
+    for (command, refusal) in [
+        (set_primary(1, 5, Some(9), 0), None),
+        (
+            set_primary(1, 6, None, 0),
+            Some(Refusal::VersionMismatch { version: 1 }),
+        ),
+        (claim(1, 5), None),
+        (claim(2, 1), Some(Refusal::OwnedByOther)),
+        (release(5), Some(Refusal::OwnedByOther)),
+        (set_primary(1, 6, None, 1), None),
+        (release(5), Some(Refusal::Outdated)),
+        (release(6), None),
+        (claim(1, 5), Some(Refusal::Outdated)),
+        (
+            Command::Remove {
+                key: Key::of_primary(MasterId(1)),
+            },
+            Some(Refusal::NotAllowed),
+        ),
+        (claim(2, 1), None),
+    ] {
+        let reply = fixture.run(&by, command.clone());
+        let is_done = matches!(reply, CommandReply::Done { .. });
+        assert_eq!((!is_done).then(|| refused(&reply)), refusal, "{command:?}");
+    }
+}
+
+#[test]
+fn at_its_limit_the_catalog_forgets_the_oldest_primary_without_a_standby() {
+    let (mut fixture, by) = (Fixture::default(), master("fold"));
+    fixture.run(&catalog(), Command::SetCommandVersion { version: 2 });
+
+    for id in 1..=muster_proto::limits::PRIMARIES_MAX as u64 + 1 {
+        fixture.run(&by, set_primary(id, 1, (id == 1).then_some(9), 0));
+    }
+
+    let is_kept = |id| {
+        fixture
+            .directory
+            .get(&Key::of_primary(MasterId(id)))
+            .is_some()
+    };
+    assert_eq!([1, 2, 3].map(is_kept), [true, false, true]);
 }
 
 #[test]
@@ -569,7 +655,7 @@ fn c5_a_damaged_snapshot_is_refused() {
 
 /// Draws a command, well-formed or not.
 fn draw(rng: &mut Rng) -> Command {
-    let kind = KeyKind::ALL[rng.below(9) as usize];
+    let kind = KeyKind::ALL[rng.below(KeyKind::ALL.len() as u64) as usize];
     let name = ["a", "b", "east/f1", "", "-", "0000000000000001", "x\n"][rng.below(7) as usize];
     let key = key(kind, name);
     let value = match rng.below(5) {

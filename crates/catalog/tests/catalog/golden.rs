@@ -108,9 +108,26 @@ fn next(command: &Command) -> Option<Command> {
         Command::Claim { .. } => Command::Release {
             key: project,
             master: MasterId(300),
+            epoch: Epoch(3),
         },
-        Command::Release { .. } => return None,
+        Command::Release { .. } => set_primary(),
+        Command::SetPrimary { .. } => return None,
     })
+}
+
+fn set_primary() -> Command {
+    let record = muster_proto::catalog::PrimaryRecord {
+        project: "fold".to_owned(),
+        epoch: Epoch(3),
+        copy: muster_proto::CopyId(400),
+        process: 500,
+        standby: Some(muster_proto::MirrorId(600)),
+    };
+    Command::SetPrimary {
+        master: MasterId(300),
+        record,
+        expect: 2,
+    }
 }
 
 fn commands() -> Vec<Command> {

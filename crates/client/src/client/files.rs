@@ -1,9 +1,10 @@
 //! The bulk connection of a client: sends files to a master and downloads files from it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_proto::limits::{DIGESTS_PER_REQUEST_MAX, ELSEWHERE_BYTES_MIN};
@@ -19,10 +20,11 @@ use muster_transport::endpoint::{Link, LinkKind};
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use super::connect::check_dial_error;
 use super::local_store::LocalStore;
+use super::master_address::MasterAddress;
 use super::receive_files::{Download, DownloadTarget};
 use super::send_files::send_missing;
-use super::session::check_dial_error;
 use super::write_files::{ResultFile, path_of};
 use super::{ClientError, ClientOptions};
 use crate::result_places::{ResultPlaces, UnplacedResult};
@@ -30,7 +32,10 @@ use crate::result_places::{ResultPlaces, UnplacedResult};
 /// A client's bulk connection. It is opened with the first transfer, and again after it was lost.
 #[derive(Debug)]
 pub(super) struct FileTransfers {
-    options: ClientOptions,
+    pub options: ClientOptions,
+    pub address: Arc<MasterAddress>,
+    /// Files that were sent, and that no acknowledged submit has named. A standby gets them only with that.
+    unsubmitted: std::sync::Mutex<BTreeMap<Digest, PathBuf>>,
     clock: Clock,
     connection: Mutex<Option<(Link, Option<LocalStore>)>>,
     /// Bytes of files sent so far, for people.
@@ -38,9 +43,11 @@ pub(super) struct FileTransfers {
 }
 
 impl FileTransfers {
-    pub(super) fn new(options: ClientOptions) -> FileTransfers {
+    pub(super) fn new(options: ClientOptions, address: Arc<MasterAddress>) -> FileTransfers {
         FileTransfers {
             options,
+            address,
+            unsubmitted: std::sync::Mutex::default(),
             clock: Clock::start(),
             connection: Mutex::new(None),
             sent_bytes: Arc::default(),
@@ -54,6 +61,52 @@ impl FileTransfers {
 
     /// See [`Client::put_files`](super::Client::put_files).
     pub(super) async fn put(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
+        if self.address.can_move() {
+            self.lock_unsubmitted().extend(files.iter().cloned());
+        }
+        self.send(files).await
+    }
+
+    /// Sends a master that has moved the files that the next submits may name.
+    pub(super) async fn put_again(&self) {
+        let files: Vec<(Digest, PathBuf)> = self.lock_unsubmitted().clone().into_iter().collect();
+        if let Err(ClientError::File { .. } | ClientError::InputChanged { .. }) =
+            self.send(&files).await
+        {
+            for file in files.chunks(1) {
+                // The tasks of a file that is gone fail for its lack.
+                self.send(file).await.ok();
+            }
+        }
+    }
+
+    /// Returns those of `digests` that no acknowledged submit has named.
+    pub(super) fn unsubmitted_among(&self, digests: impl Iterator<Item = Digest>) -> Vec<Digest> {
+        let unsubmitted = self.lock_unsubmitted();
+        if unsubmitted.is_empty() {
+            Vec::new()
+        } else {
+            digests
+                .filter(|digest| unsubmitted.contains_key(digest))
+                .collect()
+        }
+    }
+
+    /// Notes that an acknowledged submit has named these files.
+    pub(super) fn mark_submitted(&self, digests: &[Digest]) {
+        let mut unsubmitted = self.lock_unsubmitted();
+        digests
+            .iter()
+            .for_each(|digest| drop(unsubmitted.remove(digest)));
+    }
+
+    fn lock_unsubmitted(&self) -> MutexGuard<'_, BTreeMap<Digest, PathBuf>> {
+        self.unsubmitted
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn send(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
         for files in files.chunks(DIGESTS_PER_REQUEST_MAX) {
             let mut tries = TRIES_MAX;
             loop {
@@ -176,28 +229,32 @@ impl FileTransfers {
         let started = self.clock.now();
         let mut backoff = Backoff::default();
         loop {
+            let address = self.address.get();
             match backoff
                 .dial(
-                    self.options.address,
+                    address,
                     &self.options.credentials,
                     LinkKind::Bulk,
                     &[Role::Master],
                 )
                 .await
             {
+                Ok(link) if !self.address.set_bulk_link(address, &link) => {
+                    link.close(CloseCode::Done)
+                }
                 Ok(link) => {
                     let ClientOptions {
                         share_dir,
                         credentials,
                         ..
                     } = &self.options;
-                    let port = self.options.address.port();
-                    let store = share_dir.open_master_store(credentials, link.peer(), port);
+                    let store =
+                        share_dir.open_master_store(credentials, link.peer(), address.port());
                     return Ok(connection
                         .insert((link, store.map(LocalStore::new)))
                         .clone());
                 }
-                Err(error) => check_dial_error(&self.options, self.clock, started, error)?,
+                Err(error) => check_dial_error(&self.address, self.clock, started, error)?,
             }
             sleep(backoff.next_wait()).await;
         }

@@ -1,6 +1,7 @@
 //! The task that maintains a client's control connection.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -13,17 +14,17 @@ use muster_proto::wire::{
     Outcomes, OutputChunk, OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange,
     Status, StatusReply, SubmitRecord, SubmitRefusal, Submitted, VERSIONS,
 };
-use muster_proto::{Role, TaskId, Time};
+use muster_proto::{Role, TaskId};
 use quinn::SendStream;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use super::connect::{Connection, FirstTry, check_ending, connect};
+use super::files::FileTransfers;
 use super::identity_check::IdentityCheck;
 use super::{ClientError, ClientOptions};
-use muster_transport::Backoff;
-use muster_transport::clock::Clock;
-use muster_transport::endpoint::{CloseReason, DialError, Link, LinkKind};
-use muster_transport::frames::{FrameReader, HelloError, LinkSide, exchange_hello};
+use muster_transport::endpoint::{CloseReason, Link};
+use muster_transport::frames::FrameReader;
 
 /// A request of the client to its session.
 #[derive(Debug)]
@@ -75,7 +76,7 @@ pub(super) struct Session {
     requests: mpsc::Receiver<SessionRequest>,
     failure: Arc<OnceLock<ClientError>>,
     identity: IdentityCheck,
-    clock: Clock,
+    files: Arc<FileTransfers>,
     /// The version of the protocol that the master understands.
     version: u16,
     /// Frames without a reply, oldest first; sent again on a new connection.
@@ -100,11 +101,14 @@ enum ConnectionEnd {
     Closed,
     /// The connection was lost; the session reconnects.
     Lost(CloseReason),
+    /// The master is silent, and its successor has answered at this address.
+    Moved(SocketAddr, Link),
 }
 
 impl Session {
     pub(super) fn new(
         options: ClientOptions,
+        files: Arc<FileTransfers>,
         requests: mpsc::Receiver<SessionRequest>,
         failure: Arc<OnceLock<ClientError>>,
         identity: IdentityCheck,
@@ -114,7 +118,7 @@ impl Session {
             requests,
             failure,
             identity,
-            clock: Clock::start(),
+            files,
             version: VERSIONS.0,
             unanswered: VecDeque::new(),
             watch: None,
@@ -131,76 +135,52 @@ impl Session {
     }
 
     async fn keep_connected(&mut self, connected: oneshot::Sender<()>) -> Result<(), ClientError> {
-        let mut connected = Some(connected);
+        let (mut connected, files) = (Some(connected), Arc::clone(&self.files));
+        let (mut first_try, mut has_moved) = (FirstTry::Known, false);
         loop {
-            let (link, sending, frames) = self.connect().await?;
+            let connection = connect(&self.options, &files.address, first_try).await?;
+            let Connection {
+                address,
+                link,
+                sending,
+                frames,
+            } = connection;
+            self.version = frames.version();
+            self.identity.set_version(self.version);
+            has_moved |= address != self.options.address;
+            files.address.set(address, &link.peer().name);
             if let Some(connected) = connected.take() {
                 connected.send(()).ok();
             }
-            match self.serve_connection(&link, sending, frames).await? {
+            let served = async {
+                if has_moved {
+                    tokio::select! {
+                        () = files.put_again() => {}
+                        _ = link.closed() => {}
+                    }
+                }
+                self.serve_connection(&link, sending, frames).await
+            };
+            let end = tokio::select! {
+                end = served => end?,
+                (address, new) = files.address.dial_moved_when_silent(&link) => ConnectionEnd::Moved(address, new),
+            };
+            first_try = match end {
                 ConnectionEnd::Closed => {
                     link.finish(CloseCode::Done).await;
                     return Ok(());
                 }
+                ConnectionEnd::Moved(address, new) => FirstTry::Link(address, new),
+                ConnectionEnd::Lost(CloseReason::Closed(CloseCode::OtherCopy)) => {
+                    FirstTry::Successor
+                }
                 ConnectionEnd::Lost(reason) => {
                     tracing::debug!(%reason, "the connection to the master is lost; connecting again");
-                    check_ending(&self.options, reason)?;
+                    check_ending(address, reason)?;
+                    FirstTry::Known
                 }
-            }
-        }
-    }
-
-    /// Returns an error if the master at the other end has another project than the one that was meant.
-    fn check_project(&self, link: &Link) -> Option<ClientError> {
-        let project = self.options.project.as_ref()?;
-        let found = &link.peer().name;
-        (found != project).then(|| ClientError::OtherProject {
-            address: self.options.address,
-            project: project.clone(),
-            found: found.clone(),
-        })
-    }
-
-    /// Dials until a connection is established or the reconnect timeout has passed.
-    async fn connect(&mut self) -> Result<(Link, SendStream, FrameReader), ClientError> {
-        let address = self.options.address;
-        let started = self.clock.now();
-        let mut backoff = Backoff::default();
-        loop {
-            let error = match backoff
-                .dial(
-                    address,
-                    &self.options.credentials,
-                    LinkKind::Control,
-                    &[self.options.role],
-                )
-                .await
-            {
-                Ok(link) if let Some(error) = self.check_project(&link) => {
-                    link.close(CloseCode::Done);
-                    return Err(error);
-                }
-                Ok(link) => match exchange_hello(&link, LinkSide::Dialer).await {
-                    Ok((sending, frames)) => {
-                        self.version = frames.version();
-                        self.identity.set_version(self.version);
-                        return Ok((link, sending, frames));
-                    }
-                    Err(HelloError::Version { .. }) => {
-                        return Err(ClientError::Version { address });
-                    }
-                    Err(HelloError::Ended(reason)) => {
-                        check_ending(&self.options, reason.clone())?;
-                        DialError::Handshake { address, reason }
-                    }
-                    Err(HelloError::TimedOut | HelloError::NotHello(_)) => {
-                        DialError::NoAnswer { address }
-                    }
-                },
-                Err(error) => error,
             };
-            check_dial_error(&self.options, self.clock, started, error)?;
-            sleep(backoff.next_wait()).await;
+            link.close(CloseCode::Done);
         }
     }
 
@@ -243,6 +223,7 @@ impl Session {
                 frame = frames.next(self.options.role) => match frame {
                     Ok(Frame::QueueInfo(info)) => {
                         self.identity.accept(&info.numbering)?;
+                        self.files.address.set_id(info.numbering.master);
                         if !std::mem::take(&mut awaits_numbering) {
                             self.answer_queue(info);
                         } else if std::mem::take(&mut is_held) {
@@ -542,66 +523,6 @@ impl Session {
 
 /// The master sent a frame that is not for users.
 struct UnexpectedFrame;
-
-/// Returns an error if reconnecting after `reason` cannot succeed.
-pub(super) fn check_ending(
-    options: &ClientOptions,
-    reason: CloseReason,
-) -> Result<(), ClientError> {
-    let address = options.address;
-    match reason {
-        CloseReason::Closed(CloseCode::Version) => Err(ClientError::Version { address }),
-        CloseReason::NotValidToday(_) => Err(ClientError::NotValidToday { address }),
-        CloseReason::Closed(
-            CloseCode::WrongRole | CloseCode::Alien | CloseCode::Protocol | CloseCode::Revoked,
-        )
-        | CloseReason::ClosedUnknown(_)
-        | CloseReason::Revoked(_)
-        | CloseReason::Refused { .. }
-        | CloseReason::Rejected(_) => Err(ClientError::Refused { address, reason }),
-        CloseReason::Closed(
-            CloseCode::Done
-            | CloseCode::Slow
-            | CloseCode::Superseded
-            | CloseCode::Leaving
-            | CloseCode::Full
-            | CloseCode::NameTaken
-            | CloseCode::OtherCopy,
-        )
-        | CloseReason::Local
-        | CloseReason::TimedOut
-        | CloseReason::Restarted
-        | CloseReason::Failed(_) => Ok(()),
-    }
-}
-
-/// Returns an error if `error` is permanent or the reconnect timeout has passed since `started`.
-pub(super) fn check_dial_error(
-    options: &ClientOptions,
-    clock: Clock,
-    started: Time,
-    error: DialError,
-) -> Result<(), ClientError> {
-    let address = options.address;
-    if let DialError::Handshake {
-        reason: CloseReason::NotValidToday(_),
-        ..
-    } = error
-    {
-        return Err(ClientError::NotValidToday { address });
-    }
-    let is_permanent = match &error {
-        DialError::Endpoint(_) | DialError::Address { .. } | DialError::Denied { .. } => true,
-        DialError::NoAnswer { .. } => false,
-        DialError::Handshake { reason, .. } => check_ending(options, reason.clone()).is_err(),
-    };
-    let waited = Duration::from_micros(clock.now().since(started).0);
-    if is_permanent || waited >= options.reconnect_timeout {
-        let source = Arc::new(error);
-        return Err(ClientError::Unreachable { address, source });
-    }
-    Ok(())
-}
 
 /// Frames of outcomes queued for the watcher; a master sends no more without an acknowledgement.
 pub(super) const OUTCOMES_WAITING_MAX: usize = OUTCOMES_OUT_MAX;

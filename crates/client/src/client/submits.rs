@@ -171,10 +171,19 @@ impl Client {
             sequence,
             ..frame
         };
+        let inputs = frame
+            .template
+            .files()
+            .chain(frame.tasks.iter().flat_map(TaskBody::files));
+        let named = self
+            .files
+            .unsubmitted_among(inputs.map(|input| input.file.digest));
         let reply = self.request(frame.into(), |reply| {
             ReplySender::Submitted(sequence, reply)
         });
-        reply.await?.map_err(ClientError::SubmitRefused)
+        let accepted = reply.await?.map_err(ClientError::SubmitRefused)?;
+        self.files.mark_submitted(&named);
+        Ok(accepted)
     }
 }
 

@@ -61,6 +61,9 @@ pub(super) struct QueueParts {
     /// The master, if it runs in this process.
     pub master: Option<EmbeddedMaster>,
     pub address: SocketAddr,
+    /// The project, if the master was found by its name.
+    pub project: Option<String>,
+    pub relocation: crate::Relocation,
     pub reconnect_timeout: Duration,
     pub submission_log: Option<PathBuf>,
     /// Where the master's store is registered, if it is on this host.
@@ -107,7 +110,8 @@ impl QueueHandle {
             client: ClientOptions {
                 role: Role::Master,
                 address: parts.address,
-                project: None,
+                project: parts.project,
+                relocation: parts.relocation,
                 credentials: Arc::new(credentials),
                 reconnect_timeout: parts.reconnect_timeout,
                 share_dir: parts.share_dir,

@@ -105,6 +105,8 @@ impl MasterSettings {
             keys,
             master: Some(master),
             address,
+            project: None,
+            relocation: crate::Relocation::None,
             reconnect_timeout: RECONNECT_TIMEOUT,
             submission_log,
             share_dir,

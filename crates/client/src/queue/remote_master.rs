@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::handle::QueueParts;
 use super::own_master::{RECONNECT_TIMEOUT, check_project, resolve};
 use super::{CallError, catalog_addresses, queues_dir};
-use crate::dirs;
 use crate::find_master::{find_on_this_host, find_project, local_keys_of};
 use crate::scratch::{Cleanup, Scratch};
+use crate::{Relocation, dirs, joined};
 
 /// The settings of a connection to a master in another process.
 #[derive(Clone, Debug, Default)]
@@ -28,11 +28,16 @@ impl RemoteMaster {
     /// Finds the master of a project, which may be given as `HOST:PORT`.
     pub(super) fn find(self, project: &str) -> Result<QueueParts, CallError> {
         let keys = self.keys.map_or_else(dirs::keys, Ok)?;
-        let address = if project.contains(':') {
-            resolve(project)?
+        let name = (!project.contains(':')).then(|| project.to_owned());
+        let catalog = catalog_addresses(self.catalog);
+        let address = if name.is_some() {
+            look_up(project, catalog.clone(), &keys)?
         } else {
-            look_up(project, catalog_addresses(self.catalog), &keys)?
+            resolve(project)?
         };
+        let catalog = Some(catalog)
+            .filter(|replicas| !replicas.is_empty())
+            .or_else(|| joined::catalog(Some(&keys)));
         let is_here = check_project(project).is_ok()
             && find_on_this_host(project).ok().flatten() == Some(address);
         let keys = is_here
@@ -45,6 +50,8 @@ impl RemoteMaster {
             keys,
             master: None,
             address,
+            project: name,
+            relocation: Relocation::by(catalog.unwrap_or_default()),
             reconnect_timeout: self.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT),
             submission_log: None,
             share_dir: crate::ShareDir::PerUser,

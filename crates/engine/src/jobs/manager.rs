@@ -43,8 +43,13 @@ pub enum ManagerPlace {
         /// Replicas of the catalog in which it registers.
         catalog: Vec<String>,
     },
-    /// At this address.
-    At(SocketAddr),
+    /// In another process.
+    Remote {
+        /// Its project, or `HOST:PORT`.
+        name: String,
+        /// Replicas of the catalog in which it is looked up, with commas.
+        catalog: String,
+    },
 }
 
 /// A queue of jobs at a master. Dropped, it closes the connection; its own master ends.
@@ -301,12 +306,13 @@ impl Drop for JobManager {
 fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallError> {
     let keys = Some(keys);
     match place {
-        ManagerPlace::At(address) => {
+        ManagerPlace::Remote { name, catalog } => {
             let remote = RemoteMaster {
                 keys,
+                catalog: Some(catalog.clone()),
                 ..RemoteMaster::default()
             };
-            QueueHandle::connect(&address.to_string(), remote, PROGRAM)
+            QueueHandle::connect(name, remote, PROGRAM)
         }
         ManagerPlace::Here {
             listen,

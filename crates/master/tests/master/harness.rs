@@ -53,6 +53,7 @@ impl Harness {
         change: impl FnOnce(&mut MasterConfig),
     ) -> Harness {
         let mut config = MasterConfig {
+            is_promoted: false,
             seed: 1,
             new_id: MASTER,
             logged: Some(Lsn(journal.len() as u64)),

@@ -1,5 +1,6 @@
 //! Options that name a running master.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use clap::Args;
 use muster_client::Client;
 use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_proto::diagnostic::CommandError;
+use muster_transport::identity::Credentials;
 
 use super::catalog::CatalogAddressArgs;
 use crate::runtime::runtime;
@@ -83,6 +85,17 @@ impl MasterAddressArgs {
     /// The master is not found, cannot be reached, or refuses.
     pub async fn connect(&self, reconnect_timeout: Duration) -> Result<Client, CommandError> {
         self.location().connect(reconnect_timeout).await
+    }
+
+    /// Runs `action` with the address at which the master answers, and with the user's certificate.
+    ///
+    /// # Errors
+    /// Those of [`MasterAddressArgs::connect`] and of `action`.
+    pub fn with_address<T>(
+        &self,
+        action: impl AsyncFnOnce(SocketAddr, &Credentials) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        self.with_client(async |client| action(client.address(), client.credentials()).await)
     }
 
     /// Connects, runs `action` with the client, and disconnects.

@@ -9,7 +9,7 @@ use muster_client::dirs;
 use muster_client::{Client, FileError, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::task_record::{TaskRecord, TaskState};
-use muster_proto::wire::ExplainSubject;
+use muster_proto::wire::{ExplainSubject, StandbyState};
 use muster_proto::{Digest, TaskId};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_failure;
@@ -53,7 +53,16 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
             let tasks = TaskFilter::parse(&args.subject, &master)?;
             master.with_client(async |client| {
                 let ranges = tasks.ranges(client).await?;
-                explain_tasks(client, &ranges).await
+                let text = explain_tasks(client, &ranges).await?;
+                let blocking = client
+                    .status()
+                    .await?
+                    .standby
+                    .filter(|it| it.state == StandbyState::Blocking);
+                Ok(text
+                    + &blocking
+                        .map(|it| format!("the standby on {}\n", it.describe()))
+                        .unwrap_or_default())
             })?
         }
     };

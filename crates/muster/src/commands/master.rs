@@ -1,19 +1,22 @@
-//! `muster master`: runs the master of a project.
+//! `muster master`: runs the master of a project. Its subcommands make and use copies of the state.
+
+mod backup;
+mod standby;
 
 use std::env;
 use std::fs;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, Subcommand};
 use muster_client::FileError;
 use muster_client::dirs;
 use muster_client::task_options::values::parse_resource;
 use muster_node::catalog::addresses::any_address;
-use muster_node::daemon::{self, DaemonError, MasterOptions};
+use muster_node::daemon::{self, DaemonError, MasterOptions, MasterStart};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::OPEN_TASKS_MAX;
 use muster_proto::wire::QueueSize;
@@ -21,12 +24,18 @@ use muster_proto::wire::QueueSize;
 use crate::args::values::{parse_memory, parse_name};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, counted_resources};
 
-/// Run a master, which owns a project's queue
+/// Run a master, which owns a project's queue; back it up, restore it, or hand over to its standby
 #[derive(Args, Debug)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct MasterArgs {
+    #[command(subcommand)]
+    command: Option<MasterCommand>,
     /// Name of the project
-    #[arg(long, value_name = "NAME", value_parser = parse_name)]
-    project: String,
+    #[arg(long, value_name = "NAME", value_parser = parse_name, required = true)]
+    project: Option<String>,
+    /// Mirror the project's master from another host, and take over when it is lost; needs the catalog
+    #[arg(long, conflicts_with = "take_over")]
+    standby: bool,
     /// Start from a backup or copy of a master's state, and replace that master
     #[arg(long)]
     take_over: bool,
@@ -58,30 +67,67 @@ pub struct MasterArgs {
     pub daemon: DaemonArgs,
 }
 
+#[derive(Debug, Subcommand)]
+enum MasterCommand {
+    Backup(backup::BackupArgs),
+    Restore(backup::RestoreArgs),
+    HandOver(standby::HandOverArgs),
+    AllowStandby(standby::AllowArgs),
+    DenyStandby(standby::DenyArgs),
+}
+
+/// Runs a master, or one of the subcommands.
+pub fn master(args: &MasterArgs) -> Result<ExitCode, CommandError> {
+    match &args.command {
+        Some(MasterCommand::Backup(args)) => backup::backup(args),
+        Some(MasterCommand::Restore(args)) => backup::restore(args),
+        Some(MasterCommand::HandOver(args)) => standby::hand_over(args),
+        Some(MasterCommand::AllowStandby(args)) => standby::allow(args),
+        Some(MasterCommand::DenyStandby(args)) => standby::deny(args),
+        None => {
+            let project = args
+                .project
+                .as_deref()
+                .expect("clap requires it without a subcommand");
+            run(args, project).map(|()| ExitCode::Success)
+        }
+    }
+}
+
+/// Returns the state directory that a project's master has without `--state-dir`.
+fn default_state_dir(project: &str) -> Result<PathBuf, CommandError> {
+    Ok(dirs::state()?.join("masters").join(project))
+}
+
 /// Runs a master until it is told to exit.
-pub fn master(args: &MasterArgs) -> Result<(), CommandError> {
-    let state = dirs::state()?;
-    let projects = state.join("projects");
+fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
+    let projects = dirs::state()?.join("projects");
     let state_dir = args.daemon.state_dir.clone();
-    let state_dir = state_dir.unwrap_or_else(|| state.join("masters").join(&args.project));
+    let state_dir = state_dir.map_or_else(|| default_state_dir(project), Ok)?;
     // The master of an embedded federation is not registered: it serves one command only.
     let register = if args.daemon.is_embedded() {
         None
     } else {
         fs::create_dir_all(&projects).map_err(|source| FileError::new(&projects, source))?;
-        Some(projects.join(&args.project))
+        Some(projects.join(project))
     };
     let listen = any_address(PORT);
     let options = args.daemon.options(state_dir, Some(listen))?;
     if let Some(address) = args.web {
-        serve_pages(&args.project, &options.keys_dir, address)?;
+        serve_pages(project, &options.keys_dir, address)?;
     }
     let discovery = args.discovery.discovery(&options.keys_dir);
     daemon::run_master(&MasterOptions {
         keeps_event_log: register.is_some() || args.event_log,
         common: args.links.apply(options),
-        project: args.project.clone(),
-        takes_over: args.take_over,
+        project: project.to_owned(),
+        start: if args.take_over {
+            MasterStart::TakeOver
+        } else if args.standby {
+            MasterStart::Standby
+        } else {
+            MasterStart::Plain
+        },
         resources: counted_resources(&args.resource)?,
         site_grace: args.site_grace.grace(),
         output_cache_bytes: args.output_cache.unwrap_or(if args.daemon.is_embedded() {

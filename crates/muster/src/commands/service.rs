@@ -147,7 +147,9 @@ fn name_of(parsed: &ArgMatches) -> Option<String> {
     let (role, args) = parsed.subcommand()?;
     let of = |option: &str| args.get_one::<String>(option).cloned();
     match role {
-        "master" => Some(format!("muster-master-{}", of("project")?)),
+        "master" if args.subcommand_name().is_none() => {
+            Some(format!("muster-master-{}", of("project")?))
+        }
         "foreman" => Some(format!("muster-foreman-{}", of("site")?)),
         "catalog" if args.subcommand_name() == Some("start") => Some("muster-catalog".to_owned()),
         _ => None,

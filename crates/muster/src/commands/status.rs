@@ -131,6 +131,9 @@ fn status_table(project: &str, status: &StatusReply) -> String {
     for (protection, workers) in &status.protection {
         text += &format!("keys   {workers} worker(s) {}\n", protection.describe());
     }
+    if let Some(standby) = &status.standby {
+        text += &format!("standby {}\n", standby.describe());
+    }
     for note in &status.notes {
         text += &format!("note   {}\n", escape_control(note));
     }

@@ -331,22 +331,24 @@ impl WorkerArgs {
 
     /// Returns the parent's address, or how to find a parent in the catalog.
     fn parent(&self) -> Result<ParentSource, CommandError> {
-        if let Some(parent) = &self.parent {
-            return Ok(ParentSource::Address(
-                parent
-                    .split(',')
-                    .map(given_address)
-                    .collect::<Result<_, _>>()?,
-            ));
-        }
         let catalog = self
             .catalog
             .replicas_or_joined(self.daemon.keys_dir().ok().as_deref());
+        if let Some(parent) = &self.parent {
+            let given = parent
+                .split(',')
+                .map(given_address)
+                .collect::<Result<_, _>>()?;
+            return Ok(ParentSource::Address(given, catalog.unwrap_or_default()));
+        }
         if catalog.is_none()
             && self.project.is_none()
             && let Some(parent) = self.daemon.addresses_of_join()?.first()
         {
-            return Ok(ParentSource::Address(vec![given_address(parent)?]));
+            return Ok(ParentSource::Address(
+                vec![given_address(parent)?],
+                Vec::new(),
+            ));
         }
         let option = "the ADDR:PORT of a foreman or master";
         let discovery = Discovery {

@@ -30,6 +30,11 @@ pub fn item_json(value: &Value) -> Map<String, Json> {
             "name": grant.name,
         }),
         Value::Claim(claim) => json!({ "master": claim.master.to_string(), "person": claim.owner }),
+        Value::Primary(record) => json!({
+            "project": record.project,
+            "epoch": record.epoch,
+            "standby_in_sync": record.standby.is_some(),
+        }),
         Value::Revocation(why) => json!({ "why": why }),
         Value::Weight(weight) => json!({ "weight": f64::from(*weight) / 1_000.0 }),
         Value::Setting(bytes) => match std::str::from_utf8(bytes) {

@@ -316,15 +316,10 @@ impl ClientConnection {
             deadline,
             reply,
         } = request;
-        if matches!(&operation, CatalogOperation::Command(_, command) if command.version() > 1)
-            && self.version <= LAST_VERSION
-        {
+        if self.version <= LAST_VERSION && needs_upgrade(&operation) {
             // Such a replica would close the connection.
-            reply
-                .send(Ok(Response::Applied(CommandReply::Refused(
-                    Refusal::NeedsUpgrade,
-                ))))
-                .ok();
+            let refused = CommandReply::Refused(Refusal::NeedsUpgrade);
+            reply.send(Ok(Response::Applied(refused))).ok();
             return;
         }
         let request = self.next_request;
@@ -428,6 +423,14 @@ pub(super) async fn identity_at(address: &str, credentials: &Credentials) -> Res
         }
     }
     Err(why)
+}
+
+/// Whether replicas of wire version 8 cannot decode an operation.
+fn needs_upgrade(operation: &CatalogOperation) -> bool {
+    if let CatalogOperation::Query(Query::Get(key), _) = operation {
+        return matches!(key.kind, KeyKind::Claim | KeyKind::Primary);
+    }
+    matches!(operation, CatalogOperation::Command(_, command) if command.version() > 1)
 }
 
 /// Converts a duration for state machines.

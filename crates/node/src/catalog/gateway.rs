@@ -268,6 +268,7 @@ fn make_record(named: &NamedItem, age: Span) -> Record {
         | Value::Revocation(_)
         | Value::Weight(_)
         | Value::Setting(_)
+        | Value::Primary(_)
         | Value::Claim(_) => json!({}),
     };
     let mut record = if let serde_json::Value::Object(record) = value {

@@ -1,10 +1,11 @@
 //! Keeps a name registered as long as its owner runs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use muster_proto::Span;
 use muster_proto::catalog::{Command, Freshness, Key, ProjectClaim, Refusal, Value};
-use tokio::sync::watch;
+use muster_proto::{Epoch, Span};
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use super::{CatalogError, Client};
@@ -18,6 +19,8 @@ pub struct Claim {
     pub replaces: bool,
     /// Whether another master was running under the name, which may not have claimed it.
     pub waits_for_name: bool,
+    /// Is notified when a later process has taken the name from this one.
+    pub outdated: Arc<Notify>,
 }
 
 impl Claim {
@@ -54,6 +57,7 @@ pub async fn keep_claimed(
         claim,
         is_registered: false,
         told: None,
+        epoch: None,
     };
     let mut said = None;
     loop {
@@ -93,6 +97,8 @@ struct Registration {
     is_registered: bool,
     /// The value that the catalog has.
     told: Option<Value>,
+    /// The epoch with which a project was last registered.
+    epoch: Option<Epoch>,
 }
 
 impl Registration {
@@ -100,6 +106,15 @@ impl Registration {
         let sent = self.send(&value).await;
         self.is_registered =
             sent.is_ok() || self.is_registered && !matches!(sent, Err(CatalogError::Refused(_)));
+        if let (Value::Project(project), Ok(())) = (&value, &sent) {
+            self.epoch = Some(project.epoch);
+        }
+        // Before the first success, the entry may be that of an earlier project of this name.
+        if let (Some(claim), Some(_)) = (&self.claim, self.epoch)
+            && sent == Err(CatalogError::Refused(Refusal::Outdated))
+        {
+            claim.outdated.notify_one();
+        }
         self.told = sent.is_ok().then_some(value);
         if let Some(claim) = self.claim.as_mut().filter(|_| sent.is_ok()) {
             (claim.replaces, claim.waits_for_name) = (false, false);
@@ -156,6 +171,7 @@ impl Registration {
             let release = Command::Release {
                 key: self.key.clone(),
                 master: claim.project.master,
+                epoch: self.epoch.unwrap_or_default(),
             };
             if self.client.command(release, REMOVE_TIMEOUT).await
                 != Err(CatalogError::Refused(Refusal::NeedsUpgrade))

@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 
 use muster_proto::Lsn;
 use muster_proto::machine::{Record, RecordedState};
-use muster_store::{CompactedRecords, Compaction, Journal, JournalError};
+use muster_store::{CompactedRecords, Compaction, Journal, JournalError, LockWatch};
 
 use super::DaemonError;
 use super::state::{OpenedJournal, open_journal};
@@ -21,6 +21,8 @@ pub(super) struct OpenedState<E> {
     pub compacted: Lsn,
     /// Its contents.
     pub events: Vec<E>,
+    /// Tells whether another process has taken the journal.
+    pub lock: LockWatch,
 }
 
 /// How long a journal is kept.
@@ -45,6 +47,7 @@ pub(super) fn open_state<S: RecordedState>(
         events,
     } = open_journal::<S::Record>(dir)?;
     let compacted = Lsn(next.0 - 1 - events.len() as u64);
+    let lock = journal.lock_watch();
     let journal: Box<dyn JournalBackend> = match history {
         JournalHistory::Compacted => Box::new(CompactingJournal::<S>::new(journal, None)),
         JournalHistory::CompactedAfterSync(file) => {
@@ -56,12 +59,13 @@ pub(super) fn open_state<S: RecordedState>(
         journal: (journal, next),
         compacted,
         events,
+        lock,
     })
 }
 
 /// A journal of records that add up to an `S`. Another thread compacts it when it is twice as long as after the last time.
 #[derive(Debug)]
-struct CompactingJournal<S> {
+pub(super) struct CompactingJournal<S> {
     journal: Journal,
     /// The length at which the next compaction begins.
     compact_at: u64,
@@ -72,7 +76,7 @@ struct CompactingJournal<S> {
 }
 
 impl<S: RecordedState> CompactingJournal<S> {
-    fn new(journal: Journal, synced_first: Option<PathBuf>) -> Self {
+    pub(super) fn new(journal: Journal, synced_first: Option<PathBuf>) -> Self {
         Self {
             journal,
             compact_at: COMPACTED_BYTES_MIN,
@@ -80,6 +84,20 @@ impl<S: RecordedState> CompactingJournal<S> {
             synced_first,
             state: PhantomData,
         }
+    }
+
+    /// Returns the last durable record.
+    pub(super) fn durable(&self) -> Lsn {
+        self.journal.durable()
+    }
+
+    /// Replaces all records by those of another journal, the last of which has the number `last`.
+    pub(super) fn replace(&mut self, records: Vec<Vec<u8>>, last: Lsn) -> Result<(), JournalError> {
+        if let Some(thread) = self.running.take() {
+            self.finish(thread);
+        }
+        self.compact_at = COMPACTED_BYTES_MIN;
+        self.journal.replace(records, last)
     }
 
     /// Begins a compaction. If that fails, the journal goes on as it is.

@@ -88,6 +88,7 @@ impl CatalogSession {
             closes_unwanted: false,
             linked: watch::Sender::default(),
             project_rules: Parents::all_projects(),
+            catalog: Vec::new(),
         }
     }
 
@@ -120,6 +121,7 @@ impl CatalogSession {
             closes_unwanted: true,
             linked,
             project_rules: Parents::all_projects(),
+            catalog: Vec::new(),
         }
     }
 
@@ -144,8 +146,8 @@ struct ParentSearch {
     clock: Clock,
     /// The time since which the chosen parent is not linked.
     unlinked_since: Option<Time>,
-    /// A parent that could not be reached, and when.
-    avoided: Option<(Peer, Time)>,
+    /// A parent that could not be reached, when, and at which addresses.
+    avoided: Option<(Peer, Time, Vec<String>)>,
 }
 
 impl ParentSearch {
@@ -215,16 +217,27 @@ impl ParentSearch {
         if let (Some(peer), Some(since)) = (unlinked_since, self.unlinked_since)
             && now.since(since) > UNREACHABLE_AFTER
         {
-            self.avoided = Some((peer.clone(), now));
+            self.avoided = Some((peer.clone(), now, self.addresses_of(peer)));
             self.unlinked_since = None;
         }
         self.avoided
-            .take_if(|(_, since)| now.since(*since) > AVOIDED_FOR);
+            .take_if(|(_, since, _)| now.since(*since) > AVOIDED_FOR);
     }
 
     fn is_avoided(&self, peer: &Peer) -> bool {
         let avoided = self.avoided.as_ref();
-        avoided.is_some_and(|(avoided, _)| avoided == peer)
+        // A standby that has taken over is the same peer.
+        avoided.is_some_and(|(avoided, _, addresses)| {
+            avoided == peer && *addresses == self.addresses_of(peer)
+        })
+    }
+
+    fn addresses_of(&self, peer: &Peer) -> Vec<String> {
+        match self.item_of(peer).map(|item| item.value) {
+            Some(Value::Project(project)) => project.addresses,
+            Some(Value::Foreman(foreman)) => foreman.addresses,
+            Some(_) | None => Vec::new(),
+        }
     }
 
     fn is_available(&self, parent: &Parent) -> bool {
@@ -334,6 +347,7 @@ async fn parent_of(item: &Item) -> Option<Parent> {
             | Value::Weight(_)
             | Value::Setting(_)
             | Value::Claim(_)
+            | Value::Primary(_)
             | Value::Member(_),
             _,
         ) => return None,

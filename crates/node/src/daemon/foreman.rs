@@ -210,6 +210,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
                 ..parents
             },
             acceptor,
+            copies: None,
             observer,
             effects,
             local_inputs,
@@ -258,6 +259,10 @@ async fn find_parents(
     let parents = match projects {
         Some(projects) => session.find_masters(&client, projects.clone(), given),
         None => Parents::fixed(given),
+    };
+    let parents = Parents {
+        catalog: discovery.catalog.clone(),
+        ..parents
     };
     let weights = session.known(&client, KeyKind::Weight);
     (parents, Some(observer), weights)

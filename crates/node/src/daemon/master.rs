@@ -1,31 +1,34 @@
-//! Runs a master.
+//! Runs a master as the primary of its project.
 
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_master::{DurableState, Master, MasterConfig};
-use muster_proto::catalog::{Project, ProjectClaim, Value};
+use muster_master::{DurableState, Master, MasterConfig, MasterEvent};
+use muster_proto::catalog::PrimaryRecord;
 use muster_proto::machine::Relation;
 use muster_proto::wire::QueueSize;
-use muster_proto::{Epoch, Lsn, MasterId, Role};
+use muster_proto::{Lsn, MasterId, Role};
+use muster_standby::PrimaryConfig;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::compacting_journal::{JournalHistory, open_state};
-use super::discovery::{self, CatalogSession};
+use super::compacting_journal::{JournalHistory, OpenedState, open_state};
+use super::copies::copy_role::{CopyRole, RoleFile};
+use super::copies::primary::{PrimarySetup, PrimaryTasks};
+use super::discovery::CatalogSession;
 use super::event_log::{self, EventLog, EventLogHandle};
-use super::project_name::{self, Registered};
+use super::master_catalog::MasterCatalog;
+use super::master_roles::{MasterKind, MasterProcess};
 use super::{
-    DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, OBSERVE_INTERVAL, open_acceptor,
-    report_ready, runtime, state,
+    DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, state,
 };
-use crate::catalog::Client;
-use crate::catalog::register::Claim;
-use crate::driver::{self, DriverConfig, Observer, Parents, listen_for_shutdown};
+use crate::driver::{
+    self, Acceptor, Copies, DriverConfig, DriverError, JournalBackend, Observer, Parents,
+};
+use muster_store::ContentStore;
 use muster_transfer::StoreHandle;
 use muster_transport::clock::{Clock, wall_ms};
 use muster_transport::identity::Credentials;
@@ -43,8 +46,8 @@ pub struct MasterOptions {
     pub keeps_event_log: bool,
     /// The catalog in which it registers.
     pub discovery: Option<Discovery>,
-    /// Whether it takes the place of another process with a copy of its state.
-    pub takes_over: bool,
+    /// The role in which it starts.
+    pub start: MasterStart,
     /// The limit of open tasks.
     pub open_max: QueueSize,
     /// How long the tasks of a disconnected site stay there.
@@ -55,14 +58,39 @@ pub struct MasterOptions {
     pub resources: muster_proto::counted::Counted,
 }
 
-/// Is ready when a master has to stop.
-type ShutdownFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+/// The role in which a master is told to start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MasterStart {
+    /// The one that its state directory had.
+    Plain,
+    /// It takes the place of another process with a copy of its state.
+    TakeOver,
+    /// It follows the primary, unless the catalog says that it is the primary.
+    Standby,
+}
+
+/// The reason why a process is the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PrimaryStart {
+    /// No other process is known to have a claim.
+    Plain,
+    TakeOver,
+    /// The catalog has recorded the process with this number.
+    Promoted(u64),
+}
+
+/// How the time as the primary has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PrimaryEnd {
+    Stopped,
+    HandedOver,
+}
 
 /// Lists of tasks that wait for the master.
 const LISTS_MAX: usize = 16;
 
 /// The roles that may connect, and their relations to a master.
-const RELATIONS: [(Role, Relation); 5] = [
+pub(super) const RELATIONS: [(Role, Relation); 5] = [
     (Role::Foreman, Relation::Child),
     (Role::Worker, Relation::Child),
     (Role::User, Relation::User),
@@ -102,127 +130,195 @@ impl Drop for AddressFile {
     }
 }
 
-/// Runs a master until it is told to stop by a signal.
-///
-/// # Errors
-/// See [`DaemonError`].
-pub fn run_master(options: &MasterOptions) -> Result<(), DaemonError> {
-    let shutdown = || listen_for_shutdown().map_err(DaemonError::System);
-    run(options, MasterKind::Daemon, shutdown, |_| {})
+/// Runs the primary until it is told to stop, or is replaced.
+pub(super) async fn run_primary(
+    process: &mut MasterProcess<'_>,
+    start: PrimaryStart,
+) -> Result<PrimaryEnd, DaemonError> {
+    let (options, common) = (process.options, &process.options.common);
+    let clock = Clock::start();
+    let mut known = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
+    let role = open_role(&common.state_dir, start, &known.events)?;
+    let credentials = Arc::new(load_identity(options)?);
+    let owner = state::project_owner(common)?;
+    let (store, files) = state::open_store(&common.state_dir)?;
+    let event_log = open_event_log(options)?;
+    let acceptor = open_acceptor(common, &credentials, &RELATIONS, Some(&owner))?;
+    let address = acceptor.as_ref().map(|it| it.listener.local_address());
+    let catalog = MasterCatalog::open(options, &credentials, address, start).await?;
+    let origin = (start, catalog.as_ref());
+    let config = master_config(options, origin, clock, event_log.as_ref(), &known).await?;
+    let events = std::mem::take(&mut known.events);
+    let master = Master::new(clock.now(), config, files, events);
+    let master = configure(master, clock, options, owner.clone());
+    let primary = primary_config(options, &master, &config, &role);
+    // The masters of programs and of single commands have a new id at each start.
+    let is_standing = process.kind == MasterKind::Daemon && options.register.is_some();
+    let recording = catalog.as_ref().filter(|_| is_standing);
+    if let Some(catalog) = recording {
+        catalog.check_record(master.id(), &primary).await?;
+    }
+    let setup = PrimarySetup {
+        common,
+        clock,
+        config: primary,
+        catalog: recording.map(|catalog| catalog.client.clone()),
+        role,
+        owner: &owner,
+        store: &store,
+        credentials: &credentials,
+        lock: known.lock,
+        last: Lsn(known.journal.1.0 - 1),
+    };
+    let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
+    let (mut session, mut observer) = (CatalogSession::default(), None);
+    if let Some(catalog) = catalog {
+        let (name, running) = ((&*options.project, owner), (&master, &tasks));
+        observer = Some(
+            catalog
+                .register(&mut session, name, running, process.kind)
+                .await?,
+        );
+    }
+    let opened = OpenedMaster {
+        clock,
+        credentials,
+        journal: known.journal,
+        store,
+        event_log,
+        acceptor,
+        copies,
+        observer,
+    };
+    finish(serve(process, master, opened).await, tasks, session).await
 }
 
-/// Runs a master on the calling thread of a program that does other things as well, until `shutdown` is ready. No
-/// signals are handled. `ready` is called with the address when the master accepts connections.
-///
-/// # Errors
-/// See [`DaemonError`].
-pub fn run_embedded_master(
-    options: &MasterOptions,
-    shutdown: impl Future<Output = ()> + Send + 'static,
-    ready: impl FnOnce(SocketAddr),
+/// What a master's driver runs on.
+struct OpenedMaster {
+    clock: Clock,
+    credentials: Arc<Credentials>,
+    journal: (Box<dyn JournalBackend>, Lsn),
+    store: Arc<ContentStore>,
+    event_log: Option<EventLog>,
+    acceptor: Option<Acceptor>,
+    copies: Copies,
+    observer: Option<Observer<Master>>,
+}
+
+/// Says that the master is ready, and runs its driver.
+async fn serve(
+    process: &mut MasterProcess<'_>,
+    master: Master,
+    opened: OpenedMaster,
 ) -> Result<(), DaemonError> {
-    run(
-        options,
-        MasterKind::Embedded,
-        || Ok(Box::pin(shutdown) as ShutdownFuture),
-        ready,
-    )
+    let (options, common) = (process.options, &process.options.common);
+    let OpenedMaster {
+        credentials,
+        store,
+        acceptor,
+        ..
+    } = opened;
+    let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
+    let address = listener.map(|listener| listener.local_address());
+    report_skipped_tasks(&master);
+    let _address_file = AddressFile::write(options.register.clone(), address, &common.state_dir)?;
+    let host_share = { common.share_dir.as_ref().zip(address) }
+        .and_then(|(dir, address)| dir.register_master(&store, &credentials, address.port()));
+    process.report(report_ready(common, &credentials, listener)?, address);
+    let (listed, local_inputs) = mpsc::channel(LISTS_MAX);
+    let (effects, log_thread) =
+        EventLogHandle::start(opened.event_log, listed).map_err(DaemonError::System)?;
+    let setup = DriverConfig {
+        clock: opened.clock,
+        credentials,
+        journal: Some(opened.journal),
+        store: StoreHandle::start(store)
+            .map_err(DaemonError::System)?
+            .with_host_share(host_share, false),
+        link_rate: common.link_rate,
+        parents: Parents::fixed(Vec::new()),
+        acceptor,
+        copies: Some(opened.copies),
+        observer: opened.observer,
+        effects,
+        local_inputs,
+        shutdown: process.shutdown(),
+        is_drained: Master::is_drained,
+        drain_timeout: |_| DRAIN_TIMEOUT,
+    };
+    let ended = driver::run(master, setup).await.map(drop);
+    // It writes what is left, which is lost if the disk hangs, and logged at the next start.
+    tokio::task::spawn_blocking(|| log_thread.join()).await.ok();
+    Ok(ended?)
 }
 
-/// What a master does if its name is in use.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum MasterKind {
-    /// It does not start.
-    Daemon,
-    /// It serves its program, and registers when the name is free.
-    Embedded,
-}
-
-impl MasterKind {
-    fn runtime(self) -> Result<tokio::runtime::Runtime, DaemonError> {
-        match self {
-            Self::Daemon => runtime(),
-            Self::Embedded => super::embedded_runtime(),
-        }
+fn primary_config(
+    options: &MasterOptions,
+    master: &Master,
+    config: &MasterConfig,
+    role: &RoleFile,
+) -> PrimaryConfig {
+    let own = PrimaryRecord {
+        project: options.project.clone(),
+        epoch: master.epoch(),
+        copy: role.copy_id(),
+        process: config.seed,
+        standby: None,
+    };
+    PrimaryConfig {
+        own,
+        takes_over: config.take_over.is_some(),
     }
 }
 
-fn run(
-    options: &MasterOptions,
-    kind: MasterKind,
-    shutdown: impl FnOnce() -> Result<ShutdownFuture, DaemonError>,
-    ready: impl FnOnce(SocketAddr),
-) -> Result<(), DaemonError> {
-    let common = &options.common;
-    state::create_dir(&common.state_dir)?;
-    let clock = Clock::start();
-    let known = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
+/// Ends the tasks beside the driver. A replaced master leaves its name to its successor.
+async fn finish(
+    ended: Result<(), DaemonError>,
+    tasks: PrimaryTasks,
+    session: CatalogSession,
+) -> Result<PrimaryEnd, DaemonError> {
+    if let Err(DaemonError::Drive(DriverError::Replaced(successor))) = ended {
+        drop(session);
+        return if tasks.end_replaced(&successor).await {
+            Ok(PrimaryEnd::HandedOver)
+        } else {
+            Err(DaemonError::Replaced(successor.to_string()))
+        };
+    }
+    ended?;
+    tasks.stop().await;
+    session.leave().await;
+    Ok(PrimaryEnd::Stopped)
+}
+
+/// Returns the certificate of a project's master on this host.
+pub(super) fn load_identity(options: &MasterOptions) -> Result<Credentials, DaemonError> {
     let wanted = state::WantedIdentity {
         role: Role::Master,
         site: "home",
         name: Some(&options.project),
     };
-    let credentials = state::load_or_issue_identity(common, &wanted, &[])?;
-    let owner = state::project_owner(common)?;
-    let (store, files) = state::open_store(&common.state_dir)?;
-    let event_log = open_event_log(options)?;
-    let mut config = master_config(options, clock, event_log.as_ref(), known.compacted)?;
-    kind.runtime()?.block_on(async {
-        let acceptor = open_acceptor(common, &credentials, &RELATIONS, Some(&owner))?;
-        let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
-        let address = listener.map(|listener| listener.local_address());
-        let credentials = Arc::new(credentials);
-        let catalog = open_catalog(options, &credentials, address).await?;
-        if options.takes_over {
-            config.take_over = Some(prepare_take_over(catalog.as_ref()).await);
-        }
-        let master = Master::new(clock.now(), config, files, known.events);
-        let master =
-            configure(master, clock, options).with_project(options.project.clone(), owner.clone());
-        let mut session = CatalogSession::default();
-        let mut observer = None;
-        if let Some(catalog) = catalog {
-            let registered =
-                catalog.register(&mut session, (&options.project, owner), &master, kind);
-            observer = Some(registered.await?);
-        }
-        report_skipped_tasks(&master);
-        let address_file =
-            AddressFile::write(options.register.clone(), address, &common.state_dir)?;
-        let host_share = { common.share_dir.as_ref().zip(address) }
-            .and_then(|(dir, address)| dir.register_master(&store, &credentials, address.port()));
-        let shutdown = shutdown()?;
-        let port_file = report_ready(common, &credentials, listener)?;
-        if let Some(address) = address {
-            ready(address);
-        }
-        let (listed, local_inputs) = mpsc::channel(LISTS_MAX);
-        let (effects, log_thread) =
-            EventLogHandle::start(event_log, listed).map_err(DaemonError::System)?;
-        let setup = DriverConfig {
-            clock,
-            credentials,
-            journal: Some(known.journal),
-            store: StoreHandle::start(store)
-                .map_err(DaemonError::System)?
-                .with_host_share(host_share, false),
-            link_rate: common.link_rate,
-            parents: Parents::fixed(Vec::new()),
-            acceptor,
-            observer,
-            effects,
-            local_inputs,
-            shutdown,
-            is_drained: Master::is_drained,
-            drain_timeout: |_| DRAIN_TIMEOUT,
-        };
-        driver::run(master, setup).await?;
-        session.leave().await;
-        // It writes what is left, which is lost if the disk hangs, and logged at the next start.
-        tokio::task::spawn_blocking(|| log_thread.join()).await.ok();
-        drop((port_file, address_file));
-        Ok(())
-    })
+    state::load_or_issue_identity(&options.common, &wanted, &[])
+}
+
+/// Notes that the state directory is that of a primary without a standby.
+fn open_role(
+    dir: &Path,
+    start: PrimaryStart,
+    events: &[MasterEvent],
+) -> Result<RoleFile, DaemonError> {
+    let mut role = RoleFile::load(dir)?;
+    let is_copy =
+        matches!(start, PrimaryStart::Promoted(_)) || matches!(role.role(), CopyRole::Mirror(_));
+    if is_copy && events.is_empty() {
+        return Err(DaemonError::NoCopy(dir.to_owned()));
+    }
+    role.set(CopyRole::Alone)
+        .map_err(|source| DaemonError::State {
+            path: dir.to_owned(),
+            source,
+        })?;
+    Ok(role)
 }
 
 fn journal_history(options: &MasterOptions) -> JournalHistory {
@@ -235,28 +331,48 @@ fn journal_history(options: &MasterOptions) -> JournalHistory {
     }
 }
 
-/// Returns the settings of the state machine, without those of a take-over.
-fn master_config(
+/// Returns the settings of the state machine.
+async fn master_config(
     options: &MasterOptions,
+    (start, catalog): (PrimaryStart, Option<&MasterCatalog>),
     clock: Clock,
     event_log: Option<&EventLog>,
-    compacted: Lsn,
+    known: &OpenedState<MasterEvent>,
 ) -> Result<MasterConfig, DaemonError> {
-    Ok(MasterConfig {
+    let mut config = MasterConfig {
         seed: state::random_number(),
         new_id: MasterId(state::random_number()),
         logged: event_log.map(EventLog::logged),
-        compacted,
+        compacted: known.compacted,
         wall: clock.wall_start(),
         take_over: None,
         location: state::journal_location(&options.common.state_dir)?,
+        is_promoted: false,
         open_max: options.open_max,
-    })
+    };
+    match start {
+        PrimaryStart::Plain => {}
+        PrimaryStart::Promoted(process) => (config.seed, config.is_promoted) = (process, true),
+        PrimaryStart::TakeOver => {
+            // The epoch follows the seconds of the clock, and the next take-over must get a greater one.
+            sleep(Duration::from_millis(1_000 - wall_ms() % 1_000)).await;
+            config.take_over = Some(match catalog {
+                Some(catalog) => {
+                    catalog
+                        .greatest_epoch(DurableState::of(&known.events).master)
+                        .await
+                }
+                None => muster_proto::Epoch(0),
+            });
+        }
+    }
+    Ok(config)
 }
 
 /// Applies the options that are no part of a master's start.
-fn configure(master: Master, clock: Clock, options: &MasterOptions) -> Master {
+fn configure(master: Master, clock: Clock, options: &MasterOptions, owner: String) -> Master {
     master
+        .with_project(options.project.clone(), owner)
         .with_pool_table()
         .with_site_grace(clock.now(), options.site_grace.clone())
         .with_output_cache(options.output_cache_bytes)
@@ -275,42 +391,6 @@ fn open_event_log(options: &MasterOptions) -> Result<Option<EventLog>, DaemonErr
     })
 }
 
-/// The catalog as a master uses it.
-struct MasterCatalog {
-    client: Client,
-    /// The addresses to register.
-    addresses: Vec<String>,
-    /// What had the project's name at the start.
-    registered: Registered,
-}
-
-/// Opens the catalog, if one is known.
-async fn open_catalog(
-    options: &MasterOptions,
-    credentials: &Arc<Credentials>,
-    address: Option<SocketAddr>,
-) -> Result<Option<MasterCatalog>, DaemonError> {
-    let Some(discovery) = &options.discovery else {
-        return Ok(None);
-    };
-    let (client, addresses) = discovery::open(discovery, credentials, address).await;
-    let registered =
-        project_name::look_up(&client, credentials, &addresses, options.takes_over).await?;
-    Ok(Some(MasterCatalog {
-        client,
-        addresses,
-        registered,
-    }))
-}
-
-/// Returns the greatest epoch that the replaced master is known to have had.
-async fn prepare_take_over(catalog: Option<&MasterCatalog>) -> Epoch {
-    // The epoch follows the seconds of the clock, and the next take-over must get a greater one.
-    sleep(Duration::from_millis(1_000 - wall_ms() % 1_000)).await;
-    let replaced = catalog.and_then(|catalog| catalog.registered.project.as_ref());
-    replaced.map_or(Epoch(0), |project| project.epoch)
-}
-
 /// Logs the task numbers with which a master continues on a copy.
 fn report_skipped_tasks(master: &Master) {
     let numbering = &master.state().numbering;
@@ -323,58 +403,4 @@ fn report_skipped_tasks(master: &Master) {
             "the state may be a copy: tasks submitted after the copy are lost, and numbers are skipped"
         );
     }
-}
-
-impl MasterCatalog {
-    /// Registers the project, and updates the entry as its tasks change.
-    async fn register(
-        self,
-        session: &mut CatalogSession,
-        (name, owner): (&str, String),
-        master: &Master,
-        kind: MasterKind,
-    ) -> Result<Observer<Master>, DaemonError> {
-        let MasterCatalog {
-            client,
-            addresses,
-            registered,
-        } = self;
-        let claim = Claim {
-            project: ProjectClaim {
-                master: master.state().master,
-                owner,
-            },
-            replaces: !registered.is_running,
-            waits_for_name: registered.is_running,
-        };
-        let project = move |master: &Master| describe(master, &addresses);
-        if kind == MasterKind::Daemon {
-            registered
-                .claim(&client, name, (&claim, project(master)))
-                .await?;
-        }
-        let values = session.announce(
-            &client,
-            (project_name::key_of(name), Some(claim)),
-            project(master),
-        );
-        Ok(Observer::publishing(OBSERVE_INTERVAL, values, project))
-    }
-}
-
-fn describe(master: &Master, addresses: &[String]) -> Value {
-    let counts = master.counts();
-    let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
-    let (open, slots) = (counts.waiting + counts.leased, master.slots());
-    Value::Project(Project {
-        addresses: addresses.to_vec(),
-        epoch: master.epoch(),
-        waiting: counts.waiting,
-        running: counts.leased,
-        done: counts.accounted,
-        slots: to_u32(slots),
-        wanted: to_u32(open.saturating_sub(slots)),
-        capacity: to_u32(open),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-    })
 }

@@ -21,6 +21,8 @@ pub(super) struct Registered {
     pub project: Option<Project>,
     /// Whether another master answers at its addresses.
     pub is_running: bool,
+    /// Whether the catalog has answered.
+    pub has_answered: bool,
 }
 
 /// Looks at the name. A master that takes over does not care whether the other runs.
@@ -40,10 +42,14 @@ pub(super) async fn look_up(
             ANSWER_TIMEOUT,
         )
         .await;
+    let has_answered = found.is_ok();
     let Some(Value::Project(project)) =
         found.ok().and_then(|(item, _)| item).map(|item| item.value)
     else {
-        return Ok(Registered::default());
+        return Ok(Registered {
+            has_answered,
+            ..Registered::default()
+        });
     };
     let mut is_running = false;
     if !takes_over
@@ -67,6 +73,7 @@ pub(super) async fn look_up(
     Ok(Registered {
         project: Some(project),
         is_running,
+        has_answered,
     })
 }
 
@@ -108,4 +115,4 @@ pub(super) fn key_of(project: &str) -> Key {
 }
 
 /// How long a master waits for the catalog at its start, and then for another process.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);

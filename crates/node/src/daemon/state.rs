@@ -2,6 +2,7 @@
 
 use std::fs::{self, DirBuilder};
 use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::fs::MetadataExt;
@@ -23,6 +24,12 @@ use super::{DaemonError, DaemonOptions};
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, recover};
 
+/// The directory of the journal in a state directory.
+pub(super) const JOURNAL_DIR: &str = "journal";
+/// The directory of the content store.
+pub(super) const STORE_DIR: &str = "files";
+/// The file that names the owner of a master's project.
+pub(super) const OWNER_FILE: &str = "owner";
 /// Bytes of a journal's segment.
 const SEGMENT_BYTES: u64 = 64 << 20;
 
@@ -117,7 +124,7 @@ pub(super) fn load_or_issue_identity(
 /// Returns the owner of a master's project. The first start records the person of these keys, and a
 /// copy of the state keeps that.
 pub(super) fn project_owner(common: &DaemonOptions) -> Result<String, DaemonError> {
-    let path = common.state_dir.join("owner");
+    let path = common.state_dir.join(OWNER_FILE);
     if let Ok(text) = fs::read_to_string(&path)
         && muster_proto::peer::is_name(text.trim())
     {
@@ -163,7 +170,7 @@ pub(super) struct OpenedJournal<E> {
 
 /// Opens the journal of a daemon.
 pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, DaemonError> {
-    let path = dir.join("journal");
+    let path = dir.join(JOURNAL_DIR);
     let mut events = Vec::new();
     let mut bad: Option<(Lsn, InvalidRecord)> = None;
     let (journal, recovery) = Journal::open(
@@ -196,7 +203,7 @@ pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, Da
 /// Opens the content store of a daemon and lists its contents. Their seals are broken, so that they are verified
 /// before use.
 pub(super) fn open_store(dir: &Path) -> Result<(Arc<ContentStore>, Vec<FileRef>), DaemonError> {
-    let path = dir.join("files");
+    let path = dir.join(STORE_DIR);
     let store = ContentStore::open(&path)?;
     store.remove_leftovers()?;
     let mut files = Vec::new();
@@ -240,6 +247,16 @@ pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), DaemonErro
     })
 }
 
+/// Writes a small file of a directory atomically, and so that it survives a power cut.
+pub(super) fn write_durably(dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    let temporary = dir.join(format!(".{name}.new"));
+    let mut file = fs::File::create(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, dir.join(name))?;
+    fs::File::open(dir)?.sync_all()
+}
+
 /// This host's name, shortened to what a name may be.
 pub fn host_name() -> String {
     let uname = rustix::system::uname();
@@ -260,7 +277,7 @@ pub(super) fn random_number() -> u64 {
 /// Identifies the journal's directory by its inode and its time of creation. A copy has another
 /// value, and a directory that was renamed has the same.
 pub(super) fn journal_location(dir: &Path) -> Result<u64, DaemonError> {
-    let path = dir.join("journal");
+    let path = dir.join(JOURNAL_DIR);
     let found = fs::metadata(&path).map_err(|source| DaemonError::State { path, source })?;
     // Not all file systems record it.
     let created = found

@@ -102,8 +102,9 @@ impl WorkerOptions {
 /// The source of the address of a worker's parent.
 #[derive(Clone, Debug)]
 pub enum ParentSource {
-    /// The foreman or master at these addresses, which are tried in turn. There is at least one.
-    Address(Vec<GivenAddress>),
+    /// The foreman or master at these addresses, which are tried in turn. There is at least one. If a
+    /// master no longer answers there, the replicas of the catalog are asked, if there are any.
+    Address(Vec<GivenAddress>, Vec<String>),
     /// The catalog names a foreman of its site, or else the master of one of these projects.
     Catalog(Discovery, NamePattern),
 }
@@ -112,7 +113,7 @@ impl ParentSource {
     /// Returns the addresses that were given.
     pub fn given_addresses(&self) -> Vec<SocketAddr> {
         match self {
-            ParentSource::Address(given) => given.iter().map(|it| it.address).collect(),
+            ParentSource::Address(given, _) => given.iter().map(|it| it.address).collect(),
             ParentSource::Catalog(..) => Vec::new(),
         }
     }
@@ -125,7 +126,7 @@ impl ParentSource {
     ) -> (Parents, Option<Observer<Worker>>) {
         let (addresses, roles) = (self.given_addresses(), [Role::Foreman, Role::Master]);
         match self {
-            ParentSource::Address(given) => {
+            ParentSource::Address(given, catalog) => {
                 let parent = match &given[..] {
                     [only] => Parent::named(only, &roles),
                     _ => Parent {
@@ -135,7 +136,13 @@ impl ParentSource {
                         name: None,
                     },
                 };
-                (Parents::fixed(vec![parent]), None)
+                (
+                    Parents {
+                        catalog,
+                        ..Parents::fixed(vec![parent])
+                    },
+                    None,
+                )
             }
             ParentSource::Catalog(discovery, projects) => {
                 let (client, _) = discovery::open(&discovery, credentials, None).await;
@@ -327,6 +334,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             link_rate: common.link_rate,
             parents,
             acceptor,
+            copies: None,
             observer: observe_parent(observer, options.has_parent.clone()),
             effects: TaskRunner::new(
                 fork_server,

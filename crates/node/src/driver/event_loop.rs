@@ -18,6 +18,8 @@ use super::child_links::ChildLinks;
 use super::journal_writer::JournalWriter;
 use super::link_table::{LinkTable, NewLink};
 use super::link_task::{self, LinkContext, LinkEvent};
+use super::linked_masters::LinkedMasters;
+use super::mirror_feed::{MirrorFeed, Successor};
 use super::pending_effects::{Effect, PendingEffects};
 use super::pushed_files::{may_name_files, push_files};
 use super::submit_guard::SubmitGuard;
@@ -47,6 +49,8 @@ pub(super) struct Driver<M, L, E, C, H> {
     disk_full_until: Time,
     journal: Option<JournalWriter>,
     journal_error: Option<String>,
+    /// A master's connection to its standby and its backups.
+    feed: Option<Arc<MirrorFeed>>,
     submit_guard: SubmitGuard,
     store: StoreHandle,
     connections: Arc<ConnectionPool>,
@@ -87,6 +91,7 @@ enum WakeReason<L> {
     Link(LinkEvent),
     Local(L),
     Journal,
+    Feed,
     Timer,
     StoreHasRoom,
     Store,
@@ -101,18 +106,18 @@ where
 {
     /// Starts the journal's thread and the link tasks.
     pub(super) fn start(machine: M, setup: DriverConfig<M, L, H>) -> Result<Self, DriverError> {
-        let journal = match setup.journal {
-            Some((log, next)) => {
-                Some(JournalWriter::start(log, next).map_err(DriverError::Thread)?)
-            }
-            None => None,
-        };
+        let journal = setup
+            .journal
+            .map(|(log, next)| JournalWriter::start(log, next));
+        let journal = journal.transpose().map_err(DriverError::Thread)?;
         let (sender, events) = mpsc::channel(INPUTS_PER_TURN_MAX);
         let (shutdown_sender, shutting_down) = watch::channel(false);
         let context = LinkContext {
             events: sender.clone(),
             connections: Arc::new(ConnectionPool::default()),
             children: ChildLinks::default(),
+            masters: LinkedMasters::new(setup.clock),
+            copy_links: setup.copies.as_ref().map(|copies| copies.links.clone()),
             store: setup.store.clone(),
             credentials: setup.credentials,
             next_link_id: Arc::new(AtomicU32::new(1)),
@@ -145,6 +150,7 @@ where
             disk_full_until: Time(0),
             journal,
             journal_error: None,
+            feed: setup.copies.map(|copies| copies.feed),
             submit_guard: SubmitGuard::default(),
             store: setup.store,
             connections,
@@ -174,9 +180,9 @@ where
         while !self.is_finished() {
             let reason = self.wait().await?;
             self.handle_wake(reason);
-            if self.is_name_taken {
+            if let Some(error) = self.reason_to_stop() {
                 self.shut_down().await;
-                return Err(DriverError::NameTaken);
+                return Err(error);
             }
             self.handle_waiting();
             self.tick();
@@ -184,6 +190,16 @@ where
             self.observe();
         }
         Ok(self.shut_down().await)
+    }
+
+    fn reason_to_stop(&self) -> Option<DriverError> {
+        let successor = self
+            .feed
+            .as_ref()
+            .and_then(|feed| feed.lock().successor.clone());
+        successor
+            .map(DriverError::Replaced)
+            .or(self.is_name_taken.then_some(DriverError::NameTaken))
     }
 
     /// Waits for something to do; cancel safe in every arm.
@@ -203,14 +219,21 @@ where
         };
         let sleep_time = due.map_or(sleep_max, |at| self.clock.until(at).min(sleep_max));
         let is_full = self.journal.as_ref().is_some_and(JournalWriter::is_full);
-        let has_forgotten = self.fetch_queue.has_forgotten();
+        let has_forgotten = self.fetch_queue.has_forgotten() && self.may_delete();
         let durable = async {
             match &mut self.journal {
                 Some(journal) => journal.changed().await,
                 None => std::future::pending().await,
             }
         };
+        let feed_changed = async {
+            match &self.feed {
+                Some(feed) => feed.changed().await,
+                None => std::future::pending().await,
+            }
+        };
         Ok(tokio::select! {
+            () = feed_changed => WakeReason::Feed,
             changed = durable => {
                 changed?;
                 WakeReason::Journal
@@ -226,13 +249,24 @@ where
 
     fn handle_wake(&mut self, reason: WakeReason<L>) {
         // Before any frame, which may be the submit for which they were announced.
-        for digest in self.store.take_announced() {
+        let announced = self.store.take_announced();
+        if !announced.is_empty() {
+            // A standby or a backup can delay a deletion for long.
+            self.pending_effects
+                .cancel_forget(|digest| announced.contains(digest));
+        }
+        for digest in announced {
+            self.fetch_queue.cancel_forget(digest);
             self.handle(Input::Announced { digest });
         }
         match reason {
             WakeReason::Link(event) => self.handle_link_event(event),
             WakeReason::Local(local) => self.handle(Input::Local(local)),
             WakeReason::Journal => self.apply_durable(),
+            WakeReason::Feed => {
+                self.redirect_users();
+                self.apply_durable();
+            }
             WakeReason::Timer | WakeReason::StoreHasRoom => {}
             WakeReason::Store => {
                 for digest in self.store.take_started() {
@@ -305,6 +339,11 @@ where
                 self.handle_queued();
             }
             LinkEvent::NameTaken => self.is_name_taken = true,
+            LinkEvent::OtherCopy(foreman) => {
+                if let Some(feed) = &self.feed {
+                    feed.fence(Successor::Foreman(foreman));
+                }
+            }
             LinkEvent::Stored { link, digests } => {
                 for digest in self.fetch_queue.finish_early(link, digests) {
                     let end = FetchResult::Stored;
@@ -413,6 +452,9 @@ where
                 journal
                     .expect("a machine that makes records has a journal")
                     .record(&record);
+                if let Some(feed) = &self.feed {
+                    feed.add_record(self.clock.now(), &record);
+                }
             }
             Output::Send { link, frame, gate } => self.send(link, frame, gate),
             Output::Fetch {
@@ -446,6 +488,9 @@ where
                 self.journal_error.as_deref(),
                 self.clock.now(),
             );
+            if let Some(feed) = &self.feed {
+                feed.fill_status(self.clock.now(), reply);
+            }
         }
         if may_name_files(&frame)
             && self.credentials.peer().role != Role::Worker
@@ -466,7 +511,8 @@ where
 
     fn start_fetch(&mut self, link: LinkId, wanted: FileRef, urgency: Urgency) {
         if self.links.contains(link) {
-            self.pending_effects.cancel_forget(wanted.digest);
+            self.pending_effects
+                .cancel_forget(|digest| *digest == wanted.digest);
             self.fetch_queue.push(link, wanted, urgency);
         } else {
             // The machine requested it in the same call in which the link was closed. Every fetch has a result.
@@ -499,10 +545,38 @@ where
     fn is_open(&self, gate: Gate) -> bool {
         match gate {
             Gate::Now => true,
-            Gate::Durable(lsn) => self
-                .journal
-                .as_ref()
-                .is_none_or(|journal| self.pending_effects.may_skip(lsn, journal.durable())),
+            Gate::Durable(lsn) => self.journal.as_ref().is_none_or(|journal| {
+                self.pending_effects
+                    .may_skip(lsn, self.mirrored(journal.durable()))
+            }),
+        }
+    }
+
+    /// Returns the last record that counts as durable: on this disk, and on that of a standby in sync.
+    fn mirrored(&self, durable: Lsn) -> Lsn {
+        self.feed
+            .as_ref()
+            .map_or(durable, |feed| durable.min(feed.limit()))
+    }
+
+    /// Whether contents may be removed. A backup needs those that its records name.
+    fn may_delete(&self) -> bool {
+        self.feed
+            .as_ref()
+            .is_none_or(|feed| feed.lock().backups == 0)
+    }
+
+    /// Disconnects users if this master may be replaced without knowing it. They ask the catalog then.
+    fn redirect_users(&mut self) {
+        if self
+            .feed
+            .as_ref()
+            .is_some_and(|feed| std::mem::take(&mut feed.lock().redirects_users))
+        {
+            for link in self.links.user_ids() {
+                self.links.close_now(link, CloseCode::OtherCopy);
+                self.remove_link(link);
+            }
         }
     }
 
@@ -513,8 +587,9 @@ where
         };
         let state = journal.state();
         self.journal_error = state.error;
-        self.submit_guard.discard_durable(state.durable);
-        while let Some(effect) = self.pending_effects.pop_durable(state.durable) {
+        let durable = self.mirrored(state.durable);
+        self.submit_guard.discard_durable(durable);
+        while let Some(effect) = self.pending_effects.pop_durable(durable) {
             self.apply(effect);
         }
         self.handle_queued();
@@ -538,13 +613,22 @@ where
         while let Some(batch) = self.fetch_queue.next_batch() {
             self.start_transfer(batch);
         }
-        let forgotten = self.fetch_queue.take_forgotten();
-        if !forgotten.is_empty()
-            && let Err(digests) = self.store.try_forget(forgotten)
-        {
-            self.fetch_queue.restore_forgotten(digests);
+        if self.fetch_queue.has_forgotten() && self.may_delete() {
+            self.delete_forgotten();
+        }
+        if let Some((feed, journal)) = self.feed.as_ref().zip(self.journal.as_ref()) {
+            feed.flush(journal.durable());
         }
         Ok(())
+    }
+
+    fn delete_forgotten(&mut self) {
+        let forgotten = self.fetch_queue.take_forgotten();
+        match (self.store.try_forget(forgotten.clone()), &self.feed) {
+            (Ok(()), Some(feed)) => feed.add_deletions(&forgotten),
+            (Ok(()), None) => {}
+            (Err(digests), _) => self.fetch_queue.restore_forgotten(digests),
+        }
     }
 
     fn start_transfer(&mut self, mut batch: FetchBatch) {

@@ -152,6 +152,15 @@ impl LinkTable {
         self.links.keys().copied().collect()
     }
 
+    /// The links of users' commands.
+    pub(super) fn user_ids(&self) -> Vec<LinkId> {
+        let users = self
+            .links
+            .iter()
+            .filter(|(_, entry)| entry.link.peer().role.is_person());
+        users.map(|(id, _)| *id).collect()
+    }
+
     /// The peer of a link.
     pub(super) fn peer(&self, id: LinkId) -> Option<&Peer> {
         self.links.get(&id).map(|entry| entry.link.peer())

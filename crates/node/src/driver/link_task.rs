@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::child_links::ChildLinks;
 use super::link_table::NewLink;
+use super::linked_masters::LinkedMasters;
 use super::{Acceptor, Parent};
 use muster_transfer::fetch_queue::FetchBatch;
 use muster_transfer::serve::serve;
@@ -44,6 +45,8 @@ pub(super) enum LinkEvent {
     },
     /// A parent says that another process has this one's name.
     NameTaken,
+    /// This foreman serves another master with a copy of this one's state.
+    OtherCopy(Peer),
     /// Contents are stored, and have left a transfer that goes on.
     Stored {
         /// The link of the transfer.
@@ -66,6 +69,9 @@ pub(super) struct LinkContext {
     pub(super) events: mpsc::Sender<LinkEvent>,
     pub(super) connections: Arc<ConnectionPool>,
     pub(super) children: ChildLinks,
+    pub(super) masters: LinkedMasters,
+    /// Gets the connections that ask about copies of a master's state.
+    pub(super) copy_links: Option<mpsc::Sender<Link>>,
     pub(super) store: StoreHandle,
     pub(super) credentials: Arc<Credentials>,
     pub(super) next_link_id: Arc<AtomicU32>,
@@ -91,6 +97,7 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
             .iter()
             .find(|(allowed, _)| *allowed == role);
         match (link.kind(), relation) {
+            (LinkKind::Copies, _) => context.pass_on_copy_link(link),
             (_, None) => link.close(CloseCode::WrongRole),
             (LinkKind::Control, Some((_, relation))) => {
                 let (context, relation) = (context.clone(), *relation);
@@ -131,6 +138,14 @@ fn with_rights(link: Link, owner: Option<&str>) -> Link {
 }
 
 impl LinkContext {
+    fn pass_on_copy_link(&self, link: Link) {
+        match self.copy_links.as_ref().map(mpsc::Sender::try_reserve) {
+            Some(Ok(permit)) => permit.send(link),
+            Some(Err(_)) => link.close(CloseCode::Full),
+            None => link.close(CloseCode::WrongRole),
+        }
+    }
+
     /// Runs one control connection from its first frame to its end.
     pub(super) async fn run_control_link(
         &self,
@@ -195,18 +210,37 @@ impl LinkContext {
         if timeout(CLOSE_TIMEOUT, link.closed()).await.is_err() {
             link.close(CloseCode::Done);
         }
-        let why = link.closed().await;
-        if relation == Relation::User {
-            tracing::debug!(%peer, %why, "user link closed");
-        } else {
-            log_end(&peer, &why);
-        }
+        self.report_end(&peer, relation, &link.closed().await).await;
         if side == LinkSide::Dialer && *self.shutting_down.borrow() {
             timeout(CLOSE_TIMEOUT, link.finish(CloseCode::Leaving))
                 .await
                 .ok();
         }
         Ok(())
+    }
+
+    /// Logs why a link has ended, and tells the event loop if a foreman has refused this process.
+    async fn report_end(&self, peer: &Peer, relation: Relation, why: &CloseReason) {
+        if relation == Relation::User {
+            return tracing::debug!(%peer, %why, "user link closed");
+        }
+        tracing::info!(%peer, %why, "link closed");
+        if *why != CloseReason::Closed(CloseCode::OtherCopy) {
+            return;
+        }
+        // Workers are not trusted with the end of a master.
+        if (self.credentials.peer().role, peer.role) == (Role::Master, Role::Foreman) {
+            self.events
+                .send(LinkEvent::OtherCopy(peer.clone()))
+                .await
+                .ok();
+        } else {
+            tracing::error!(
+                %peer,
+                "refused: another master runs with a copy of the state, or has taken over. Stop one of them, or start this one with \
+                 --take-over"
+            );
+        }
     }
 
     /// Reports the peer's frames until the stream ends or the peer violates the protocol.
@@ -220,6 +254,9 @@ impl LinkContext {
                     return;
                 }
                 Ok(frame) => {
+                    if let (Frame::MasterProcess(process), Role::Master) = (&frame, peer.role) {
+                        self.masters.note(link, *process);
+                    }
                     if self
                         .events
                         .send(LinkEvent::Frame { link: id, frame })
@@ -293,18 +330,6 @@ impl LinkContext {
             }
             (_, Role::Master | Role::Foreman | Role::Worker | Role::Catalog) => true,
         }
-    }
-}
-
-/// Logs why the link of a parent or child has ended.
-fn log_end(peer: &Peer, why: &CloseReason) {
-    tracing::info!(%peer, %why, "link closed");
-    if *why == CloseReason::Closed(CloseCode::OtherCopy) {
-        tracing::error!(
-            %peer,
-            "refused: another process runs with a copy of this one's state, or has taken over. Stop one of them, or start this one with \
-             --take-over"
-        );
     }
 }
 

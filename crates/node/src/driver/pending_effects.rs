@@ -33,9 +33,9 @@ pub(super) enum Effect {
 
 impl PendingEffects<Effect> {
     /// Cancels the pending removal of contents that are wanted again. O(n) in the pending effects.
-    pub(super) fn cancel_forget(&mut self, digest: Digest) {
+    pub(super) fn cancel_forget(&mut self, is_wanted: impl Fn(&Digest) -> bool) {
         self.waiting
-            .retain(|(_, effect)| !matches!(effect, Effect::Forget(old) if *old == digest));
+            .retain(|(_, effect)| !matches!(effect, Effect::Forget(old) if is_wanted(old)));
     }
 }
 
@@ -130,7 +130,7 @@ mod tests {
         for (lsn, n) in [(3, 1), (3, 2), (4, 1)] {
             pending.push(Lsn(lsn), forget(n));
         }
-        pending.cancel_forget(Digest([1; 32]));
+        pending.cancel_forget(|digest| *digest == Digest([1; 32]));
         assert_eq!(pending.pop_durable(Lsn(4)), Some(forget(2)));
         assert!(pending.is_empty());
     }

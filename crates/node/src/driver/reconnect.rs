@@ -2,17 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use muster_proto::Peer;
 use muster_proto::machine::Relation;
 use muster_proto::wire::CloseCode;
+use muster_proto::{Peer, Role};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::link_task::LinkContext;
 use super::{Parent, Parents, ProjectRules};
 use crate::catalog::addresses::resolve;
+use crate::catalog::find_project::find_project;
 use muster_transport::backoff::{BACKOFF_MAX, Backoff};
 use muster_transport::clock::Clock;
 use muster_transport::endpoint::{Carrier, Link, LinkKind, answers_by_udp};
@@ -27,11 +29,13 @@ pub(super) async fn maintain_parents(mut context: LinkContext, parents: Parents)
         closes_unwanted,
         linked,
         project_rules,
+        catalog,
     } = parents;
     let rules = LinkRules {
         closes_unwanted,
         linked,
         project_rules,
+        catalog,
     };
     let mut tasks = Tasks::new();
     let mut maintained: Vec<(Parent, watch::Sender<Option<Parent>>)> = Vec::new();
@@ -82,6 +86,8 @@ async fn maintain_link(
     let mut address_index = 0;
     // Those that its name has now.
     let mut addresses = Vec::new();
+    // The project of the master that has answered last.
+    let mut project: Option<String> = None;
     while !*context.shutting_down.borrow() {
         let Some(parent) = target.borrow_and_update().clone() else {
             return;
@@ -90,11 +96,19 @@ async fn maintain_link(
         if address_index > 0 {
             look_up_again(&mut addresses, &parent).await;
         }
-        let known = if addresses.is_empty() {
-            &parent.addresses
+        let mut known = if addresses.is_empty() {
+            parent.addresses.clone()
         } else {
-            &addresses
+            addresses.clone()
         };
+        if let Some(project) = project
+            .as_ref()
+            .filter(|_| !last_error.is_empty() && parent.peer.is_none())
+        {
+            rules
+                .add_registered(&mut known, project, &context.credentials)
+                .await;
+        }
         let Some(address) = known.get(address_index % known.len().max(1)).copied() else {
             return;
         };
@@ -106,6 +120,7 @@ async fn maintain_link(
         };
         let why = match dialled {
             Ok(link) => {
+                project = (link.peer().role == Role::Master).then(|| link.peer().name.clone());
                 rules
                     .use_link(&mut context, link, (&parent, address), &mut target)
                     .await
@@ -154,9 +169,28 @@ struct LinkRules {
     closes_unwanted: bool,
     linked: watch::Sender<BTreeSet<Peer>>,
     project_rules: watch::Receiver<ProjectRules>,
+    catalog: Vec<String>,
 }
 
 impl LinkRules {
+    /// Adds the addresses that the catalog has for a project: its master may have moved.
+    async fn add_registered(
+        &self,
+        addresses: &mut Vec<SocketAddr>,
+        project: &str,
+        credentials: &Arc<Credentials>,
+    ) {
+        if !self.catalog.is_empty() {
+            let client = crate::catalog::Client::new(self.catalog.clone(), Arc::clone(credentials));
+            let mut found = find_project(&client, project, CATALOG_TIMEOUT)
+                .await
+                .unwrap_or_default();
+            client.close().await;
+            found.retain(|address| !addresses.contains(address));
+            addresses.extend(found);
+        }
+    }
+
     /// Uses a new link until it ends, unless there is a reason not to. Returns what went wrong before the first message.
     async fn use_link(
         &self,
@@ -177,6 +211,10 @@ impl LinkRules {
         if self.linked.borrow().contains(&peer) {
             // It is linked by another of its addresses. This one is used when that link is lost.
             link.close(CloseCode::Done);
+            context
+                .masters
+                .compare(&peer, way.1, &context.credentials)
+                .await;
             let mut links = self.linked.subscribe();
             tokio::select! {
                 _ = links.wait_for(|linked| !linked.contains(&peer)) => {}
@@ -189,6 +227,7 @@ impl LinkRules {
             linked.insert(peer.clone());
         });
         let why = self.serve(context, link, way, target.clone()).await;
+        context.masters.disconnect(&peer);
         self.linked.send_modify(|linked| {
             linked.remove(&peer);
         });
@@ -205,15 +244,53 @@ impl LinkRules {
         target: watch::Receiver<Option<Parent>>,
     ) -> Option<String> {
         let by_tcp = (link.carrier() == Carrier::Tcp).then(|| link.clone());
+        let moved = close_when_moved(context, link.clone(), address, target.clone());
         let unwanted = close_when_unwanted(link.clone(), target, self.closes_unwanted);
         let excluded = close_when_excluded(link.clone(), self.project_rules.clone());
         let path = prefer_udp(by_tcp, address, &context.credentials);
         let parent = Some((parent, address));
         let attended = context.run_control_link(link, LinkSide::Dialer, Relation::Parent, parent);
-        let (ended, (), (), ()) = tokio::join!(attended, unwanted, excluded, path);
+        let (ended, (), (), (), ()) = tokio::join!(attended, unwanted, moved, excluded, path);
         ended.err().map(|why| why.to_string())
     }
 }
+
+/// Closes the link to a master when the catalog has other addresses for it: another process has
+/// taken over. Returns when the link has ended.
+async fn close_when_moved(
+    context: &LinkContext,
+    link: Link,
+    address: SocketAddr,
+    mut target: watch::Receiver<Option<Parent>>,
+) {
+    let is_moved = |parent: &Parent| {
+        parent.peer.is_some()
+            && parent.roles == [Role::Master]
+            && !parent.addresses.contains(&address)
+    };
+    let moved = async {
+        let new = target
+            .wait_for(|parent| parent.as_ref().is_some_and(is_moved))
+            .await
+            .ok()
+            .and_then(|parent| parent.as_ref()?.addresses.first().copied());
+        let Some(new) = new else {
+            return std::future::pending().await;
+        };
+        context
+            .masters
+            .compare(link.peer(), new, &context.credentials)
+            .await;
+        link.close(CloseCode::Done);
+    };
+    tokio::select! {
+        _ = link.closed() => {}
+        () = moved => {}
+    }
+}
+
+/// The time limit for asking the catalog where a master has gone.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Ends a link by TCP once its peer answers by UDP. The next link is better.
 async fn prefer_udp(by_tcp: Option<Link>, address: SocketAddr, credentials: &Credentials) {

@@ -248,6 +248,7 @@ fn target(master: &Node, n: usize, bytes: &[u8]) -> DownloadTarget {
 
 fn master_at(world: &World, node: &Node) -> ClientOptions {
     ClientOptions {
+        relocation: muster_client::Relocation::None,
         role: Role::Master,
         project: None,
         address: node.address.expect("it listens"),

@@ -188,6 +188,7 @@ impl World {
             )),
             observer: None,
             acceptor,
+            copies: None,
             effects: (),
             local_inputs: local,
             // A node stops only on request. At the end of a test its tasks are dropped.

@@ -20,7 +20,7 @@ impl Key {
                 matches!(name.split_once('/'), Some((site, own)) if is_name(site) && is_name(own))
             }
             KeyKind::Token => is_hex(name, 64),
-            KeyKind::Member => is_hex(name, 16),
+            KeyKind::Member | KeyKind::Primary => is_hex(name, 16),
             KeyKind::Revocation | KeyKind::Setting => {
                 (1..=REGISTERED_NAME_BYTES_MAX).contains(&name.len())
                     && !name.contains(char::is_control)
@@ -45,6 +45,7 @@ impl Value {
             Value::Token(grant) => grant.is_within(),
             Value::Revocation(why) => why.len() <= SETTING_BYTES_MAX,
             Value::Weight(_) => true,
+            Value::Primary(record) => is_name(&record.project),
             Value::Claim(claim) => is_name(&claim.owner),
             Value::Setting(bytes) => bytes.len() <= SETTING_BYTES_MAX,
             Value::Member(member) => member.is_within(),
@@ -92,6 +93,7 @@ impl Command {
                     && is_valid_lease(*lease)
                     && is_name(&claim.owner)
             }
+            Command::SetPrimary { record, .. } => is_name(&record.project),
             Command::Release { key, .. } => key.kind == KeyKind::Project && key.is_well_formed(),
             Command::Renew { key, value } => {
                 key.is_well_formed() && value.as_ref().is_none_or(|value| is_valid_pair(key, value))

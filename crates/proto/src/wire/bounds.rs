@@ -126,6 +126,10 @@ impl Bounded for StatusReply {
         links
             && pools::are_within(&self.pools)
             && self.owner.as_deref().is_none_or(is_name)
+            && self
+                .standby
+                .as_ref()
+                .is_none_or(|standby| is_name(&standby.host))
             && caches.all(|cache| cache.busiest.len() <= BUSIEST_MAX)
             && texts.into_iter().all(|text| is_line(text, TEXT_BYTES_MAX))
     }

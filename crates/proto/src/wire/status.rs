@@ -42,13 +42,15 @@ pub struct StatusReply {
     /// The workers by site and pool, those of foremen included.
     pub pools: Vec<PoolSummary>,
     /// The owner of a master's project.
-    pub owner: Option<String>,
+    pub owner: Option<Box<str>>,
     /// The time until the first certificate of this process, of its host or of a site below expires.
     pub certificates_left: Option<Span>,
     /// How the workers at any depth protect keys.
     pub protection: ThinVec<(Protection, u32)>,
     /// Those of `notes` that say why no pool starts a worker for tasks that no worker can take.
     pub pool_notes: ThinVec<String>,
+    /// A master's standby, if it has had one since its start; filled in by its driver.
+    pub standby: Option<Box<StandbyStatus>>,
 }
 
 tagged_fields!(StatusReply {
@@ -56,7 +58,7 @@ tagged_fields!(StatusReply {
         epoch, rss_bytes, tasks, losses, links, notes, cache, sites, failed, master, pools
     ],
     required: [],
-    ignorable: [owner, certificates_left, protection, pool_notes],
+    ignorable: [owner, certificates_left, protection, pool_notes, standby],
 });
 
 impl StatusReply {
@@ -134,6 +136,64 @@ pub struct TaskCounts {
     pub undelivered: u64,
     /// Attempts begun in this epoch.
     pub attempts: u64,
+}
+
+/// The standby of a master.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyStatus {
+    /// The name of its host.
+    pub host: String,
+    /// Its state.
+    pub state: StandbyState,
+    /// The records that it has not confirmed.
+    pub lag_records: u64,
+    /// The age of the oldest of them, as far as the primary has kept them.
+    pub lag: Span,
+}
+
+/// The state of a standby, as its primary sees it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StandbyState {
+    /// It receives a snapshot or the records since, and would not take over.
+    CatchingUp,
+    /// It has all that was acknowledged, and the catalog says so.
+    InSync,
+    /// It does not answer, and the catalog has not recorded that. Nothing is acknowledged.
+    Blocking,
+    /// It is gone, and the primary goes on alone.
+    Lost,
+}
+
+impl StandbyState {
+    /// Returns its name in JSON and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            StandbyState::CatchingUp => "catching_up",
+            StandbyState::InSync => "in_sync",
+            StandbyState::Blocking => "blocking",
+            StandbyState::Lost => "lost",
+        }
+    }
+}
+
+impl StandbyStatus {
+    /// Describes it for people.
+    pub fn describe(&self) -> String {
+        let lag = format!(
+            "{} record(s) and {} ms behind",
+            self.lag_records,
+            self.lag.0 / 1_000
+        );
+        let state = match self.state {
+            StandbyState::CatchingUp => format!("catching up, {lag}"),
+            StandbyState::InSync => format!("in sync, {lag}"),
+            StandbyState::Blocking => format!(
+                "no answer, {lag}; nothing is acknowledged until the standby or the catalog answers"
+            ),
+            StandbyState::Lost => "lost; the primary goes on alone".to_owned(),
+        };
+        format!("{}: {state}", self.host)
+    }
 }
 
 /// One link of a process.

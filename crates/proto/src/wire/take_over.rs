@@ -1,10 +1,13 @@
 //! Frames that order masters with copies of one state by their starts, whatever their clocks say.
 
+use std::cmp::Ordering;
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, MasterId};
 use crate::limits::TAKE_OVER_EPOCHS;
 use crate::time::Span;
+use crate::wire::frames::MasterProcess;
 
 /// The first frame to each child from a master that has started on a copy of a state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,4 +35,30 @@ impl CopyStarted {
 pub struct RaiseEpoch {
     /// The least epoch.
     pub epoch: Epoch,
+}
+
+/// What a master says of itself to a foreman that is linked to one of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunningMaster {
+    /// Its process.
+    pub process: MasterProcess,
+    /// The time since its start, if it was told to take over.
+    pub take_over_age: Option<Span>,
+}
+
+impl RunningMaster {
+    /// Compares it with a process that the foreman has served for `known_for`. The greater one goes
+    /// on. Masters of different projects have no order.
+    pub fn rank(&self, known: MasterProcess, known_for: Span) -> Option<Ordering> {
+        let is_later = self.take_over_age.is_some_and(|age| age < known_for);
+        if self.process.master != known.master {
+            None
+        } else if self.process.process == known.process {
+            Some(Ordering::Equal)
+        } else if is_later || self.process.epoch > known.epoch {
+            Some(Ordering::Greater)
+        } else {
+            Some(Ordering::Less)
+        }
+    }
 }

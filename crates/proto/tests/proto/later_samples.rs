@@ -213,7 +213,7 @@ fn about_protection() -> [Frame; 2] {
         ..muster_testkit::samples::offer(1)
     };
     let status = StatusReply {
-        owner: Some("ada".to_owned()),
+        owner: Some("ada".into()),
         certificates_left: Some(Span::secs(300)),
         protection: protection.into(),
         ..StatusReply::default()

@@ -70,7 +70,9 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         ..TopologyBuilder::default()
     };
     match profile.topology {
-        Topology::Random | Topology::Catalog => builder.add_random_topology(&mut rng, profile),
+        Topology::Random | Topology::Catalog | Topology::Standby => {
+            builder.add_random_topology(&mut rng, profile)
+        }
         Topology::SharedForeman => builder.add_shared_foreman_topology(&mut rng, profile),
     }
     let config = WorldConfig {

@@ -39,6 +39,8 @@ pub enum Topology {
     SharedForeman,
     /// Replicas of the catalog with clients and an operator. The other sizes of the profile are not used.
     Catalog,
+    /// A primary, its standbys and the catalog. The other sizes of the profile are not used.
+    Standby,
 }
 
 /// No profile has this name.
@@ -56,7 +58,7 @@ impl std::error::Error for UnknownProfile {}
 
 impl Profile {
     /// Returns every profile.
-    pub fn all() -> [Profile; 7] {
+    pub fn all() -> [Profile; 8] {
         let swarm = Profile::default;
         [
             swarm(),
@@ -117,12 +119,17 @@ impl Profile {
                 allowed_faults: AllowedFaults::NONE,
                 ..swarm()
             },
-            Profile {
-                name: "catalog",
-                topology: Topology::Catalog,
-                ..swarm()
-            },
+            Profile::of_topology("catalog", Topology::Catalog),
+            Profile::of_topology("standby", Topology::Standby),
         ]
+    }
+
+    fn of_topology(name: &'static str, topology: Topology) -> Profile {
+        Profile {
+            name,
+            topology,
+            ..Profile::default()
+        }
     }
 
     /// Returns the profile of this name.

@@ -37,6 +37,26 @@ impl Journal {
         Ok(self.durable)
     }
 
+    /// Replaces all records by those of another journal, the last of which has the number `last`.
+    /// No compaction may be running.
+    ///
+    /// # Errors
+    /// As [`Journal::rewrite`]; there are more records than numbers up to `last`.
+    pub fn replace(&mut self, records: Vec<Vec<u8>>, last: Lsn) -> Result<(), JournalError> {
+        let before = last.0.checked_sub(records.len() as u64);
+        let before =
+            before.ok_or_else(|| io::Error::other("there are more records than numbers"))?;
+        self.commit()?;
+        let header = self.next_generation(Lsn(before + 1))?;
+        let written = write_generation(
+            &self.dir,
+            header,
+            self.limits.segment_bytes,
+            records.into_iter(),
+        );
+        self.switch(header.generation, written)
+    }
+
     /// Begins a compaction of all records that are durable now.
     ///
     /// # Errors
@@ -96,6 +116,7 @@ impl Journal {
         generation: u64,
         written: io::Result<NewGeneration>,
     ) -> Result<(), JournalError> {
+        self.check_lock()?;
         let staged = written.and_then(|replacement| {
             write_new_manifest(&self.dir, replacement.manifest()).map(|()| replacement)
         });

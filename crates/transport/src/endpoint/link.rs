@@ -81,6 +81,11 @@ impl Link {
         self.keys.last().copied()
     }
 
+    /// The key of the host by which the peer got its certificate; none if the authority gave it directly.
+    pub fn host_key(&self) -> Option<Digest> {
+        self.keys.get(1).copied()
+    }
+
     /// The limiter for file contents on this link.
     pub fn rate_limiter(&self) -> &RateLimiter {
         &self.rate_limiter

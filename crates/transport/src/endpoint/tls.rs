@@ -56,7 +56,7 @@ pub fn client_config(
     kind: LinkKind,
 ) -> Result<ClientConfig, EndpointError> {
     let verifier = match kind {
-        LinkKind::Control | LinkKind::Bulk => {
+        LinkKind::Control | LinkKind::Bulk | LinkKind::Copies => {
             ServerVerifier::Trusted(Arc::clone(credentials.trusted()))
         }
         LinkKind::Certificates => ServerVerifier::Introduced,

@@ -119,6 +119,7 @@ pub(super) struct Streams {
 pub(super) fn streams_from_dialer(kind: LinkKind) -> Streams {
     match kind {
         LinkKind::Control | LinkKind::Certificates => streams(1, 0),
+        LinkKind::Copies => streams(2, 0),
         LinkKind::Bulk => streams(BULK_STREAMS, BULK_STREAMS),
     }
 }
@@ -126,7 +127,7 @@ pub(super) fn streams_from_dialer(kind: LinkKind) -> Streams {
 /// The streams that a listener may open: no control stream, which the dialer opens.
 pub(super) fn streams_from_listener(kind: LinkKind) -> Streams {
     match kind {
-        LinkKind::Control | LinkKind::Certificates => streams(0, 0),
+        LinkKind::Control | LinkKind::Certificates | LinkKind::Copies => streams(0, 0),
         LinkKind::Bulk => streams(BULK_STREAMS, BULK_STREAMS),
     }
 }

@@ -8,8 +8,9 @@ use serde_json::Value;
 use super::Finding;
 
 /// Crates without IO: the state machines and what they are made of.
-pub const PURE: [&str; 10] = [
-    "proto", "sched", "master", "foreman", "worker", "catalog", "workflow", "pool", "sim", "report",
+pub const PURE: [&str; 11] = [
+    "proto", "sched", "master", "foreman", "worker", "catalog", "standby", "workflow", "pool",
+    "sim", "report",
 ];
 
 /// Roles meet in `proto::wire` and nowhere else.

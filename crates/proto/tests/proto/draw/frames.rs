@@ -159,6 +159,7 @@ impl Draw {
             attempts: self.number(),
         };
         StatusReply {
+            standby: None,
             epoch: self.small(),
             rss_bytes: self.number(),
             tasks: Box::new(tasks),
@@ -172,7 +173,7 @@ impl Draw {
             failed: self.number(),
             pools: Vec::new(),
             master: MasterId(self.number()),
-            owner: Some(self.name()),
+            owner: Some(self.name().into()),
             certificates_left: Some(muster_proto::Span(self.number())),
             protection: [(Protection::Landlock, self.small())].into(),
         }

@@ -1,0 +1,89 @@
+//! Keeps the record of each master's primary, beyond the lease of its name.
+//!
+//! The catalog only compares versions. `muster-standby` decides who may write which record.
+
+use muster_proto::catalog::{Item, Key, KeyKind, PrimaryRecord, Refusal, Revision, Value};
+use muster_proto::limits::PRIMARIES_MAX;
+use muster_proto::{Epoch, MasterId, Peer, Role};
+
+use super::{CommandResult, Directory, require_allowed};
+
+impl Directory {
+    pub(super) fn set_primary(
+        &mut self,
+        by: &Peer,
+        master: MasterId,
+        record: &PrimaryRecord,
+        expect: u64,
+    ) -> CommandResult {
+        require_allowed(by.role == Role::Master && by.name == record.project)?;
+        let key = Key::of_primary(master);
+        let version = self.items.get(&key).map_or(0, |item| item.version);
+        if version != expect {
+            return Err(Refusal::VersionMismatch { version });
+        }
+        if version == 0 {
+            self.make_room_for_primary()?;
+        }
+        let new = self.new_item(by, Value::Primary(record.clone()), None);
+        let item = Item {
+            created: self.items.get(&key).map_or(new.created, |old| old.created),
+            version: version + 1,
+            ..new
+        };
+        self.check_room(&key, &item)
+            .map(|()| self.insert_item(key, item))
+    }
+
+    /// Whether the recorded primary of a master has started after the process with `epoch`.
+    pub(super) fn has_later_primary(&self, master: MasterId, epoch: Epoch) -> bool {
+        self.primary_of(master)
+            .is_some_and(|record| record.epoch > epoch)
+    }
+
+    /// Whether a standby of a master is in sync.
+    pub(super) fn has_standby(&self, master: MasterId) -> bool {
+        self.primary_of(master)
+            .is_some_and(|record| record.standby.is_some())
+    }
+
+    fn primary_of(&self, master: MasterId) -> Option<&PrimaryRecord> {
+        let Value::Primary(record) = &self.items.get(&Key::of_primary(master))?.value else {
+            return None;
+        };
+        Some(record)
+    }
+
+    /// At the limit, removes the oldest record of a master that has no name and no standby in sync.
+    fn make_room_for_primary(&mut self) -> Result<(), Refusal> {
+        if self
+            .count_by_kind
+            .get(&KeyKind::Primary)
+            .is_none_or(|count| *count < PRIMARIES_MAX)
+        {
+            return Ok(());
+        }
+        let records = self
+            .items
+            .range(Key::of_primary(MasterId(0))..=Key::of_primary(MasterId(u64::MAX)));
+        let unused = records.filter(|(key, item)| self.is_unused(key, item));
+        let oldest: Option<(Revision, &Key)> = unused.map(|(key, item)| (item.changed, key)).min();
+        let key = oldest.ok_or(Refusal::Full)?.1.clone();
+        self.remove_item(&key);
+        Ok(())
+    }
+
+    fn is_unused(&self, key: &Key, item: &Item) -> bool {
+        let Value::Primary(record) = &item.value else {
+            return false;
+        };
+        let name = Key {
+            kind: KeyKind::Project,
+            name: record.project.clone(),
+        };
+        let has_name = self
+            .claim_of(&name)
+            .is_some_and(|held| Key::of_primary(held.master) == *key);
+        !has_name && record.standby.is_none()
+    }
+}

@@ -1,0 +1,204 @@
+//! Opens a client's control connection, at the known address or where the master has moved.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_proto::Time;
+use muster_proto::wire::CloseCode;
+use muster_transport::Backoff;
+use muster_transport::clock::Clock;
+use muster_transport::endpoint::{CloseReason, DialError, Link, LinkKind};
+use muster_transport::frames::{FrameReader, HelloError, LinkSide, exchange_hello};
+use quinn::SendStream;
+use tokio::time::sleep;
+
+use super::master_address::MasterAddress;
+use super::{ClientError, ClientOptions};
+
+/// A control connection after its `Hello`.
+pub(super) struct Connection {
+    pub address: SocketAddr,
+    pub link: Link,
+    pub sending: SendStream,
+    pub frames: FrameReader,
+}
+
+/// Where to begin.
+pub(super) enum FirstTry {
+    /// At the known address.
+    Known,
+    /// With the search for a successor: the master answers, but may be replaced.
+    Successor,
+    /// With this connection.
+    Link(SocketAddr, Link),
+}
+
+/// Dials until a connection is established or the reconnect timeout has passed.
+pub(super) async fn connect(
+    options: &ClientOptions,
+    master: &MasterAddress,
+    first: FirstTry,
+) -> Result<Connection, ClientError> {
+    let (known_delay, moved_delay) = match first {
+        FirstTry::Link(address, link) => match greet(address, link).await? {
+            Ok(connection) => return Ok(connection),
+            Err(_) => (Duration::ZERO, LOOK_UP_DELAY),
+        },
+        FirstTry::Successor if master.can_move() => (SUCCESSOR_DELAY, Duration::ZERO),
+        FirstTry::Known | FirstTry::Successor => (Duration::ZERO, LOOK_UP_DELAY),
+    };
+    let known = async {
+        if !known_delay.is_zero() {
+            sleep(known_delay).await;
+        }
+        connect_to_known(options, master).await
+    };
+    let moved = async {
+        let mut delay = moved_delay;
+        loop {
+            let (address, link) = master.dial_moved(delay).await;
+            if let Ok(connection) = greet(address, link).await? {
+                return Ok(connection);
+            }
+            delay = LOOK_UP_DELAY;
+        }
+    };
+    tokio::select! {
+        connected = known => connected,
+        connected = moved, if master.can_move() => connected,
+    }
+}
+
+async fn connect_to_known(
+    options: &ClientOptions,
+    master: &MasterAddress,
+) -> Result<Connection, ClientError> {
+    let (address, clock) = (master.get(), Clock::start());
+    let started = clock.now();
+    let mut backoff = Backoff::default();
+    loop {
+        let error = match backoff
+            .dial(
+                address,
+                &options.credentials,
+                LinkKind::Control,
+                &[options.role],
+            )
+            .await
+        {
+            Ok(link) => {
+                check_project(options, address, &link)?;
+                match greet(address, link).await? {
+                    Ok(connection) => return Ok(connection),
+                    Err(error) => error,
+                }
+            }
+            Err(error) => error,
+        };
+        check_dial_error(master, clock, started, error)?;
+        sleep(backoff.next_wait()).await;
+    }
+}
+
+/// Exchanges `Hello`. The inner error is one after which another try may succeed.
+async fn greet(
+    address: SocketAddr,
+    link: Link,
+) -> Result<Result<Connection, DialError>, ClientError> {
+    match exchange_hello(&link, LinkSide::Dialer).await {
+        Ok((sending, frames)) => Ok(Ok(Connection {
+            address,
+            link,
+            sending,
+            frames,
+        })),
+        Err(HelloError::Version { .. }) => Err(ClientError::Version { address }),
+        Err(HelloError::Ended(reason)) => {
+            check_ending(address, reason.clone())?;
+            Ok(Err(DialError::Handshake { address, reason }))
+        }
+        Err(HelloError::TimedOut | HelloError::NotHello(_)) => {
+            Ok(Err(DialError::NoAnswer { address }))
+        }
+    }
+}
+
+/// Returns an error if the master at the other end has another project than the one that was meant.
+fn check_project(
+    options: &ClientOptions,
+    address: SocketAddr,
+    link: &Link,
+) -> Result<(), ClientError> {
+    let found = &link.peer().name;
+    let Some(project) = options.project.as_ref().filter(|project| *project != found) else {
+        return Ok(());
+    };
+    link.close(CloseCode::Done);
+    Err(ClientError::OtherProject {
+        address,
+        project: project.clone(),
+        found: found.clone(),
+    })
+}
+
+/// Returns an error if reconnecting after `reason` cannot succeed.
+pub(super) fn check_ending(address: SocketAddr, reason: CloseReason) -> Result<(), ClientError> {
+    match reason {
+        CloseReason::Closed(CloseCode::Version) => Err(ClientError::Version { address }),
+        CloseReason::NotValidToday(_) => Err(ClientError::NotValidToday { address }),
+        CloseReason::Closed(
+            CloseCode::WrongRole | CloseCode::Alien | CloseCode::Protocol | CloseCode::Revoked,
+        )
+        | CloseReason::ClosedUnknown(_)
+        | CloseReason::Revoked(_)
+        | CloseReason::Refused { .. }
+        | CloseReason::Rejected(_) => Err(ClientError::Refused { address, reason }),
+        CloseReason::Closed(
+            CloseCode::Done
+            | CloseCode::Slow
+            | CloseCode::Superseded
+            | CloseCode::Leaving
+            | CloseCode::Full
+            | CloseCode::NameTaken
+            | CloseCode::OtherCopy,
+        )
+        | CloseReason::Local
+        | CloseReason::TimedOut
+        | CloseReason::Restarted
+        | CloseReason::Failed(_) => Ok(()),
+    }
+}
+
+/// Returns an error if `error` is permanent or the reconnect timeout has passed since `started`.
+pub(super) fn check_dial_error(
+    master: &MasterAddress,
+    clock: Clock,
+    started: Time,
+    error: DialError,
+) -> Result<(), ClientError> {
+    let address = master.get();
+    if let DialError::Handshake {
+        reason: CloseReason::NotValidToday(_),
+        ..
+    } = error
+    {
+        return Err(ClientError::NotValidToday { address });
+    }
+    let is_permanent = match &error {
+        DialError::Endpoint(_) | DialError::Address { .. } | DialError::Denied { .. } => true,
+        DialError::NoAnswer { .. } => false,
+        DialError::Handshake { reason, .. } => check_ending(address, reason.clone()).is_err(),
+    };
+    let waited = Duration::from_micros(clock.now().since(started).0);
+    if is_permanent || waited >= master.patience() {
+        let source = Arc::new(error);
+        return Err(ClientError::Unreachable { address, source });
+    }
+    Ok(())
+}
+
+/// The time in which a master that has not moved answers.
+const LOOK_UP_DELAY: Duration = Duration::from_millis(500);
+/// The time in which the catalog and a successor answer.
+const SUCCESSOR_DELAY: Duration = Duration::from_secs(1);

@@ -1,0 +1,156 @@
+//! `muster master backup` and `restore`: write a running master's state to a file, and back.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use muster_node::daemon::backup::{self, Coverage};
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_report::amounts::binary_bytes;
+use muster_report::escape::escape_control;
+use serde_json::json;
+
+use crate::args::MasterAddressArgs;
+use crate::error::JsonError;
+use crate::output::{print, shell_quote};
+
+/// Write the queue, the results and the files of a running master to a file
+#[derive(Args, Debug)]
+pub struct BackupArgs {
+    /// The file; an earlier backup of this name is replaced when the new one is complete
+    file: PathBuf,
+    #[command(flatten)]
+    master: MasterAddressArgs,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Make a master's state directory from a backup, and say what it covers
+#[derive(Args, Debug)]
+pub struct RestoreArgs {
+    /// The backup
+    file: PathBuf,
+    /// Refuse the backup of any other project
+    #[arg(long, value_name = "NAME")]
+    project: Option<String>,
+    /// Directory for the state; it must be missing or empty [default: that of the backup's project]
+    #[arg(long, value_name = "DIR")]
+    state_dir: Option<PathBuf>,
+    /// Check the backup and say what it covers, but write nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Writes a backup. The exit code is 1 if the master lacks files that its tasks need.
+pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
+    let coverage = args.master.with_address(async |address, credentials| {
+        Ok(backup::write(address, credentials, &args.file).await?)
+    })?;
+    let printed = print(&if args.json {
+        as_json(&coverage, None)?
+    } else {
+        describe(&coverage)
+    })?;
+    Ok(if coverage.missing_files > 0 {
+        ExitCode::Failed
+    } else {
+        printed
+    })
+}
+
+/// Restores a backup.
+pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
+    let coverage = backup::inspect(&args.file)?;
+    if args
+        .project
+        .as_ref()
+        .is_some_and(|project| *project != coverage.project)
+    {
+        return Err(backup::BackupError::OtherProject(coverage.project).into());
+    }
+    if args.dry_run {
+        return print(&if args.json {
+            as_json(&coverage, None)?
+        } else {
+            describe(&coverage)
+        });
+    }
+    let dir = args
+        .state_dir
+        .clone()
+        .map_or_else(|| super::default_state_dir(&coverage.project), Ok)?;
+    backup::restore(&args.file, &dir)?;
+    if args.json {
+        return print(&as_json(&coverage, Some(&dir))?);
+    }
+    let dir = dir.display().to_string();
+    let mut start = [
+        "muster",
+        "master",
+        "--project",
+        &coverage.project,
+        "--take-over",
+    ]
+    .map(str::to_owned)
+    .to_vec();
+    start.extend(
+        args.state_dir
+            .iter()
+            .flat_map(|_| ["--state-dir".to_owned(), dir.clone()]),
+    );
+    print(&format!(
+        "{}Tasks that were submitted after the backup are lost. Open tasks that have ended since run again, and results that were \
+         taken since come again.\nThe state is in {}. Start it with: {}\n",
+        describe(&coverage),
+        escape_control(&dir),
+        escape_control(&shell_quote(&start))
+    ))
+}
+
+fn describe(coverage: &Coverage) -> String {
+    let Coverage {
+        project,
+        epoch,
+        submitted,
+        open,
+        undelivered,
+        files,
+        site_outputs,
+        missing_files,
+        ..
+    } = coverage;
+    let at = i64::try_from(coverage.at_ms)
+        .ok()
+        .and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok())
+        .unwrap_or_default();
+    let last = coverage
+        .last_task
+        .map_or_else(String::new, |task| format!(", the last is {}", task.0));
+    let mut text = format!(
+        "backup of {project} at {}, epoch {epoch}\ntasks  {submitted} submitted{last}; {open} open, {} ended, {undelivered} with results that are not taken\nfiles  {files}, {}\n",
+        at.strftime("%Y-%m-%d %H:%M:%S UTC"),
+        submitted.saturating_sub(*open),
+        binary_bytes(coverage.file_bytes),
+    );
+    if *site_outputs > 0 {
+        text += &format!(
+            "note   {site_outputs} output(s) stay at their sites, and are not in the backup\n"
+        );
+    }
+    if *missing_files > 0 {
+        text += &format!(
+            "warning: {missing_files} input(s) or result file(s) were missing or damaged at the master\n"
+        );
+    }
+    text
+}
+
+fn as_json(coverage: &Coverage, state_dir: Option<&Path>) -> Result<String, CommandError> {
+    let mut line = serde_json::to_value(coverage).map_err(JsonError)?;
+    line["schema"] = json!("muster.backup/1");
+    line["state_dir"] = json!(state_dir.map(|dir| dir.display().to_string()));
+    Ok(format!("{line}\n"))
+}

@@ -1,0 +1,69 @@
+//! Reads what the catalog has about a project: its addresses, its id, and the record of its primary.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use muster_proto::MasterId;
+use muster_proto::catalog::{Freshness, Key, KeyKind, Value};
+use muster_standby::Recorded;
+
+use super::addresses::resolve;
+use super::{CatalogError, Client};
+
+/// Returns the addresses of a project's master; none if the name is not registered.
+///
+/// # Errors
+/// The catalog does not answer.
+pub async fn find_project(
+    client: &Client,
+    project: &str,
+    timeout: Duration,
+) -> Result<Vec<SocketAddr>, CatalogError> {
+    let key = Key {
+        kind: KeyKind::Project,
+        name: project.to_owned(),
+    };
+    let (item, _) = client.get(key, Freshness::Linearizable, timeout).await?;
+    let Some(Value::Project(project)) = item.map(|item| item.value) else {
+        return Ok(Vec::new());
+    };
+    Ok(resolve(&project.addresses).await)
+}
+
+/// Returns the id of the project that has a name; none if the catalog does not say.
+pub async fn find_id(client: &Client, project: &str, timeout: Duration) -> Option<MasterId> {
+    let key = Key {
+        kind: KeyKind::Claim,
+        name: project.to_owned(),
+    };
+    let (item, _) = client
+        .get(key, Freshness::Linearizable, timeout)
+        .await
+        .ok()?;
+    let Value::Claim(claim) = item?.value else {
+        return None;
+    };
+    Some(claim.master)
+}
+
+/// Returns the record of a master's primary.
+///
+/// # Errors
+/// The catalog does not answer, or is of an earlier release.
+pub async fn find_primary(
+    client: &Client,
+    master: MasterId,
+    timeout: Duration,
+) -> Result<Option<Recorded>, CatalogError> {
+    let (item, _) = client
+        .get(Key::of_primary(master), Freshness::Linearizable, timeout)
+        .await?;
+    let Some(item) = item else { return Ok(None) };
+    let Value::Primary(record) = item.value else {
+        return Err(CatalogError::UnexpectedResponse);
+    };
+    Ok(Some(Recorded {
+        version: item.version,
+        record,
+    }))
+}

@@ -1,0 +1,120 @@
+//! Asks a master about copies of its state: for a mirror, a backup, a hand-over, or its process.
+
+use std::net::SocketAddr;
+
+use muster_proto::Role;
+use muster_proto::diagnostic::{Diagnostic, ExitCode};
+use muster_proto::wire::copies::{self, MESSAGE_BYTES_MAX, Refusal, Reply, Request};
+use muster_transfer::stream::{self, TransferError};
+use muster_transport::Backoff;
+use muster_transport::endpoint::{CloseReason, DialError, Link, LinkKind};
+use muster_transport::identity::Credentials;
+use quinn::{RecvStream, SendStream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The reason why a request has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum RequestError {
+    /// The master cannot be reached.
+    #[error("the master cannot be reached: {0}")]
+    Unreachable(DialError),
+    /// It does not know this kind of connection.
+    #[error(
+        "the master is of an earlier release, which has no standbys and no backups: upgrade it"
+    )]
+    EarlierRelease,
+    /// It has refused.
+    #[error("the master refuses: {0}")]
+    Refused(Refusal),
+    /// The connection has ended, or the master has sent something unexpected.
+    #[error(transparent)]
+    Interrupted(#[from] TransferError),
+}
+
+impl Diagnostic for RequestError {
+    fn code(&self) -> &'static str {
+        "MU0210"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            RequestError::Unreachable(_) | RequestError::Interrupted(_) => ExitCode::Unreachable,
+            RequestError::EarlierRelease => ExitCode::VersionMismatch,
+            RequestError::Refused(_) => ExitCode::Failed,
+        }
+    }
+}
+
+/// A connection whose request was accepted.
+#[derive(Debug)]
+pub struct Accepted {
+    /// The master's reply.
+    pub reply: Reply,
+    /// The connection.
+    pub link: Link,
+    pub(crate) sending: SendStream,
+    pub(crate) receiving: RecvStream,
+}
+
+/// Sends a request to the master at `address`.
+///
+/// # Errors
+/// See [`RequestError`].
+pub async fn ask(
+    address: SocketAddr,
+    credentials: &Credentials,
+    request: &Request,
+) -> Result<Accepted, RequestError> {
+    let dialled = Backoff::default()
+        .dial(address, credentials, LinkKind::Copies, &[Role::Master])
+        .await;
+    let link = dialled.map_err(|error| {
+        if matches!(
+            error,
+            DialError::Handshake {
+                reason: CloseReason::Refused {
+                    alert: NO_APPLICATION_PROTOCOL
+                },
+                ..
+            }
+        ) {
+            RequestError::EarlierRelease
+        } else {
+            RequestError::Unreachable(error)
+        }
+    })?;
+    let (mut sending, mut receiving) = link
+        .open()
+        .await
+        .map_err(|_| TransferError::ConnectionLost)?;
+    write_message(&mut sending, request).await?;
+    let reply = read_message(&mut receiving).await?;
+    if let Reply::Refused(refusal) = reply {
+        return Err(RequestError::Refused(refusal));
+    }
+    Ok(Accepted {
+        reply,
+        link,
+        sending,
+        receiving,
+    })
+}
+
+/// Reads one message. A peer that sends nothing for 30 seconds is given up.
+pub(crate) async fn read_message<T: DeserializeOwned>(
+    receiving: &mut RecvStream,
+) -> Result<T, TransferError> {
+    let bytes = stream::read_framed(receiving, MESSAGE_BYTES_MAX).await?;
+    copies::decode(&bytes).ok_or(TransferError::Protocol)
+}
+
+pub(crate) async fn write_message(
+    sending: &mut SendStream,
+    message: &impl Serialize,
+) -> Result<(), TransferError> {
+    stream::write(sending, &copies::encode(message)).await
+}
+
+/// The TLS alert for an unknown ALPN name.
+const NO_APPLICATION_PROTOCOL: u64 = 120;

@@ -1,0 +1,292 @@
+//! Backups of a running master: writes one to a file, checks it, and restores it.
+//!
+//! The file is [`MAGIC`] and the items of a snapshot, with a checksum at the end.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufReader, Read, Write};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use muster_master::{DurableState, MasterEvent};
+use muster_proto::diagnostic::Diagnostic;
+use muster_proto::machine::Record;
+use muster_proto::outcome::OutcomeKind;
+use muster_proto::peer::is_name;
+use muster_proto::wire::CloseCode;
+use muster_proto::wire::copies::{Item, Request};
+use muster_proto::{Digest, TaskId};
+use muster_transfer::store_handle::blocking;
+use muster_transport::identity::Credentials;
+use serde::Serialize;
+
+use super::items::{ItemReader, malformed};
+use super::pipe;
+use super::state_writer::StateWriter;
+use crate::copy_request::{RequestError, ask};
+
+/// What a backup holds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Coverage {
+    /// The name of the project.
+    pub project: String,
+    /// The time of the backup in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The epoch of the master.
+    pub epoch: u32,
+    /// The tasks that were submitted.
+    pub submitted: u64,
+    /// The last of them.
+    pub last_task: Option<TaskId>,
+    /// The tasks without an outcome.
+    pub open: u64,
+    /// The outcomes that their users have not taken.
+    pub undelivered: u64,
+    /// The files.
+    pub files: u64,
+    /// Their bytes.
+    pub file_bytes: u64,
+    /// The outputs that sites keep, which the backup only names.
+    pub site_outputs: u64,
+    /// The inputs of open tasks and the files of results that were missing or damaged at the master.
+    pub missing_files: u64,
+}
+
+/// The reason why a backup cannot be written or restored.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The master does not send it.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    /// The master has stopped sending it.
+    #[error("the backup was interrupted, and nothing was written; the master's log may say why")]
+    Interrupted,
+    /// A file or directory cannot be read or written.
+    #[error("{}: {source}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// The file is something else.
+    #[error("{} is not a backup of a master by this release or an earlier one, and is left as it is", .0.display())]
+    NotABackup(PathBuf),
+    /// The file is truncated or changed.
+    #[error("the backup {} is damaged: {why}", path.display())]
+    Damaged {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong.
+        why: String,
+    },
+    /// The backup is not of the project that was named.
+    #[error("this is a backup of the project {0}")]
+    OtherProject(String),
+    /// A restore would replace a state.
+    #[error("{} is not empty: move it away, or give another --state-dir", .0.display())]
+    NotEmpty(PathBuf),
+}
+
+impl Diagnostic for BackupError {
+    fn code(&self) -> &'static str {
+        "MU0210"
+    }
+
+    fn exit_code(&self) -> muster_proto::diagnostic::ExitCode {
+        if let BackupError::Request(error) = self {
+            error.exit_code()
+        } else {
+            muster_proto::diagnostic::ExitCode::Failed
+        }
+    }
+}
+
+/// Writes a backup of the master at `address` to `path`. An earlier backup there stays until the new one is checked and durable.
+///
+/// # Errors
+/// See [`BackupError`].
+pub async fn write(
+    address: SocketAddr,
+    credentials: &Credentials,
+    path: &Path,
+) -> Result<Coverage, BackupError> {
+    match fs::symlink_metadata(path) {
+        Ok(found) if !found.is_file() => return Err(BackupError::NotABackup(path.to_owned())),
+        Ok(found) if found.len() > 0 => drop(open(path)?),
+        Ok(_) | Err(_) => {}
+    }
+    let dir = parent_of(path);
+    let mut file = tempfile::Builder::new()
+        .prefix(".muster-backup-")
+        .tempfile_in(dir)
+        .map_err(file_error(path))?;
+    let mut accepted = ask(address, credentials, &Request::Backup).await?;
+    let (mut input, receive) = pipe::from_stream(&mut accepted.receiving);
+    let written = blocking(move || {
+        file.write_all(MAGIC)?;
+        io::copy(&mut input, &mut file)?;
+        file.as_file().sync_all().map(|()| file)
+    });
+    let (written, ()) = tokio::join!(written, receive);
+    accepted.link.finish(CloseCode::Done).await;
+    let file = written.map_err(file_error(path))?;
+    let coverage = match inspect(file.path()) {
+        Err(BackupError::Damaged { .. }) => return Err(BackupError::Interrupted),
+        inspected => inspected?,
+    };
+    file.persist(path)
+        .map_err(|failed| failed.error)
+        .and_then(|_| File::open(dir)?.sync_all())
+        .map_err(file_error(path))?;
+    Ok(coverage)
+}
+
+/// Checks every byte of a backup, and returns what it holds. Blocks.
+///
+/// # Errors
+/// See [`BackupError`].
+pub fn inspect(path: &Path) -> Result<Coverage, BackupError> {
+    read_coverage(&mut open(path)?).map_err(|error| {
+        let why = if error.kind() == io::ErrorKind::UnexpectedEof {
+            "it is incomplete".to_owned()
+        } else {
+            error.to_string()
+        };
+        BackupError::Damaged {
+            path: path.to_owned(),
+            why,
+        }
+    })
+}
+
+/// Writes the state of a backup to a directory that is missing or empty, whole or not at all. Blocks.
+///
+/// # Errors
+/// See [`BackupError`].
+pub fn restore(path: &Path, state_dir: &Path) -> Result<(), BackupError> {
+    if fs::read_dir(state_dir).is_ok_and(|mut entries| entries.next().is_some()) {
+        return Err(BackupError::NotEmpty(state_dir.to_owned()));
+    }
+    let mut items = open(path)?;
+    let mut unpack = || {
+        // An existing directory may be a mount point, and cannot be replaced then.
+        crate::daemon::state::create_dir(state_dir).map_err(io::Error::other)?;
+        let temporary = tempfile::Builder::new()
+            .prefix(".restore-")
+            .tempdir_in(state_dir)?;
+        let (mut writer, _) = StateWriter::open(temporary.path()).map_err(io::Error::other)?;
+        loop {
+            match items.next()? {
+                (Item::Backup { .. }, _) => {}
+                (Item::End(_), _) => break,
+                item => writer.apply(item, &mut items, &|| {})?,
+            }
+        }
+        drop(writer);
+        rustix::fs::syncfs(File::open(state_dir)?)?;
+        move_entries(temporary.path(), state_dir)
+    };
+    unpack().map_err(file_error(state_dir))
+}
+
+/// Moves the entries of a state directory, the journal last: without it there is no state.
+fn move_entries(from: &Path, to: &Path) -> io::Result<()> {
+    let mut names = fs::read_dir(from)?
+        .map(|entry| Ok(entry?.file_name()))
+        .collect::<io::Result<Vec<_>>>()?;
+    names.sort_by_key(|name| name == crate::daemon::state::JOURNAL_DIR);
+    names
+        .iter()
+        .try_for_each(|name| fs::rename(from.join(name), to.join(name)))?;
+    File::open(to)?.sync_all()
+}
+
+fn open(path: &Path) -> Result<ItemReader<BufReader<File>>, BackupError> {
+    let mut input = BufReader::new(File::open(path).map_err(file_error(path))?);
+    let mut magic = [0; MAGIC.len()];
+    if input.read_exact(&mut magic).is_err() || magic != *MAGIC {
+        return Err(BackupError::NotABackup(path.to_owned()));
+    }
+    Ok(ItemReader::hashing(input))
+}
+
+fn read_coverage(items: &mut ItemReader<impl Read>) -> io::Result<Coverage> {
+    let (mut coverage, mut state, mut files) = (
+        Coverage::default(),
+        DurableState::default(),
+        BTreeSet::new(),
+    );
+    let mut records = Vec::new();
+    loop {
+        let (item, payload) = items.next()?;
+        if let Item::Backup { project, at_ms } = item {
+            (coverage.project, coverage.at_ms) = (project, at_ms);
+        } else if let Item::File { digest, bytes } = item {
+            let mut hasher = blake3::Hasher::new();
+            items.read_file(bytes, |part| hasher.write_all(part))?;
+            if *hasher.finalize().as_bytes() == digest.0 && files.insert(digest) {
+                coverage.file_bytes += bytes;
+            }
+        } else if item == Item::SnapshotRecord {
+            records.push(payload);
+        } else if matches!(item, Item::End(_)) {
+            break;
+        }
+    }
+    if !is_name(&coverage.project) || items.input.read(&mut [0])? > 0 {
+        return Err(malformed("it has no project, or bytes after its end"));
+    }
+    // Only now is it known that the records are those of a master.
+    for record in records {
+        state.apply(&MasterEvent::decode(&record).map_err(io::Error::other)?);
+    }
+    let is_missing =
+        |digest: &Digest| !files.contains(digest) && !state.site_outputs.contains_key(digest);
+    Ok(Coverage {
+        epoch: state.epoch.0,
+        submitted: state.submitted,
+        last_task: state.numbering.last_task(),
+        open: state.open.len() as u64,
+        undelivered: state.undelivered.len() as u64,
+        files: files.len() as u64,
+        site_outputs: state.site_outputs.len() as u64,
+        missing_files: needed_files(&state).into_iter().filter(is_missing).count() as u64,
+        ..coverage
+    })
+}
+
+/// Returns the submitted inputs of open tasks, and the files of results that wait for their users.
+fn needed_files(state: &DurableState) -> BTreeSet<Digest> {
+    let shared = state
+        .templates
+        .values()
+        .flat_map(|shared| shared.template.files());
+    let inputs = shared.chain(
+        state
+            .open
+            .values()
+            .flat_map(|open| open.body.submitted_files()),
+    );
+    let mut needed: BTreeSet<Digest> = inputs.map(|input| input.file.digest).collect();
+    for outcome in state.undelivered.values() {
+        if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
+            needed.extend(ran.travelling().map(|file| file.digest));
+        }
+    }
+    needed
+}
+
+fn parent_of(path: &Path) -> &Path {
+    path.parent()
+        .filter(|dir| !dir.as_os_str().is_empty())
+        .unwrap_or(Path::new("."))
+}
+
+fn file_error(path: &Path) -> impl FnOnce(io::Error) -> BackupError {
+    let path = path.to_owned();
+    |source| BackupError::File { path, source }
+}
+
+/// The first bytes of a backup, with the version of its format.
+const MAGIC: &[u8; 16] = b"muster backup 1\n";

@@ -1,0 +1,197 @@
+//! The standby's end of a mirror: finds the primary, connects again and again, and stores what it sends.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_proto::MasterId;
+use muster_proto::wire::CloseCode;
+use muster_proto::wire::copies::{MirrorStart, Progress, Reply, Request, Signal};
+use muster_standby::{LocalCopy, PRIMARY_TIMEOUT};
+use muster_transfer::store_handle::blocking;
+use muster_transfer::stream::{self, TransferError};
+use muster_transport::endpoint::Link;
+use muster_transport::identity::Credentials;
+use quinn::{RecvStream, SendStream};
+use tokio::sync::{Mutex, mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use super::mirror_dir::MirrorDir;
+use super::{HEARTBEAT_INTERVAL, pipe};
+use crate::catalog::Client;
+use crate::catalog::find_project::find_project;
+use crate::copy_request::{Accepted, RequestError, ask, read_message, write_message};
+use crate::daemon::state::host_name;
+
+/// What a follower reports to the standby's state machine.
+pub(super) enum FollowerEvent {
+    Signal(Signal),
+    /// A snapshot of this master has replaced the copy.
+    Installed(MasterId, LocalCopy),
+}
+
+/// Follows the primary of a project.
+pub(super) struct Follower {
+    pub project: String,
+    pub credentials: Arc<Credentials>,
+    pub catalog: Client,
+    /// The addresses of this process, which the catalog has if it was the primary.
+    pub own_addresses: Vec<SocketAddr>,
+    /// Is locked as long as a thread writes to it.
+    pub dir: Arc<Mutex<MirrorDir>>,
+    pub events: mpsc::Sender<FollowerEvent>,
+}
+
+/// The reason why a mirror has ended.
+#[derive(Debug, thiserror::Error)]
+enum MirrorError {
+    #[error("the catalog names no other master of the project")]
+    NoPrimary,
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("the connection to the primary has ended")]
+    Ended,
+    #[error("the mirror cannot be stored: {0}")]
+    Local(io::Error),
+}
+
+impl From<io::Error> for MirrorError {
+    fn from(error: io::Error) -> MirrorError {
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            MirrorError::Ended
+        } else {
+            MirrorError::Local(error)
+        }
+    }
+}
+
+impl From<TransferError> for MirrorError {
+    fn from(_: TransferError) -> MirrorError {
+        MirrorError::Ended
+    }
+}
+
+impl Follower {
+    /// Runs until it is aborted. The last known addresses serve while the catalog is unreachable.
+    pub async fn run(self) {
+        let (mut addresses, mut said) = (Vec::new(), String::new());
+        for round in 0.. {
+            if let Ok(found) = find_project(&self.catalog, &self.project, CATALOG_TIMEOUT).await {
+                addresses = found;
+                addresses.retain(|address| !self.own_addresses.contains(address));
+            }
+            let error = match addresses.get(round % addresses.len().max(1)) {
+                Some(address) => self
+                    .follow(*address)
+                    .await
+                    .err()
+                    .unwrap_or(MirrorError::Ended),
+                None => MirrorError::NoPrimary,
+            };
+            let why = error.to_string();
+            if why != said || matches!(error, MirrorError::Ended) {
+                tracing::warn!(%why, "the standby follows no primary; unless it was in sync, it takes over only with --take-over");
+                said = why;
+            }
+            sleep(if matches!(error, MirrorError::Local(_)) {
+                DISK_PAUSE
+            } else {
+                RETRY_PAUSE
+            })
+            .await;
+        }
+    }
+
+    async fn follow(&self, address: SocketAddr) -> Result<(), MirrorError> {
+        let mut dir = Arc::clone(&self.dir).lock_owned().await;
+        let (master, position) = blocking(move || Ok((dir.master(), dir.position()?))).await?;
+        let request = Request::Mirror {
+            host: host_name(),
+            master,
+            position,
+        };
+        let Accepted {
+            reply,
+            link,
+            mut sending,
+            mut receiving,
+        } = ask(address, &self.credentials, &request).await?;
+        let (Reply::Mirror(start), true) = (reply, link.peer().name == self.project) else {
+            return Err(MirrorError::NoPrimary);
+        };
+        let durable = position
+            .filter(|position| position.mirror == start.mirror)
+            .map(|position| position.durable);
+        tracing::info!(%address, epoch = start.epoch.0, needs_snapshot = durable.is_none(), "following the primary");
+        let (progress, reported) = watch::channel(Progress { durable, items: 0 });
+        let ended = tokio::select! {
+            ended = self.read_signals(&mut receiving) => ended,
+            ended = send_progress(&mut sending, reported) => ended,
+            ended = self.receive_items(&link, start, progress) => ended,
+            () = link.close_when_revoked() => Ok(()),
+        };
+        link.close(CloseCode::Done);
+        ended
+    }
+
+    async fn read_signals(&self, receiving: &mut RecvStream) -> Result<(), MirrorError> {
+        loop {
+            let read = timeout(
+                Duration::from_micros(PRIMARY_TIMEOUT.0),
+                read_message(receiving),
+            )
+            .await;
+            let signal = read.map_err(|_| MirrorError::Ended)??;
+            self.events.send(FollowerEvent::Signal(signal)).await.ok();
+        }
+    }
+
+    async fn receive_items(
+        &self,
+        link: &Link,
+        start: MirrorStart,
+        progress: watch::Sender<Progress>,
+    ) -> Result<(), MirrorError> {
+        let mut dir = Arc::clone(&self.dir).lock_owned().await;
+        let prepared = blocking(move || {
+            let held = dir.prepare(start, || !progress.is_closed())?;
+            Ok((dir, progress, held))
+        });
+        let (mut dir, progress, held) = prepared.await?;
+        let (mut sending, mut receiving) = link.open().await.map_err(|_| MirrorError::Ended)?;
+        let mut list = (held.len() as u64).to_le_bytes().to_vec();
+        list.extend(held.into_iter().flat_map(|digest| digest.0));
+        stream::write(&mut sending, &list).await?;
+        let events = self.events.clone();
+        let on_snapshot = move |(master, copy)| {
+            drop(events.blocking_send(FollowerEvent::Installed(master, copy)))
+        };
+        let (input, receive) = pipe::from_stream(&mut receiving);
+        let (stored, ()) = tokio::join!(
+            blocking(move || dir.receive(start, input, &progress, on_snapshot)),
+            receive
+        );
+        Ok(stored?)
+    }
+}
+
+/// Sends each new durable record at once, and otherwise a heartbeat.
+async fn send_progress(
+    sending: &mut SendStream,
+    mut progress: watch::Receiver<Progress>,
+) -> Result<(), MirrorError> {
+    loop {
+        let current = *progress.borrow_and_update();
+        write_message(sending, &current).await?;
+        if let Ok(Err(_)) = timeout(HEARTBEAT_INTERVAL, progress.changed()).await {
+            // The thread has ended, and its error is the reason.
+            return std::future::pending().await;
+        }
+    }
+}
+
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The pause after a failure of the disk. Each try may cost the primary a snapshot.
+const DISK_PAUSE: Duration = Duration::from_secs(5);

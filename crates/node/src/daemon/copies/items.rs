@@ -1,0 +1,129 @@
+//! Reads and writes the items of a copy, each with its payload, and hashes them for backups.
+
+use std::io::{self, Read, Write};
+
+use muster_proto::Digest;
+use muster_proto::wire::copies::{self, Item, MESSAGE_BYTES_MAX};
+use muster_store::journal::RECORD_BYTES_MAX;
+
+/// Writes items.
+pub(super) struct ItemWriter<W> {
+    pub output: W,
+    /// The hash of all items so far, if they are a backup.
+    hasher: Option<blake3::Hasher>,
+}
+
+impl<W: Write> ItemWriter<W> {
+    pub fn new(output: W) -> Self {
+        ItemWriter {
+            output,
+            hasher: None,
+        }
+    }
+
+    /// Creates a writer whose items can be ended with their checksum.
+    pub fn hashing(output: W) -> Self {
+        ItemWriter {
+            output,
+            hasher: Some(blake3::Hasher::new()),
+        }
+    }
+
+    pub fn write(&mut self, item: &Item, payload: &[u8]) -> io::Result<()> {
+        let length = u32::try_from(payload.len())
+            .map_err(io::Error::other)?
+            .to_le_bytes();
+        for part in [&copies::encode(item)[..], &length, payload] {
+            if let Some(hasher) = &mut self.hasher {
+                hasher.update(part);
+            }
+            self.output.write_all(part)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the checksum, and all that is buffered.
+    pub fn finish(mut self) -> io::Result<()> {
+        let hash = self.hasher.take().unwrap_or_default().finalize();
+        self.write(&Item::End(Digest(*hash.as_bytes())), &[])?;
+        self.output.flush()
+    }
+}
+
+/// Reads items. Their lengths are not trusted.
+pub(super) struct ItemReader<R> {
+    pub input: R,
+    hasher: Option<blake3::Hasher>,
+}
+
+impl<R: Read> ItemReader<R> {
+    pub fn new(input: R) -> Self {
+        ItemReader {
+            input,
+            hasher: None,
+        }
+    }
+
+    /// Creates a reader that checks the checksum of [`Item::End`].
+    pub fn hashing(input: R) -> Self {
+        ItemReader {
+            input,
+            hasher: Some(blake3::Hasher::new()),
+        }
+    }
+
+    /// Returns the next item with its payload.
+    pub fn next(&mut self) -> io::Result<(Item, Vec<u8>)> {
+        let bytes = self.read_framed(MESSAGE_BYTES_MAX)?;
+        let item = copies::decode(&bytes).ok_or_else(|| malformed("an item is malformed"))?;
+        let payload = self.read_framed(RECORD_BYTES_MAX as usize)?;
+        match (&item, &mut self.hasher) {
+            (Item::End(sum), Some(hasher)) if *hasher.finalize().as_bytes() != sum.0 => {
+                return Err(malformed("the checksum does not match"));
+            }
+            (_, Some(hasher)) => {
+                for part in [&bytes, &payload] {
+                    hasher
+                        .update(&(part.len() as u32).to_le_bytes())
+                        .update(part);
+                }
+            }
+            (_, None) => {}
+        }
+        Ok((item, payload))
+    }
+
+    fn read_framed(&mut self, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let mut length = [0; 4];
+        self.input.read_exact(&mut length)?;
+        let length = u32::from_le_bytes(length) as usize;
+        if length > bytes_max {
+            return Err(malformed("an item is too long"));
+        }
+        let mut bytes = vec![0; length];
+        self.input.read_exact(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Calls `each` with the parts of the contents that an [`Item::File`] has announced.
+    pub fn read_file(
+        &mut self,
+        mut left: u64,
+        mut each: impl FnMut(&[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        while left > 0 {
+            let (item, part) = self.next()?;
+            let rest = left
+                .checked_sub(part.len() as u64)
+                .filter(|_| item == Item::FilePart);
+            left = rest.ok_or_else(|| malformed("a file is incomplete"))?;
+            each(&part)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the error for items that make no sense.
+pub(super) fn malformed(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
+}

@@ -1,0 +1,206 @@
+//! The state directory of a standby: which copy it holds, and how a mirror is written to it. Blocks.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use muster_proto::wire::copies::{Item, MirrorPosition, MirrorStart, Progress};
+use muster_proto::{Digest, Epoch, MasterId};
+use muster_standby::LocalCopy;
+use tokio::sync::watch;
+
+use super::copy_role::{CopyRole, RoleFile};
+use super::items::{ItemReader, malformed};
+use super::pipe::PipeReader;
+use super::state_writer::StateWriter;
+use crate::daemon::{DaemonError, event_log, state};
+
+/// A standby's state directory.
+pub(super) struct MirrorDir {
+    writer: StateWriter,
+    role: RoleFile,
+    /// The master and the epoch of its journal, unless that is empty.
+    held: Option<(MasterId, Epoch)>,
+    /// Whether this process has verified the store. A power cut may have damaged it.
+    is_verified: bool,
+}
+
+impl MirrorDir {
+    pub fn open(dir: &Path) -> Result<MirrorDir, DaemonError> {
+        let (writer, state) = StateWriter::open(dir)?;
+        let held = (state.epoch > Epoch(0)).then_some((state.master, state.epoch));
+        Ok(MirrorDir {
+            writer,
+            role: RoleFile::load(dir)?,
+            held,
+            is_verified: false,
+        })
+    }
+
+    /// Returns the master of which it has a copy.
+    pub fn master(&self) -> Option<MasterId> {
+        self.held.map(|(master, _)| master)
+    }
+
+    /// Returns the copy, if it may become the primary.
+    pub fn copy(&self) -> Option<(MasterId, LocalCopy)> {
+        let (master, epoch) = self.held?;
+        let mirror = match self.role.role() {
+            CopyRole::Replaced(_) => return None,
+            CopyRole::Mirror(mirror) => *mirror,
+            CopyRole::Alone | CopyRole::Paired => None,
+        };
+        Some((
+            master,
+            LocalCopy {
+                id: self.role.copy_id(),
+                epoch,
+                mirror,
+            },
+        ))
+    }
+
+    /// Returns the end of its mirror, if it is one.
+    pub fn position(&mut self) -> io::Result<Option<MirrorPosition>> {
+        let durable = self.commit()?;
+        Ok(self
+            .copy()
+            .and_then(|(_, copy)| copy.mirror)
+            .map(|mirror| MirrorPosition { mirror, durable }))
+    }
+
+    /// Prepares for the items of a primary, and returns the contents that need not be sent.
+    pub fn prepare(
+        &mut self,
+        start: MirrorStart,
+        is_wanted: impl Fn() -> bool,
+    ) -> io::Result<Vec<Digest>> {
+        self.writer.reset();
+        if let Some((master, epoch)) = self.held {
+            if master != start.master || epoch > start.epoch {
+                return Err(io::Error::other(
+                    "this state directory is later than the primary's, and is left as it is",
+                ));
+            }
+            let is_mirror = matches!(self.role.role(), CopyRole::Mirror(_));
+            if epoch < start.copy_epoch || epoch == start.epoch && !is_mirror {
+                self.set_aside(epoch)?;
+            }
+        }
+        let mut digests = Vec::new();
+        for stored in self.writer.store.list() {
+            if !is_wanted() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            let digest = stored?.digest;
+            if self.is_verified || self.writer.store.verify(digest).unwrap_or(false) {
+                digests.push(digest);
+            }
+        }
+        self.is_verified = true;
+        Ok(digests)
+    }
+
+    /// Stores items until the pipe is closed or the disk fails. `on_snapshot` gets each new copy
+    /// before the primary learns of it.
+    pub fn receive(
+        &mut self,
+        start: MirrorStart,
+        input: PipeReader,
+        progress: &watch::Sender<Progress>,
+        on_snapshot: impl Fn((MasterId, LocalCopy)),
+    ) -> io::Result<()> {
+        let mut items = ItemReader::new(input);
+        let count_item = || {
+            progress.send_if_modified(|progress| {
+                progress.items += 1;
+                false
+            });
+        };
+        let mut committed_at = 0;
+        loop {
+            let item = items.next()?;
+            let is_snapshot = matches!(item.0, Item::SnapshotEnd(_));
+            let is_large = matches!(item.0, Item::File { bytes, .. } if bytes > LARGE_BYTES);
+            if is_snapshot {
+                self.role.begin_snapshot()?;
+            } else if matches!(item.0, Item::Record(_)) && !self.is_mirror(start) {
+                return Err(malformed("a record has come before the snapshot"));
+            } else if is_large {
+                self.confirm(start, progress)?;
+            }
+            self.writer.apply(item, &mut items, &count_item)?;
+            count_item();
+            if is_snapshot {
+                self.held = Some((start.master, start.epoch));
+                self.role.set(CopyRole::Mirror(Some(start.mirror)))?;
+                self.copy().into_iter().for_each(&on_snapshot);
+            }
+            let count = progress.borrow().items;
+            if is_snapshot || items.input.is_empty() || count - committed_at >= BATCH_ITEMS_MAX {
+                self.confirm(start, progress)?;
+                committed_at = count;
+            }
+        }
+    }
+
+    fn is_mirror(&self, start: MirrorStart) -> bool {
+        *self.role.role() == CopyRole::Mirror(Some(start.mirror))
+    }
+
+    /// Makes the records durable, and tells the primary.
+    fn confirm(
+        &mut self,
+        start: MirrorStart,
+        progress: &watch::Sender<Progress>,
+    ) -> io::Result<()> {
+        if self.is_mirror(start) {
+            let durable = Some(self.commit()?);
+            progress.send_if_modified(|progress| {
+                std::mem::replace(&mut progress.durable, durable) != durable
+            });
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self) -> io::Result<muster_proto::Lsn> {
+        let durable = self.writer.commit()?;
+        if self.role.is_in_place() {
+            Ok(durable)
+        } else {
+            Err(io::Error::other(
+                "the state directory was removed or replaced; restart the standby",
+            ))
+        }
+    }
+
+    /// Moves a state that may have what the primary lacks to a directory of its own.
+    fn set_aside(&mut self, epoch: Epoch) -> io::Result<()> {
+        let dir = self.writer.dir.clone();
+        let aside = tempfile::Builder::new()
+            .prefix(&format!("replaced-{}-", epoch.0))
+            .tempdir_in(&dir)?
+            .keep();
+        self.role.begin_snapshot()?;
+        self.held = None;
+        for name in [
+            state::JOURNAL_DIR,
+            state::STORE_DIR,
+            event_log::FILE_NAME,
+            state::OWNER_FILE,
+        ] {
+            match fs::rename(dir.join(name), aside.join(name)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                moved => moved?,
+            }
+        }
+        tracing::warn!(kept = %aside.display(), "the primary has started on a copy, and may lack tasks of this state; the state is kept until you delete it");
+        *self = MirrorDir::open(&dir).map_err(io::Error::other)?;
+        Ok(())
+    }
+}
+
+/// The items after which records are committed although more are waiting.
+const BATCH_ITEMS_MAX: u64 = 256;
+/// The size of a file for which earlier records do not wait.
+const LARGE_BYTES: u64 = 1 << 20;

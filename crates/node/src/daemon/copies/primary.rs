@@ -1,0 +1,448 @@
+//! Drives the state machine of a primary, and stops the master when it learns of a successor.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_master::Master;
+use muster_proto::limits::STANDBY_HOSTS_MAX;
+use muster_proto::machine::Machine;
+use muster_proto::wire::StandbyState;
+use muster_proto::wire::copies::{MirrorPosition, Refusal, Settings};
+use muster_proto::{Digest, Epoch, LinkId, Lsn, MasterId, MirrorId, Span, Time};
+use muster_standby::{
+    Backlog, CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput,
+};
+use muster_store::{ContentStore, LockWatch};
+use muster_transfer::store_handle::blocking;
+use muster_transport::clock::Clock;
+use muster_transport::identity::Credentials;
+use muster_transport::tasks::Tasks;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::sleep;
+
+use super::copy_role::{CopyRole, RoleFile};
+use super::{primary_record, requests, settings};
+use crate::catalog::Client;
+use crate::daemon::{DaemonError, DaemonOptions};
+use crate::driver::mirror_feed::FeedState;
+use crate::driver::{Copies, MirrorFeed, Successor};
+
+/// What the tasks of a primary start with.
+pub(in crate::daemon) struct PrimarySetup<'a> {
+    pub common: &'a DaemonOptions,
+    pub clock: Clock,
+    pub config: PrimaryConfig,
+    /// The catalog that keeps its record. Without one it has no standby.
+    pub catalog: Option<Client>,
+    pub role: RoleFile,
+    pub owner: &'a str,
+    pub store: &'a Arc<ContentStore>,
+    pub credentials: &'a Credentials,
+    pub lock: LockWatch,
+    /// The last record before this start.
+    pub last: Lsn,
+}
+
+/// What the tasks and threads of a primary share.
+pub(super) struct PrimaryContext {
+    pub feed: Arc<MirrorFeed>,
+    pub clock: Clock,
+    pub dir: PathBuf,
+    pub keys_dir: PathBuf,
+    pub project: String,
+    pub store: Arc<ContentStore>,
+    pub master: MasterId,
+    pub epoch: AtomicU32,
+    pub copy_epoch: Epoch,
+    pub process: u64,
+    pub took_over_at: Option<Time>,
+    /// The last of the records with which this process starts. A snapshot includes them.
+    pub start_record: Lsn,
+    /// The key by which a later primary knows this host.
+    pub own_key: Option<Digest>,
+    pub events: mpsc::Sender<Event>,
+    settings: Mutex<Settings>,
+    role: Mutex<RoleFile>,
+    is_handing_over: AtomicBool,
+}
+
+/// An event for the task that has the state machine.
+pub(super) enum Event {
+    Input(PrimaryInput),
+    /// An allowed standby has connected.
+    Connected {
+        link: LinkId,
+        host: String,
+        position: Option<MirrorPosition>,
+        orders: mpsc::UnboundedSender<Order>,
+    },
+    /// The owner asks for a hand-over. The sender gets a refusal, or is dropped with the process's role.
+    HandOver(oneshot::Sender<Refusal>),
+}
+
+/// An order to the task of a standby's link. The link is closed when the sender is dropped.
+pub(super) enum Order {
+    /// Send this mirror, after the given record or with a snapshot.
+    Send(MirrorId, Option<Lsn>),
+    Refuse(Refusal),
+    AskToTakeOver,
+}
+
+impl PrimaryContext {
+    pub fn settings(&self) -> MutexGuard<'_, Settings> {
+        self.settings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the settings with this host among the standbys, so that it can return as one.
+    pub fn settings_for_copies(&self) -> Settings {
+        let mut settings = self.settings().clone();
+        let hosts = &mut settings.standby_hosts;
+        hosts.extend(
+            self.own_key
+                .filter(|key| !hosts.contains(key) && hosts.len() < STANDBY_HOSTS_MAX),
+        );
+        settings
+    }
+
+    async fn change_role(
+        self: &Arc<Self>,
+        change: impl FnOnce(&CopyRole) -> CopyRole + Send + 'static,
+    ) -> bool {
+        let context = Arc::clone(self);
+        let changed = blocking(move || {
+            let mut file = context.role.lock().unwrap_or_else(PoisonError::into_inner);
+            let role = change(file.role());
+            file.set(role)
+        });
+        changed
+            .await
+            .inspect_err(
+                |error| tracing::warn!(%error, "the role of the state directory cannot be written"),
+            )
+            .is_ok()
+    }
+}
+
+/// The tasks beside a primary's event loop.
+pub(in crate::daemon) struct PrimaryTasks {
+    context: Arc<PrimaryContext>,
+    outdated: Arc<Notify>,
+    tasks: Tasks,
+}
+
+impl PrimaryTasks {
+    /// Starts the tasks, and returns what the event loop needs.
+    pub fn start(
+        setup: PrimarySetup<'_>,
+        master: &Master,
+    ) -> Result<(PrimaryTasks, Copies), DaemonError> {
+        let PrimarySetup {
+            common,
+            clock,
+            config,
+            ..
+        } = setup;
+        let dir = common.state_dir.clone();
+        let standby_hosts =
+            settings::load_standby_hosts(&dir).map_err(|source| DaemonError::State {
+                path: dir.clone(),
+                source,
+            })?;
+        let (events, received) = mpsc::channel(EVENTS_MAX);
+        let feed = Arc::new(MirrorFeed::new(setup.last));
+        let context = Arc::new(PrimaryContext {
+            feed: Arc::clone(&feed),
+            clock,
+            dir,
+            keys_dir: common.keys_dir.clone(),
+            project: config.own.project.clone(),
+            store: Arc::clone(setup.store),
+            master: master.id(),
+            epoch: AtomicU32::new(master.epoch().0),
+            copy_epoch: master.copy_epoch(),
+            process: config.own.process,
+            took_over_at: config.takes_over.then(|| clock.now()),
+            start_record: Lsn(setup.last.0 + 2),
+            own_key: setup.credentials.keys().last().copied(),
+            events,
+            settings: Mutex::new(Settings {
+                owner: setup.owner.to_owned(),
+                standby_hosts,
+            }),
+            role: Mutex::new(setup.role),
+            is_handing_over: AtomicBool::new(false),
+        });
+        let (outdated, mut tasks) = (Arc::new(Notify::new()), Tasks::new());
+        tasks.spawn(
+            "successor",
+            watch_for_successor(Arc::clone(&feed), setup.lock, Arc::clone(&outdated)),
+        );
+        let (links, accepted) = mpsc::channel(EVENTS_MAX);
+        tasks.spawn(
+            "copy requests",
+            requests::serve_all(Arc::clone(&context), accepted),
+        );
+        // Without the task, its channel is closed, and standbys are refused.
+        if let Some(client) = setup.catalog {
+            let (jobs, queued) = mpsc::unbounded_channel();
+            tasks.spawn(
+                "primary's record",
+                run_jobs(Arc::clone(&context), client, queued),
+            );
+            let driver = PrimaryDriver::new(Arc::clone(&context), config, jobs);
+            tasks.spawn("primary", driver.run(received));
+        }
+        Ok((
+            PrimaryTasks {
+                context,
+                outdated,
+                tasks,
+            },
+            Copies { feed, links },
+        ))
+    }
+
+    /// Returns what the registration notifies when a later process has the name.
+    pub fn outdated(&self) -> Arc<Notify> {
+        Arc::clone(&self.outdated)
+    }
+
+    /// Returns what is told the master's epoch, which a take-over may raise.
+    pub fn epoch_observer(&self) -> impl Fn(Epoch) + use<> {
+        let context = Arc::clone(&self.context);
+        move |epoch| context.epoch.store(epoch.0, Ordering::Relaxed)
+    }
+
+    pub async fn stop(mut self) {
+        self.tasks.stop().await;
+    }
+
+    /// Ends the tasks of a replaced master, and notes that in its directory. Returns whether the owner had asked for it.
+    pub async fn end_replaced(mut self, successor: &Successor) -> bool {
+        self.tasks.stop().await;
+        if matches!(successor, Successor::Lock(_)) {
+            // The directory belongs to the successor.
+            return false;
+        }
+        let replaced = CopyRole::Replaced(successor.to_string());
+        // A paired directory asks the catalog at its next start, and returns as the standby.
+        self.context
+            .change_role(|role| {
+                if *role == CopyRole::Paired {
+                    CopyRole::Paired
+                } else {
+                    replaced
+                }
+            })
+            .await;
+        self.context.is_handing_over.load(Ordering::Relaxed)
+    }
+}
+
+/// Stops the master when its lock or its name is taken.
+async fn watch_for_successor(feed: Arc<MirrorFeed>, lock: LockWatch, outdated: Arc<Notify>) {
+    loop {
+        tokio::select! {
+            () = outdated.notified() => return feed.fence(Successor::Catalog(None)),
+            () = sleep(LOCK_INTERVAL) => {}
+        }
+        let lock = lock.clone();
+        if let Ok(Err(error)) = blocking(move || Ok(lock.check())).await {
+            return feed.fence(Successor::Lock(error.to_string()));
+        }
+    }
+}
+
+/// Work that has to be done in order.
+enum Job {
+    Call(CatalogCall),
+    MarkAlone,
+}
+
+async fn run_jobs(
+    context: Arc<PrimaryContext>,
+    client: Client,
+    mut jobs: mpsc::UnboundedReceiver<Job>,
+) {
+    while let Some(job) = jobs.recv().await {
+        let Job::Call(call) = job else {
+            context.change_role(|_| CopyRole::Alone).await;
+            continue;
+        };
+        let names_standby =
+            matches!(&call, CatalogCall::Swap { record, .. } if record.standby.is_some());
+        let answer = if names_standby && !context.change_role(|_| CopyRole::Paired).await {
+            CatalogAnswer::Failed
+        } else {
+            primary_record::call(&client, context.master, call).await
+        };
+        context
+            .events
+            .send(Event::Input(PrimaryInput::Catalog(answer)))
+            .await
+            .ok();
+    }
+}
+
+/// The state machine with its links.
+struct PrimaryDriver {
+    machine: Primary,
+    context: Arc<PrimaryContext>,
+    /// Without a bound: the machine makes one call at a time.
+    jobs: mpsc::UnboundedSender<Job>,
+    /// The host of each standby's link, and the way to its task.
+    links: BTreeMap<LinkId, (String, mpsc::UnboundedSender<Order>)>,
+    hand_overs: Vec<oneshot::Sender<Refusal>>,
+    /// The time at which users are sent to the catalog, if the standby blocks until then.
+    next_redirect: Time,
+}
+
+impl PrimaryDriver {
+    fn new(
+        context: Arc<PrimaryContext>,
+        config: PrimaryConfig,
+        jobs: mpsc::UnboundedSender<Job>,
+    ) -> PrimaryDriver {
+        let machine = Primary::new(context.clock.now(), config);
+        PrimaryDriver {
+            machine,
+            context,
+            jobs,
+            links: BTreeMap::new(),
+            hand_overs: Vec::new(),
+            next_redirect: Time(0),
+        }
+    }
+
+    async fn run(mut self, mut events: mpsc::Receiver<Event>) {
+        let (clock, feed) = (self.context.clock, Arc::clone(&self.context.feed));
+        loop {
+            let pause = self
+                .machine
+                .deadline()
+                .map_or(LOCK_INTERVAL, |due| clock.until(due.at));
+            let input = match tokio::time::timeout(pause, events.recv())
+                .await
+                .ok()
+                .flatten()
+            {
+                None => PrimaryInput::Tick,
+                Some(Event::Input(input)) => input,
+                Some(Event::Connected {
+                    link,
+                    host,
+                    position,
+                    orders,
+                }) => {
+                    self.links.insert(link, (host, orders));
+                    PrimaryInput::Connected { link, position }
+                }
+                Some(Event::HandOver(reply)) => {
+                    self.hand_overs.push(reply);
+                    PrimaryInput::HandOver
+                }
+            };
+            feed.change(|state| self.step(clock.now(), input, state));
+        }
+    }
+
+    /// Handles an input while the event loop cannot add a record.
+    fn step(&mut self, now: Time, input: PrimaryInput, state: &mut FeedState) {
+        if let PrimaryInput::Disconnected(link) = input {
+            self.links.remove(&link);
+        }
+        let is_dropped = self.machine.standby_state().is_some() && state.backlog.is_none();
+        let inputs = [
+            Some(PrimaryInput::Appended(state.last)),
+            is_dropped.then_some(PrimaryInput::BacklogDropped),
+            Some(input),
+        ];
+        let mut outputs = Vec::new();
+        for input in inputs.into_iter().flatten() {
+            self.machine.handle(now, input, &mut outputs);
+        }
+        outputs
+            .into_iter()
+            .for_each(|output| self.perform(output, state));
+        state.limit = self.machine.limit();
+        if let Some((backlog, confirmed)) = state.backlog.as_mut().zip(self.machine.confirmed()) {
+            backlog.release(confirmed);
+        }
+        self.report(now, state);
+    }
+
+    fn perform(&mut self, output: PrimaryOutput, state: &mut FeedState) {
+        match output {
+            PrimaryOutput::Catalog(call) => drop(self.jobs.send(Job::Call(call))),
+            PrimaryOutput::Alone => drop(self.jobs.send(Job::MarkAlone)),
+            PrimaryOutput::Begin(link, mirror) => {
+                state.backlog = Some(Backlog::after(state.last));
+                state.standby = self
+                    .links
+                    .get(&link)
+                    .map(|(host, _)| (host.clone(), StandbyState::Lost, Lsn(0)));
+                self.order(link, Order::Send(mirror, None));
+            }
+            PrimaryOutput::Resume(link, position) => {
+                self.order(link, Order::Send(position.mirror, Some(position.durable)))
+            }
+            PrimaryOutput::Refuse(link, refusal) => self.order(link, Order::Refuse(refusal)),
+            PrimaryOutput::Close(link) => drop(self.links.remove(&link)),
+            PrimaryOutput::End => state.backlog = None,
+            PrimaryOutput::AskToTakeOver(link) => {
+                self.context.is_handing_over.store(true, Ordering::Relaxed);
+                self.order(link, Order::AskToTakeOver);
+            }
+            PrimaryOutput::HandOverFailed(refusal) => {
+                self.context.is_handing_over.store(false, Ordering::Relaxed);
+                self.hand_overs
+                    .drain(..)
+                    .for_each(|reply| reply.send(refusal).unwrap_or_default());
+            }
+            PrimaryOutput::Replaced(record) => state.fence(Successor::Catalog(Some(record.epoch))),
+        }
+    }
+
+    fn order(&self, link: LinkId, order: Order) {
+        if let Some((_, orders)) = self.links.get(&link) {
+            // A link that has ended reports that by itself.
+            orders.send(order).ok();
+        }
+    }
+
+    /// Publishes the standby's state, and logs its changes.
+    fn report(&mut self, now: Time, feed: &mut FeedState) {
+        let new = self.machine.standby_state().unwrap_or(StandbyState::Lost);
+        if new != StandbyState::Blocking || now >= self.next_redirect {
+            feed.redirects_users = new == StandbyState::Blocking;
+            self.next_redirect = now + REDIRECT_INTERVAL;
+        }
+        let Some((host, state, confirmed)) = &mut feed.standby else {
+            return;
+        };
+        *confirmed = self.machine.confirmed().unwrap_or(*confirmed);
+        if std::mem::replace(state, new) == new {
+            return;
+        }
+        match new {
+            StandbyState::CatchingUp => tracing::info!(%host, "a standby is catching up"),
+            StandbyState::InSync => tracing::info!(%host, "the standby is in sync"),
+            StandbyState::Blocking => {
+                tracing::warn!(%host, "the standby does not answer; acknowledgements wait for it or for the catalog")
+            }
+            StandbyState::Lost => {
+                tracing::warn!(%host, "the standby is lost; the primary goes on alone")
+            }
+        }
+    }
+}
+
+/// Events and new connections that wait for their task.
+const EVENTS_MAX: usize = 256;
+/// The interval at which an idle master reads its lock file. Each commit reads it too.
+const LOCK_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval at which a master that cannot acknowledge makes its users ask the catalog.
+const REDIRECT_INTERVAL: Span = Span::secs(5);

@@ -1,0 +1,35 @@
+//! Performs the calls of both state machines at the catalog.
+
+use std::time::Duration;
+
+use muster_proto::MasterId;
+use muster_proto::catalog::{Command, CommandReply};
+use muster_standby::{CatalogAnswer, CatalogCall, Recorded};
+
+use crate::catalog::Client;
+use crate::catalog::find_project::find_primary;
+
+/// Reads or replaces the record of a master's primary.
+pub(super) async fn call(client: &Client, master: MasterId, call: CatalogCall) -> CatalogAnswer {
+    match call {
+        CatalogCall::Read => find_primary(client, master, CALL_TIMEOUT)
+            .await
+            .map_or(CatalogAnswer::Failed, CatalogAnswer::Found),
+        CatalogCall::Swap { expect, record } => {
+            let command = Command::SetPrimary {
+                master,
+                record: record.clone(),
+                expect,
+            };
+            match client.command(command, CALL_TIMEOUT).await {
+                Ok(CommandReply::Done { version, .. }) => {
+                    CatalogAnswer::Found(Some(Recorded { version, record }))
+                }
+                Ok(_) | Err(_) => CatalogAnswer::Failed,
+            }
+        }
+    }
+}
+
+/// Long enough for the client to try a second replica.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,0 +1,363 @@
+//! Answers the connections that ask a primary about copies of its state.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use muster_proto::limits::STANDBY_HOSTS_MAX;
+use muster_proto::peer::is_name;
+use muster_proto::wire::copies::{MirrorPosition, MirrorStart, Refusal, Reply, Request, Signal};
+use muster_proto::wire::{CloseCode, MasterProcess, RunningMaster};
+use muster_proto::{Digest, Epoch, LinkId, Lsn, MasterId, Role};
+use muster_standby::PrimaryInput;
+use muster_transfer::store_handle::blocking;
+use muster_transfer::stream::{self, TransferError};
+use muster_transport::endpoint::Link;
+use muster_transport::keys::Keys;
+use muster_transport::tasks::Tasks;
+use quinn::{RecvStream, SendStream};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
+
+use super::primary::{Event, Order, PrimaryContext};
+use super::{HEARTBEAT_INTERVAL, pipe, sender, settings};
+use crate::copy_request::{read_message, write_message};
+use crate::driver::{MirrorFeed, Successor};
+
+/// Starts a task for each connection.
+pub(super) async fn serve_all(context: Arc<PrimaryContext>, mut links: mpsc::Receiver<Link>) {
+    let (mut tasks, mut id) = (Tasks::new(), LinkId(0));
+    while let Some(link) = links.recv().await {
+        id.0 = id.0.wrapping_add(1);
+        let connection = Connection {
+            context: Arc::clone(&context),
+            link,
+            id,
+        };
+        tasks.spawn("copy request", connection.serve());
+    }
+}
+
+struct Connection {
+    context: Arc<PrimaryContext>,
+    link: Link,
+    id: LinkId,
+}
+
+/// The reason why a request was not served to its end.
+enum Failure {
+    Refused(Refusal),
+    Interrupted,
+}
+
+impl From<TransferError> for Failure {
+    fn from(_: TransferError) -> Failure {
+        Failure::Interrupted
+    }
+}
+
+impl Connection {
+    async fn serve(self) {
+        if let Ok(Ok((mut sending, mut receiving))) =
+            timeout(PEER_TIMEOUT, self.link.accept()).await
+        {
+            let answered = tokio::select! {
+                answered = self.answer(&mut sending, &mut receiving) => answered,
+                () = self.link.close_when_revoked() => Err(Failure::Interrupted),
+            };
+            if let Err(Failure::Refused(refusal)) = answered {
+                write_message(&mut sending, &Reply::Refused(refusal))
+                    .await
+                    .ok();
+            }
+            if !matches!(answered, Err(Failure::Interrupted)) && sending.finish().is_ok() {
+                // Closing at once would drop what the peer has not read.
+                timeout(PEER_TIMEOUT, self.link.closed()).await.ok();
+            }
+        }
+        self.link.close(CloseCode::Done);
+        self.context
+            .events
+            .send(Event::Input(PrimaryInput::Disconnected(self.id)))
+            .await
+            .ok();
+    }
+
+    async fn answer(
+        &self,
+        sending: &mut SendStream,
+        receiving: &mut RecvStream,
+    ) -> Result<(), Failure> {
+        let peer = self.link.peer();
+        let reply = match (read_message(receiving).await?, peer.role) {
+            (
+                Request::Mirror {
+                    host,
+                    master,
+                    position,
+                },
+                Role::Master,
+            ) if peer.name == self.context.project && is_name(&host) => {
+                self.check_standby(&host, master)
+                    .await
+                    .map_err(Failure::Refused)?;
+                return self.mirror(host, position, (sending, receiving)).await;
+            }
+            (Request::Identify, Role::Foreman) => return self.identify(sending, receiving).await,
+            (Request::Backup, Role::User) => return self.backup(sending).await,
+            (Request::HandOver, Role::User) => self.hand_over().await,
+            (Request::ListStandbyHosts, Role::User) => self.change_hosts(|_| {}).await,
+            (Request::AllowStandby(key), Role::User) => {
+                self.change_hosts(move |hosts| hosts.extend((!hosts.contains(&key)).then_some(key)))
+                    .await
+            }
+            (Request::DenyStandby(key), Role::User) => {
+                self.change_hosts(move |hosts| hosts.retain(|host| *host != key))
+                    .await
+            }
+            _ => Err(Refusal::NotOwner),
+        };
+        Ok(write_message(sending, &reply.map_err(Failure::Refused)?).await?)
+    }
+
+    async fn identify(
+        &self,
+        sending: &mut SendStream,
+        receiving: &mut RecvStream,
+    ) -> Result<(), Failure> {
+        let context = &self.context;
+        let process = MasterProcess {
+            master: context.master,
+            epoch: self.epoch(),
+            process: context.process,
+        };
+        let take_over_age = context.took_over_at.map(|at| context.clock.now().since(at));
+        write_message(
+            sending,
+            &Reply::Process(RunningMaster {
+                process,
+                take_over_age,
+            }),
+        )
+        .await?;
+        stream::read_exact(receiving, &mut [0]).await?;
+        context
+            .feed
+            .fence(Successor::Foreman(self.link.peer().clone()));
+        Ok(())
+    }
+
+    async fn backup(&self, sending: &mut SendStream) -> Result<(), Failure> {
+        write_message(sending, &Reply::Accepted).await?;
+        let (context, _kept) = (
+            Arc::clone(&self.context),
+            KeptFiles::new(&self.context.feed),
+        );
+        let (output, send) = pipe::to_stream(sending);
+        let (read, sent) = tokio::join!(
+            blocking(move || sender::send_backup(&context, output)),
+            send
+        );
+        sent?;
+        read.map_err(|error| {
+            tracing::warn!(%error, "a backup has failed");
+            Failure::Interrupted
+        })
+    }
+
+    /// Returns only if the hand-over fails. Otherwise the end of the role closes the connection.
+    async fn hand_over(&self) -> Result<Reply, Refusal> {
+        let (sender, refused) = oneshot::channel();
+        self.context
+            .events
+            .send(Event::HandOver(sender))
+            .await
+            .map_err(|_| Refusal::NotInSync)?;
+        refused.await.map_or(Ok(Reply::Accepted), Err)
+    }
+
+    async fn change_hosts(
+        &self,
+        change: impl FnOnce(&mut Vec<Digest>) + Send + 'static,
+    ) -> Result<Reply, Refusal> {
+        let context = Arc::clone(&self.context);
+        let changed = blocking(move || {
+            let mut current = context.settings();
+            let mut new = current.clone();
+            change(&mut new.standby_hosts);
+            if new.standby_hosts.len() > STANDBY_HOSTS_MAX {
+                return Ok(Err(Refusal::TooManyHosts));
+            }
+            if new != *current {
+                settings::save(&context.dir, &new)?;
+                *current = new;
+            }
+            Ok(Ok(Reply::StandbyHosts(current.standby_hosts.clone())))
+        });
+        changed.await.unwrap_or(Err(Refusal::Disk))
+    }
+
+    async fn check_standby(&self, host: &str, master: Option<MasterId>) -> Result<(), Refusal> {
+        let key = self.link.member_key().ok_or(Refusal::NotOwner)?;
+        if !self.is_listed() && !self.has_authority_key(key).await {
+            let now = self.context.clock.now();
+            let before = self
+                .context
+                .feed
+                .lock()
+                .refused
+                .replace((now, host.to_owned(), key));
+            if before.is_none_or(|(.., refused)| refused != key) {
+                tracing::warn!(%host, "a host may not be the standby; to allow it: muster master allow-standby {key}");
+            }
+            return Err(Refusal::HostNotAllowed(key));
+        }
+        self.context
+            .feed
+            .lock()
+            .refused
+            .take_if(|(.., refused)| *refused == key);
+        if master.is_some_and(|master| master != self.context.master) {
+            Err(Refusal::OtherProject)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether the owner has allowed the peer's host, or that has the keys of this one.
+    fn is_listed(&self) -> bool {
+        let key = self.link.member_key();
+        key == self.context.own_key
+            || key.is_some_and(|key| self.context.settings().standby_hosts.contains(&key))
+    }
+
+    /// Whether both hosts have the federation's key, which gives all rights in every project.
+    async fn has_authority_key(&self, key: Digest) -> bool {
+        let dir = self.context.keys_dir.clone();
+        // An invited host has a certificate from the authority too.
+        let is_direct = move || match Keys::open(&dir) {
+            Ok(Keys::Authority(authority)) => authority
+                .members()
+                .is_ok_and(|all| all.iter().all(|member| member.key != key)),
+            Ok(Keys::Joined(_)) | Err(_) => false,
+        };
+        self.link.host_key().is_none() && blocking(move || Ok(is_direct())).await.unwrap_or(false)
+    }
+
+    async fn mirror(
+        &self,
+        host: String,
+        position: Option<MirrorPosition>,
+        (sending, receiving): (&mut SendStream, &mut RecvStream),
+    ) -> Result<(), Failure> {
+        let (context, link) = (&self.context, self.id);
+        let (orders, mut ordered) = mpsc::unbounded_channel();
+        context
+            .events
+            .send(Event::Connected {
+                link,
+                host,
+                position,
+                orders,
+            })
+            .await
+            .ok();
+        let (mirror, resumed) = match ordered.recv().await {
+            Some(Order::Send(mirror, resumed)) => (mirror, resumed),
+            Some(Order::Refuse(refusal)) => return Err(Failure::Refused(refusal)),
+            Some(Order::AskToTakeOver) | None => {
+                return Err(Failure::Refused(Refusal::NotRecorded));
+            }
+        };
+        let start = MirrorStart {
+            master: context.master,
+            epoch: self.epoch(),
+            copy_epoch: context.copy_epoch,
+            mirror,
+        };
+        write_message(sending, &Reply::Mirror(start)).await?;
+        let read_progress = async {
+            while let Ok(progress) = read_message(receiving).await {
+                context
+                    .events
+                    .send(Event::Input(PrimaryInput::Progress(link, progress)))
+                    .await
+                    .ok();
+            }
+        };
+        tokio::select! {
+            () = read_progress => {}
+            _ = self.send_signals(sending, ordered) => {}
+            _ = self.send_items(resumed) => {}
+        }
+        Err(Failure::Interrupted)
+    }
+
+    /// Sends heartbeats until the mirror ends or the owner denies its host.
+    async fn send_signals(
+        &self,
+        sending: &mut SendStream,
+        mut orders: mpsc::UnboundedReceiver<Order>,
+    ) -> Result<(), TransferError> {
+        // They must not wait behind a large file.
+        sending.set_priority(1).ok();
+        let was_listed = self.is_listed();
+        while self.is_listed() || !was_listed {
+            let signal = match timeout(HEARTBEAT_INTERVAL, orders.recv()).await {
+                Ok(None) => break,
+                Ok(Some(Order::AskToTakeOver)) => Signal::TakeOver,
+                Ok(Some(Order::Send(..) | Order::Refuse(_))) | Err(_) => Signal::Heartbeat,
+            };
+            write_message(sending, &signal).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_items(&self, resumed: Option<Lsn>) -> Result<(), TransferError> {
+        let (mut sending, mut receiving) = self
+            .link
+            .accept()
+            .await
+            .map_err(|_| TransferError::ConnectionLost)?;
+        let mut held = BTreeSet::new();
+        for _ in 0..stream::read_length(&mut receiving).await? {
+            let mut digest = Digest([0; 32]);
+            stream::read_exact(&mut receiving, &mut digest.0).await?;
+            held.insert(digest);
+        }
+        let context = Arc::clone(&self.context);
+        let (output, send) = pipe::to_stream(&mut sending);
+        let (read, sent) = tokio::join!(
+            blocking(move || sender::send_mirror(&context, resumed, held, output)),
+            send
+        );
+        if let (Err(error), Ok(())) = (read, sent) {
+            tracing::warn!(%error, "the state cannot be sent to the standby");
+        }
+        sent
+    }
+
+    fn epoch(&self) -> Epoch {
+        Epoch(self.context.epoch.load(Ordering::Relaxed))
+    }
+}
+
+/// Keeps the master from deleting files until it is dropped.
+struct KeptFiles<'a>(&'a MirrorFeed);
+
+impl KeptFiles<'_> {
+    fn new(feed: &MirrorFeed) -> KeptFiles<'_> {
+        feed.lock().backups += 1;
+        KeptFiles(feed)
+    }
+}
+
+impl Drop for KeptFiles<'_> {
+    fn drop(&mut self) {
+        self.0.change(|state| state.backups -= 1);
+    }
+}
+
+/// The time that a peer has to send its request, and to read the last bytes of the answer.
+const PEER_TIMEOUT: Duration = Duration::from_secs(30);

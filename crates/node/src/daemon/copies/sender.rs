@@ -1,0 +1,196 @@
+//! Reads a running master's state and writes it as items: a snapshot, and then each change. Blocks.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read, Write};
+use std::time::Duration;
+
+use muster_proto::wire::copies::{Item, Settings};
+use muster_proto::{Digest, Lsn, Span};
+use muster_standby::{Cursor, Step};
+use muster_store::{ContentError, journal};
+use muster_transfer::CHUNK_BYTES;
+use muster_transport::clock::wall_ms;
+
+use super::items::ItemWriter;
+use super::log_tail::LogTail;
+use super::pipe::PipeWriter;
+use super::primary::PrimaryContext;
+use crate::daemon::state;
+
+/// Sends a backup. No file may be deleted meanwhile.
+pub(super) fn send_backup(context: &PrimaryContext, output: PipeWriter) -> io::Result<()> {
+    let mut sender = Sender::new(context, ItemWriter::hashing(output));
+    sender.items.write(
+        &Item::Backup {
+            project: context.project.clone(),
+            at_ms: wall_ms(),
+        },
+        &[],
+    )?;
+    sender.send_snapshot(BTreeSet::new())?;
+    sender.items.finish()
+}
+
+/// Sends a mirror until the pipe is closed. The standby has the contents `held`, and the records up
+/// to `resumed` unless it needs a snapshot.
+pub(super) fn send_mirror(
+    context: &PrimaryContext,
+    resumed: Option<Lsn>,
+    held: BTreeSet<Digest>,
+    output: PipeWriter,
+) -> io::Result<()> {
+    let mut sender = Sender::new(context, ItemWriter::new(output));
+    let (last, held) = match resumed {
+        Some(last) => (last, held),
+        None => sender.send_snapshot(held)?,
+    };
+    sender.send_changes(Cursor::new(last, held), last)
+}
+
+struct Sender<'a> {
+    context: &'a PrimaryContext,
+    items: ItemWriter<PipeWriter>,
+    log: LogTail,
+    /// The settings that were sent last.
+    settings: Option<Settings>,
+}
+
+impl Sender<'_> {
+    fn new(context: &PrimaryContext, items: ItemWriter<PipeWriter>) -> Sender<'_> {
+        Sender {
+            context,
+            items,
+            log: LogTail::new(&context.dir),
+            settings: None,
+        }
+    }
+
+    /// Sends the store, the event log and the journal. Returns the last record, and the contents that the peer has then.
+    fn send_snapshot(&mut self, held: BTreeSet<Digest>) -> io::Result<(Lsn, BTreeSet<Digest>)> {
+        let (records, last) = self.read_journal()?;
+        self.send_settings()?;
+        // Contents that these records name, and that are gone by now, were released by a later record.
+        let mut sent = BTreeSet::new();
+        for stored in self.context.store.list() {
+            let digest = match stored {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                stored => stored?.digest,
+            };
+            if held.contains(&digest) || self.send_file(digest)? {
+                sent.insert(digest);
+            }
+        }
+        self.log.send_whole(last, &mut self.items)?;
+        for record in records {
+            self.items.write(&Item::SnapshotRecord, &record)?;
+        }
+        self.items.write(&Item::SnapshotEnd(last), &[])?;
+        for digest in held.difference(&sent) {
+            self.items.write(&Item::Forget(*digest), &[])?;
+        }
+        Ok((last, sent))
+    }
+
+    /// Reads the journal up to its present end at least. A compaction or a write may disturb a try.
+    fn read_journal(&self) -> io::Result<(Vec<Vec<u8>>, Lsn)> {
+        let feed = &self.context.feed;
+        let mut state = feed.lock();
+        let least = state.last.max(self.context.start_record);
+        while state.durable < least {
+            self.items.output.check_open()?;
+            state = feed.wait(state, POLL_INTERVAL);
+        }
+        drop(state);
+        let mut error = io::Error::other("the journal ends too early");
+        for _ in 0..READ_TRIES {
+            let read = journal::read(&self.context.dir.join(state::JOURNAL_DIR))
+                .and_then(Iterator::collect::<Result<Vec<_>, _>>);
+            match read.map(|records| (records.last().map(|(lsn, _)| *lsn), records)) {
+                Ok((Some(last), records)) if last >= least => {
+                    return Ok((records.into_iter().map(|(_, bytes)| bytes).collect(), last));
+                }
+                Ok(_) => {}
+                Err(failed) => error = io::Error::other(failed),
+            }
+        }
+        Err(error)
+    }
+
+    fn send_changes(&mut self, mut cursor: Cursor, mut last: Lsn) -> io::Result<()> {
+        let (feed, clock) = (&self.context.feed, self.context.clock);
+        let mut next_poll = clock.now();
+        loop {
+            if clock.now() >= next_poll {
+                self.items.output.check_open()?;
+                self.send_settings()?;
+                self.log.send_new(last, &mut self.items)?;
+                next_poll = clock.now() + Span(POLL_INTERVAL.as_micros() as u64);
+            }
+            self.items.output.flush()?;
+            let state = feed.lock();
+            let backlog = state
+                .backlog
+                .as_ref()
+                .ok_or_else(|| io::Error::other("the standby is too far behind"))?;
+            let steps = cursor.next_steps(backlog);
+            drop(if steps.is_empty() {
+                feed.wait(state, POLL_INTERVAL)
+            } else {
+                state
+            });
+            for step in steps {
+                match step {
+                    Step::File(digest) => {
+                        if !self.send_file(digest)? {
+                            cursor.mark_absent(digest);
+                        }
+                    }
+                    Step::Record(lsn, bytes) => {
+                        self.items.write(&Item::Record(lsn), &bytes)?;
+                        last = lsn;
+                    }
+                    Step::Forget(digest) => self.items.write(&Item::Forget(digest), &[])?,
+                }
+            }
+        }
+    }
+
+    fn send_settings(&mut self) -> io::Result<()> {
+        let settings = self.context.settings_for_copies();
+        if self.settings.as_ref() != Some(&settings) {
+            self.items.write(&Item::Settings(settings.clone()), &[])?;
+            self.settings = Some(settings);
+        }
+        Ok(())
+    }
+
+    /// Sends contents. Returns false if the store lacks them, or has damaged ones, which the peer drops.
+    fn send_file(&mut self, digest: Digest) -> io::Result<bool> {
+        let mut file = match self.context.store.open_object(digest) {
+            Err(ContentError::Absent { .. }) => return Ok(false),
+            opened => opened.map_err(io::Error::other)?,
+        };
+        let mut left = file.metadata()?.len();
+        self.items.write(
+            &Item::File {
+                digest,
+                bytes: left,
+            },
+            &[],
+        )?;
+        let mut hasher = blake3::Hasher::new();
+        let mut buffer = vec![0; left.min(CHUNK_BYTES as u64) as usize];
+        while left > 0 {
+            let part = &mut buffer[..left.min(CHUNK_BYTES as u64) as usize];
+            file.read_exact(part)?;
+            hasher.update(part);
+            self.items.write(&Item::FilePart, part)?;
+            left -= part.len() as u64;
+        }
+        Ok(*hasher.finalize().as_bytes() == digest.0)
+    }
+}
+
+/// The interval at which the event log and the settings are sent, and a closed pipe is noticed.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const READ_TRIES: u32 = 5;

@@ -1,0 +1,140 @@
+//! Runs a master's process as the standby, until the catalog makes it the primary.
+
+use std::sync::Arc;
+
+use muster_proto::MasterId;
+use muster_proto::machine::Machine;
+use muster_proto::wire::CloseCode;
+use muster_proto::wire::copies::Signal;
+use muster_standby::{Standby, StandbyInput, StandbyOutput};
+use muster_transport::clock::Clock;
+use muster_transport::endpoint::Listener;
+use muster_transport::endpoint::trust_exchange::keep_exchanging;
+use muster_transport::keys::keep_renewed;
+use muster_transport::tasks::Tasks;
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::sleep;
+
+use super::follower::{Follower, FollowerEvent};
+use super::mirror_dir::MirrorDir;
+use super::{HEARTBEAT_INTERVAL, primary_record};
+use crate::catalog::Client;
+use crate::catalog::addresses::resolve;
+use crate::daemon::master::{RELATIONS, load_identity};
+use crate::daemon::master_roles::MasterProcess;
+use crate::daemon::{DaemonError, discovery, open_acceptor, report_ready, state};
+
+/// Returns the number under which the catalog has recorded this process as the primary, or none if it was told to stop.
+pub(in crate::daemon) async fn run_standby(
+    process: &mut MasterProcess<'_>,
+) -> Result<Option<u64>, DaemonError> {
+    let (options, common) = (process.options, &process.options.common);
+    let discovery = options
+        .discovery
+        .as_ref()
+        .ok_or(DaemonError::NeedsCatalog)?;
+    let dir = MirrorDir::open(&common.state_dir)?;
+    let credentials = Arc::new(load_identity(options)?);
+    // It keeps its port for the take-over.
+    let mut listener =
+        open_acceptor(common, &credentials, &RELATIONS, None)?.map(|acceptor| acceptor.listener);
+    let address = listener.as_ref().map(Listener::local_address);
+    let (catalog, own_addresses) = discovery::open(discovery, &credentials, address).await;
+    process.report(
+        report_ready(common, &credentials, listener.as_ref())?,
+        address,
+    );
+    let (clock, number, copy) = (Clock::start(), state::random_number(), dir.copy());
+    let machine = Standby::new(
+        clock.now(),
+        options.project.clone(),
+        number,
+        copy.map(|(_, copy)| copy),
+    );
+    let dir = Arc::new(Mutex::new(dir));
+    let (events, received) = mpsc::channel(EVENTS_MAX);
+    let mut tasks = Tasks::new();
+    tasks.spawn("certificate", keep_renewed((*credentials).clone()));
+    tasks.spawn("trusted keys", keep_exchanging((*credentials).clone()));
+    let follower = Follower {
+        project: options.project.clone(),
+        credentials,
+        catalog: catalog.clone(),
+        own_addresses: resolve(&own_addresses).await,
+        dir: Arc::clone(&dir),
+        events,
+    };
+    tasks.spawn("follower", follower.run());
+    let is_promoted = tokio::select! {
+        () = drive(machine, (clock, &catalog), copy.map(|(master, _)| master), received) => true,
+        () = refuse_links(listener.as_mut()) => false,
+        () = process.shutdown() => false,
+    };
+    tasks.stop().await;
+    // The thread that writes the mirror ends with its pipe.
+    drop(dir.lock().await);
+    if is_promoted {
+        tracing::info!("the catalog has made this master the primary");
+    } else {
+        // The primary goes on alone as soon as it sees the end of the connection.
+        sleep(HEARTBEAT_INTERVAL / 10).await;
+    }
+    catalog.close().await;
+    Ok(is_promoted.then_some(number))
+}
+
+/// Drives the state machine until it is promoted.
+async fn drive(
+    mut machine: Standby,
+    (clock, catalog): (Clock, &Client),
+    mut master: Option<MasterId>,
+    mut events: mpsc::Receiver<FollowerEvent>,
+) {
+    let (answers, mut answered) = mpsc::channel(1);
+    let (mut calls, mut outputs) = (Tasks::new(), Vec::new());
+    loop {
+        let pause = machine
+            .deadline()
+            .map_or(HEARTBEAT_INTERVAL, |due| clock.until(due.at));
+        let input = tokio::select! {
+            // After a pause of this process, heartbeats that have waited count first.
+            biased;
+            Some(event) = events.recv() => match event {
+                FollowerEvent::Signal(Signal::Heartbeat) => StandbyInput::Heard,
+                FollowerEvent::Signal(Signal::TakeOver) => StandbyInput::AskedToTakeOver,
+                FollowerEvent::Installed(id, copy) => {
+                    master = Some(id);
+                    StandbyInput::Installed(copy)
+                }
+            },
+            Some(answer) = answered.recv() => StandbyInput::Catalog(answer),
+            () = sleep(pause) => StandbyInput::Tick,
+        };
+        machine.handle(clock.now(), input, &mut outputs);
+        for output in outputs.drain(..) {
+            let StandbyOutput::Catalog(call) = output else {
+                return;
+            };
+            let (catalog, answers) = (catalog.clone(), answers.clone());
+            let master = master.expect("only a standby with a copy calls the catalog");
+            calls.spawn("standby's call", async move {
+                answers
+                    .send(primary_record::call(&catalog, master, call).await)
+                    .await
+                    .ok();
+            });
+        }
+    }
+}
+
+/// Closes each connection, so that its peer looks for the primary.
+async fn refuse_links(listener: Option<&mut Listener>) {
+    let Some(listener) = listener else {
+        return std::future::pending().await;
+    };
+    while let Some(link) = listener.accept().await {
+        link.close(CloseCode::Leaving);
+    }
+}
+
+const EVENTS_MAX: usize = 16;

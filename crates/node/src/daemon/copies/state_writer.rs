@@ -1,0 +1,156 @@
+//! Writes the items of a mirror or a backup to a state directory. Blocks.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_master::{DurableState, MasterEvent};
+use muster_proto::machine::Record;
+use muster_proto::wire::copies::Item;
+use muster_proto::{Digest, Lsn};
+use muster_store::{ContentError, ContentStore};
+
+use super::items::{ItemReader, malformed};
+use super::settings;
+use crate::daemon::compacting_journal::CompactingJournal;
+use crate::daemon::{DaemonError, event_log, state};
+use crate::driver::JournalBackend;
+
+/// A state directory that is locked for writing. It holds a whole state, or none, at every moment.
+pub(super) struct StateWriter {
+    pub dir: PathBuf,
+    pub store: Arc<ContentStore>,
+    journal: CompactingJournal<DurableState>,
+    /// The last record that was appended.
+    last: Lsn,
+    /// The records of a snapshot that is arriving.
+    snapshot: Vec<Vec<u8>>,
+    /// An event log that is arriving.
+    new_log: Option<File>,
+}
+
+impl StateWriter {
+    /// Opens a state directory, and returns the state that it has.
+    pub fn open(dir: &Path) -> Result<(StateWriter, DurableState), DaemonError> {
+        let opened = state::open_journal::<MasterEvent>(dir)?;
+        let writer = StateWriter {
+            dir: dir.to_owned(),
+            store: state::open_store(dir)?.0,
+            last: opened.journal.durable(),
+            journal: CompactingJournal::new(opened.journal, Some(dir.join(event_log::FILE_NAME))),
+            snapshot: Vec::new(),
+            new_log: None,
+        };
+        Ok((writer, DurableState::of(&opened.events)))
+    }
+
+    /// Drops what an earlier connection has left incomplete.
+    pub fn reset(&mut self) {
+        (self.snapshot, self.new_log) = (Vec::new(), None);
+    }
+
+    /// Stores an item. The parts of a file are read from `items`, and reported to `on_part`.
+    pub fn apply(
+        &mut self,
+        (item, payload): (Item, Vec<u8>),
+        items: &mut ItemReader<impl Read>,
+        on_part: &dyn Fn(),
+    ) -> io::Result<()> {
+        match item {
+            Item::Settings(settings) => settings::save(&self.dir, &settings),
+            Item::File { digest, bytes } => self.store_file((digest, bytes), items, on_part),
+            Item::Forget(digest) => self
+                .store
+                .remove(digest)
+                .map(drop)
+                .map_err(io::Error::other),
+            Item::LogStart => {
+                self.new_log = Some(File::create(self.dir.join(NEW_LOG))?);
+                Ok(())
+            }
+            Item::LogPart => match &mut self.new_log {
+                Some(file) => file.write_all(&payload),
+                None => {
+                    // No line may be there before its record.
+                    self.commit()?;
+                    OpenOptions::new()
+                        .append(true)
+                        .open(self.dir.join(event_log::FILE_NAME))?
+                        .write_all(&payload)
+                }
+            },
+            Item::LogEnd => self.commit().and_then(|_| self.replace_log()),
+            Item::SnapshotRecord => {
+                check_record(&payload)?;
+                self.snapshot.push(payload);
+                Ok(())
+            }
+            Item::SnapshotEnd(last) => self.install_snapshot(last),
+            Item::Record(lsn) if lsn.0 == self.last.0 + 1 => {
+                check_record(&payload)?;
+                self.journal.append(&payload);
+                self.last = lsn;
+                Ok(())
+            }
+            Item::Record(_) | Item::FilePart | Item::Backup { .. } | Item::End(_) => {
+                Err(malformed("an item is out of order"))
+            }
+        }
+    }
+
+    /// Makes all records durable, and returns the last one.
+    pub fn commit(&mut self) -> io::Result<Lsn> {
+        self.journal.commit().map_err(io::Error::other)?;
+        self.journal.maintain();
+        Ok(self.journal.durable())
+    }
+
+    fn store_file(
+        &self,
+        (digest, bytes): (Digest, u64),
+        items: &mut ItemReader<impl Read>,
+        on_part: &dyn Fn(),
+    ) -> io::Result<()> {
+        let mut writer = self.store.writer(bytes).map_err(io::Error::other)?;
+        items.read_file(bytes, |part| {
+            on_part();
+            writer.write_all(part).map_err(io::Error::other)
+        })?;
+        match writer.finish(Some(digest)) {
+            Err(ContentError::WrongDigest { .. }) => {
+                tracing::warn!(%digest, "a file is damaged at the primary, and is not copied");
+                Ok(())
+            }
+            finished => finished.map(drop).map_err(io::Error::other),
+        }
+    }
+
+    /// The lines of the old event log do not belong to the new journal, so they go first.
+    fn install_snapshot(&mut self, last: Lsn) -> io::Result<()> {
+        File::create(self.dir.join(event_log::FILE_NAME))?.sync_all()?;
+        let replaced = self
+            .journal
+            .replace(std::mem::take(&mut self.snapshot), last);
+        self.last = self.journal.durable();
+        replaced.map_err(io::Error::other)?;
+        self.replace_log()
+    }
+
+    fn replace_log(&mut self) -> io::Result<()> {
+        self.new_log
+            .take()
+            .ok_or_else(|| malformed("the event log is missing"))?
+            .sync_all()?;
+        fs::rename(self.dir.join(NEW_LOG), self.dir.join(event_log::FILE_NAME))
+    }
+}
+
+/// Refuses a record with which no master of this release could start.
+fn check_record(bytes: &[u8]) -> io::Result<()> {
+    MasterEvent::decode(bytes)
+        .map(drop)
+        .map_err(io::Error::other)
+}
+
+const NEW_LOG: &str = "events.arriving";

@@ -1,0 +1,156 @@
+//! A master's use of the catalog at its start: checks its name and its record, and registers.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use muster_master::Master;
+use muster_proto::catalog::{Project, ProjectClaim, Value};
+use muster_proto::{Epoch, MasterId};
+use muster_standby::PrimaryConfig;
+use muster_transport::identity::Credentials;
+
+use super::copies::primary::PrimaryTasks;
+use super::discovery::{self, CatalogSession};
+use super::master::{MasterOptions, PrimaryStart};
+use super::master_roles::MasterKind;
+use super::project_name::{self, ANSWER_TIMEOUT, Registered};
+use super::{DaemonError, OBSERVE_INTERVAL};
+use crate::catalog::Client;
+use crate::catalog::find_project::find_primary;
+use crate::catalog::register::Claim;
+use crate::driver::{Observer, Successor};
+
+/// The catalog as a master uses it.
+pub(super) struct MasterCatalog {
+    pub client: Client,
+    /// The addresses to register.
+    addresses: Vec<String>,
+    /// What had the project's name at the start.
+    registered: Registered,
+    is_promoted: bool,
+}
+
+impl MasterCatalog {
+    /// Opens the catalog, if one is known.
+    pub async fn open(
+        options: &MasterOptions,
+        credentials: &Arc<Credentials>,
+        address: Option<SocketAddr>,
+        start: PrimaryStart,
+    ) -> Result<Option<MasterCatalog>, DaemonError> {
+        let Some(discovery) = &options.discovery else {
+            return Ok(None);
+        };
+        let (client, addresses) = discovery::open(discovery, credentials, address).await;
+        let is_promoted = matches!(start, PrimaryStart::Promoted(_));
+        let registered = if is_promoted {
+            Registered::default()
+        } else {
+            project_name::look_up(
+                &client,
+                credentials,
+                &addresses,
+                start == PrimaryStart::TakeOver,
+            )
+            .await?
+        };
+        Ok(Some(MasterCatalog {
+            client,
+            addresses,
+            registered,
+            is_promoted,
+        }))
+    }
+
+    /// Returns the greatest epoch that a master is known to have had.
+    pub async fn greatest_epoch(&self, master: MasterId) -> Epoch {
+        let registered = self
+            .registered
+            .project
+            .as_ref()
+            .map(|project| project.epoch);
+        let recorded = find_primary(&self.client, master, ANSWER_TIMEOUT)
+            .await
+            .ok()
+            .flatten();
+        registered
+            .max(recorded.map(|found| found.record.epoch))
+            .unwrap_or_default()
+    }
+
+    /// Refuses a start that the record of the primary rules out, before the journal is written. Without
+    /// an answer the master starts, and checks again while it runs.
+    pub async fn check_record(
+        &self,
+        master: MasterId,
+        primary: &PrimaryConfig,
+    ) -> Result<(), DaemonError> {
+        if !self.registered.has_answered {
+            return Ok(());
+        }
+        match find_primary(&self.client, master, ANSWER_TIMEOUT).await {
+            Ok(Some(found)) if !primary.may_replace(&found.record) => Err(DaemonError::Replaced(
+                Successor::Catalog(Some(found.record.epoch)).to_string(),
+            )),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Registers the project, and updates the entry as its tasks change.
+    pub async fn register(
+        self,
+        session: &mut CatalogSession,
+        (name, owner): (&str, String),
+        (master, tasks): (&Master, &PrimaryTasks),
+        kind: MasterKind,
+    ) -> Result<Observer<Master>, DaemonError> {
+        let MasterCatalog {
+            client,
+            addresses,
+            registered,
+            is_promoted,
+        } = self;
+        let claim = Claim {
+            project: ProjectClaim {
+                master: master.id(),
+                owner,
+            },
+            replaces: !registered.is_running && !is_promoted,
+            waits_for_name: registered.is_running,
+            outdated: tasks.outdated(),
+        };
+        let note_epoch = tasks.epoch_observer();
+        let project = move |master: &Master| {
+            note_epoch(master.epoch());
+            describe(master, &addresses)
+        };
+        if kind == MasterKind::Daemon {
+            registered
+                .claim(&client, name, (&claim, project(master)))
+                .await?;
+        }
+        let values = session.announce(
+            &client,
+            (project_name::key_of(name), Some(claim)),
+            project(master),
+        );
+        Ok(Observer::publishing(OBSERVE_INTERVAL, values, project))
+    }
+}
+
+fn describe(master: &Master, addresses: &[String]) -> Value {
+    let counts = master.counts();
+    let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
+    let (open, slots) = (counts.waiting + counts.leased, master.slots());
+    Value::Project(Project {
+        addresses: addresses.to_vec(),
+        epoch: master.epoch(),
+        waiting: counts.waiting,
+        running: counts.leased,
+        done: counts.accounted,
+        slots: to_u32(slots),
+        wanted: to_u32(open.saturating_sub(slots)),
+        capacity: to_u32(open),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    })
+}

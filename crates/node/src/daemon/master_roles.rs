@@ -1,0 +1,156 @@
+//! Runs a master's process: as the primary, as the standby, or as one after the other.
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+
+use tokio::sync::watch;
+
+use super::copies::copy_role::{CopyRole, RoleFile};
+use super::copies::standby::run_standby;
+use super::master::{MasterOptions, MasterStart, PrimaryEnd, PrimaryStart, run_primary};
+use super::{DaemonError, PortFile, embedded_runtime, runtime, state};
+use crate::driver::listen_for_shutdown;
+
+/// Runs a master until it is told to stop by a signal.
+///
+/// # Errors
+/// See [`DaemonError`].
+pub fn run_master(options: &MasterOptions) -> Result<(), DaemonError> {
+    let shutdown = || listen_for_shutdown().map_err(DaemonError::System);
+    run(options, MasterKind::Daemon, shutdown, |_| {})
+}
+
+/// Runs a master on the calling thread of a program that does other things as well, until `shutdown` is ready. No
+/// signals are handled. `ready` is called with the address when the master accepts connections.
+///
+/// # Errors
+/// See [`DaemonError`].
+pub fn run_embedded_master(
+    options: &MasterOptions,
+    shutdown: impl Future<Output = ()> + Send + 'static,
+    ready: impl FnOnce(SocketAddr),
+) -> Result<(), DaemonError> {
+    let shutdown = || Ok(Box::pin(shutdown) as ShutdownFuture);
+    run(options, MasterKind::Embedded, shutdown, ready)
+}
+
+/// Is ready when a master has to stop.
+type ShutdownFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// What a master does if its name is in use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum MasterKind {
+    /// It does not start.
+    Daemon,
+    /// It serves its program, and registers when the name is free.
+    Embedded,
+}
+
+impl MasterKind {
+    fn runtime(self) -> Result<tokio::runtime::Runtime, DaemonError> {
+        match self {
+            Self::Daemon => runtime(),
+            Self::Embedded => embedded_runtime(),
+        }
+    }
+}
+
+/// What outlives a role.
+pub(super) struct MasterProcess<'a> {
+    pub options: &'a MasterOptions,
+    pub kind: MasterKind,
+    is_stopping: watch::Receiver<bool>,
+    ready: Option<Box<dyn FnOnce(SocketAddr) + 'a>>,
+    port_file: PortFile,
+}
+
+impl MasterProcess<'_> {
+    /// Returns a future that is ready when the process has to stop.
+    pub fn shutdown(&self) -> ShutdownFuture {
+        let mut is_stopping = self.is_stopping.clone();
+        Box::pin(async move { drop(is_stopping.wait_for(|is_set| *is_set).await) })
+    }
+
+    /// Notes that a role accepts connections.
+    pub fn report(&mut self, port_file: PortFile, address: Option<SocketAddr>) {
+        self.port_file.replace(port_file);
+        if let Some((ready, address)) = self.ready.take().zip(address) {
+            ready(address);
+        }
+    }
+}
+
+fn run(
+    options: &MasterOptions,
+    kind: MasterKind,
+    shutdown: impl FnOnce() -> Result<ShutdownFuture, DaemonError>,
+    ready: impl FnOnce(SocketAddr),
+) -> Result<(), DaemonError> {
+    state::create_dir(&options.common.state_dir)?;
+    let mut runtime = kind.runtime()?;
+    let mut shutdown = runtime.block_on(async { shutdown() })?;
+    let (stop, is_stopping) = watch::channel(false);
+    let mut process = MasterProcess {
+        options,
+        kind,
+        is_stopping,
+        ready: Some(Box::new(ready)),
+        port_file: PortFile(None),
+    };
+    let mut role = first_role(options)?;
+    loop {
+        let forward_shutdown = async {
+            shutdown.as_mut().await;
+            stop.send_replace(true);
+            std::future::pending().await
+        };
+        let next = runtime.block_on(async {
+            tokio::select! {
+                next = run_role(&mut process, role) => next,
+                never = forward_shutdown => never,
+            }
+        });
+        match next? {
+            Some(next) if !*stop.borrow() => role = next,
+            Some(_) | None => return Ok(()),
+        }
+        // The tasks of a role end with its runtime, and so release its port and its directory.
+        runtime = kind.runtime()?;
+    }
+}
+
+/// The role of a process.
+#[derive(Clone, Copy)]
+enum MasterRole {
+    Primary(PrimaryStart),
+    /// It asks the catalog, and follows the primary until it is that itself.
+    Standby,
+}
+
+/// Returns the next role; none if the process has to stop.
+async fn run_role(
+    process: &mut MasterProcess<'_>,
+    role: MasterRole,
+) -> Result<Option<MasterRole>, DaemonError> {
+    Ok(match role {
+        MasterRole::Primary(start) => match run_primary(process, start).await? {
+            PrimaryEnd::Stopped => None,
+            PrimaryEnd::HandedOver => Some(MasterRole::Standby),
+        },
+        MasterRole::Standby => run_standby(process)
+            .await?
+            .map(|number| MasterRole::Primary(PrimaryStart::Promoted(number))),
+    })
+}
+
+fn first_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
+    match options.start {
+        MasterStart::TakeOver => Ok(MasterRole::Primary(PrimaryStart::TakeOver)),
+        MasterStart::Standby => Ok(MasterRole::Standby),
+        MasterStart::Plain => match RoleFile::load(&options.common.state_dir)?.role() {
+            CopyRole::Alone => Ok(MasterRole::Primary(PrimaryStart::Plain)),
+            CopyRole::Paired | CopyRole::Mirror(_) => Ok(MasterRole::Standby),
+            CopyRole::Replaced(reason) => Err(DaemonError::Replaced(reason.clone())),
+        },
+    }
+}

@@ -1,0 +1,203 @@
+//! What a master's event loop shares with the tasks that mirror, back up and fence it.
+
+use std::fmt;
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_proto::machine::Record;
+use muster_proto::wire::{StandbyState, StandbyStatus, StatusReply};
+use muster_proto::{Digest, Epoch, Lsn, Peer, Span, Time};
+use muster_standby::Backlog;
+use tokio::sync::Notify;
+
+/// The event loop adds records and deletions, and acknowledges no record beyond the limit.
+#[derive(Debug)]
+pub struct MirrorFeed {
+    state: Mutex<FeedState>,
+    /// Wakes the threads that send the backlog.
+    appended: Condvar,
+    /// Wakes the event loop.
+    changed: Notify,
+}
+
+/// The shared state. One lock covers `last` and `limit`, so no record escapes a new limit.
+#[derive(Debug)]
+pub(crate) struct FeedState {
+    /// The last record of the journal.
+    pub last: Lsn,
+    /// The last record on this host's disk.
+    pub durable: Lsn,
+    /// The last record that may be acknowledged.
+    pub limit: Lsn,
+    /// What the standby has not confirmed; none without a standby, or if it was too far behind.
+    pub backlog: Option<Backlog>,
+    /// The backups under way. No file is deleted meanwhile.
+    pub backups: u32,
+    /// The host and the state of the standby, and the last record that it has confirmed.
+    pub standby: Option<(String, StandbyState, Lsn)>,
+    /// The last host that was not allowed as the standby, with the time and its key.
+    pub refused: Option<(Time, String, Digest)>,
+    /// Whether users are to be disconnected, so that they look for a successor.
+    pub redirects_users: bool,
+    /// The reason to stop.
+    pub successor: Option<Successor>,
+}
+
+impl FeedState {
+    /// Stops the master. The first reason counts.
+    pub fn fence(&mut self, successor: Successor) {
+        self.successor.get_or_insert(successor);
+    }
+}
+
+/// How a master has learned that another process has taken its place.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Successor {
+    /// The catalog names it, with this epoch if that is known.
+    Catalog(Option<Epoch>),
+    /// This foreman serves it.
+    Foreman(Peer),
+    /// It has the lock of the state directory; the text says which process.
+    Lock(String),
+}
+
+impl fmt::Display for Successor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Successor::Catalog(Some(epoch)) => write!(
+                f,
+                "the catalog names another master of this project, with epoch {}",
+                epoch.0
+            ),
+            Successor::Catalog(None) => {
+                f.write_str("the catalog names a later master of this project")
+            }
+            Successor::Foreman(peer) => write!(
+                f,
+                "the foreman {}/{} serves another master with a copy of this state",
+                peer.site, peer.name
+            ),
+            Successor::Lock(holder) => write!(f, "it has lost the lock of its state: {holder}"),
+        }
+    }
+}
+
+impl MirrorFeed {
+    /// Creates the feed of a journal whose records up to `last` are durable.
+    pub(crate) fn new(last: Lsn) -> MirrorFeed {
+        let state = FeedState {
+            last,
+            durable: last,
+            limit: Lsn(u64::MAX),
+            backlog: None,
+            backups: 0,
+            standby: None,
+            refused: None,
+            redirects_users: false,
+            successor: None,
+        };
+        MirrorFeed {
+            state: Mutex::new(state),
+            appended: Condvar::new(),
+            changed: Notify::new(),
+        }
+    }
+
+    pub(crate) fn lock(&self) -> MutexGuard<'_, FeedState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the state, and wakes the event loop.
+    pub(crate) fn change<T>(&self, change: impl FnOnce(&mut FeedState) -> T) -> T {
+        let result = change(&mut self.lock());
+        self.changed.notify_one();
+        result
+    }
+
+    /// Stops the master.
+    pub(crate) fn fence(&self, successor: Successor) {
+        self.change(|state| state.fence(successor));
+    }
+
+    /// Waits until the event loop has added something, or for `timeout`. Blocks.
+    pub(crate) fn wait<'a>(
+        &self,
+        state: MutexGuard<'a, FeedState>,
+        timeout: Duration,
+    ) -> MutexGuard<'a, FeedState> {
+        self.appended
+            .wait_timeout(state, timeout)
+            .unwrap_or_else(PoisonError::into_inner)
+            .0
+    }
+
+    /// Waits until another task has changed the state; cancel safe.
+    pub(super) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Returns the last record that may be acknowledged if it is durable here.
+    pub(super) fn limit(&self) -> Lsn {
+        let state = self.lock();
+        if state.successor.is_some() {
+            Lsn(0)
+        } else {
+            state.limit
+        }
+    }
+
+    pub(super) fn add_record(&self, now: Time, record: &impl Record) {
+        let mut state = self.lock();
+        state.last.0 += 1;
+        if let Some(backlog) = &mut state.backlog {
+            let mut bytes = Vec::new();
+            record.encode(&mut bytes);
+            backlog.push_record(now, bytes, record.files());
+        }
+        state.backlog.take_if(|backlog| backlog.is_full());
+    }
+
+    pub(super) fn add_deletions(&self, digests: &[Digest]) {
+        if let Some(backlog) = &mut self.lock().backlog {
+            digests
+                .iter()
+                .for_each(|digest| backlog.push_forget(*digest));
+        }
+    }
+
+    /// Ends a turn of the event loop.
+    pub(super) fn flush(&self, durable: Lsn) {
+        let mut state = self.lock();
+        state.durable = durable;
+        if state.backlog.is_some() || state.backups > 0 {
+            self.appended.notify_all();
+        }
+    }
+
+    /// Adds the standby to a status.
+    pub(super) fn fill_status(&self, now: Time, reply: &mut StatusReply) {
+        let feed = self.lock();
+        reply.standby = feed.standby.clone().map(|(host, state, confirmed)| {
+            let oldest = feed.backlog.as_ref().and_then(Backlog::oldest);
+            let lag = oldest.map_or(Span::ZERO, |at| now.since(at));
+            Box::new(StandbyStatus {
+                host,
+                state,
+                lag_records: feed.last.0.saturating_sub(confirmed.0),
+                lag,
+            })
+        });
+        if let Some((_, host, key)) = feed
+            .refused
+            .as_ref()
+            .filter(|(at, ..)| now.since(*at) < REFUSAL_SHOWN)
+        {
+            reply.notes.push(format!(
+                "{host} may not be the standby; to allow it: muster master allow-standby {key}"
+            ));
+        }
+    }
+}
+
+/// The time for which a status mentions a refused standby, which tries again more often.
+const REFUSAL_SHOWN: Span = Span::secs(15);

@@ -1,0 +1,200 @@
+//! The protocol of connections about copies of a master's state: standbys, backups and fencing.
+//!
+//! A message is `length u32` and a value in postcard. The dialer opens a stream with a [`Request`]
+//! and gets a [`Reply`]. What follows depends on the request:
+//!
+//! * `Mirror`: [`Signal`]s from the primary and [`Progress`] from the standby. On a second stream
+//!   the standby lists the digests that it has, and the primary sends [`Item`]s.
+//! * `Backup`: [`Item`]s, which are also the format of the file.
+//! * `Identify`: one byte from the foreman, if it serves a successor of this master.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::digest::Digest;
+use crate::ids::{Epoch, Lsn, MasterId, MirrorId};
+use crate::wire::{RunningMaster, bounded_decoder};
+
+/// Bytes of a message at most.
+pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
+
+/// Returns the bytes of a message, with its length before them.
+///
+/// # Panics
+/// If it is longer than [`MESSAGE_BYTES_MAX`].
+pub fn encode(message: &impl Serialize) -> Vec<u8> {
+    let bytes = postcard::to_stdvec(message).expect("plain data always serializes");
+    assert!(bytes.len() <= MESSAGE_BYTES_MAX, "messages are short");
+    [&(bytes.len() as u32).to_le_bytes()[..], &bytes].concat()
+}
+
+/// Decodes a message without its length; `None` for anything malformed or left over.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (message, left) = bounded_decoder::take(bytes).ok()?;
+    (left == 0).then_some(message)
+}
+
+/// The first message of a connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// A standby asks for the records and files.
+    Mirror {
+        /// The name of its host.
+        host: String,
+        /// The master of which it has a copy, if it has one.
+        master: Option<MasterId>,
+        /// How far it has followed a primary.
+        position: Option<MirrorPosition>,
+    },
+    /// The owner asks for a backup.
+    Backup,
+    /// The owner asks the primary and the standby to change places.
+    HandOver,
+    /// The owner asks for the hosts that may be the standby.
+    ListStandbyHosts,
+    /// The owner allows the host with this key as the standby.
+    AllowStandby(Digest),
+    /// The owner takes that back.
+    DenyStandby(Digest),
+    /// A foreman asks which process this is.
+    Identify,
+}
+
+/// The end of a mirror on a standby's disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MirrorPosition {
+    /// The mirror.
+    pub mirror: MirrorId,
+    /// Its last durable record.
+    pub durable: Lsn,
+}
+
+/// The reply to a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// The request is refused.
+    Refused(Refusal),
+    /// The backup follows, or the standby has taken over.
+    Accepted,
+    /// The mirror follows.
+    Mirror(MirrorStart),
+    /// The keys of the hosts that may be the standby.
+    StandbyHosts(Vec<Digest>),
+    /// The process.
+    Process(RunningMaster),
+}
+
+/// What a standby is told before the first [`Item`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MirrorStart {
+    /// The master.
+    pub master: MasterId,
+    /// The epoch of the primary.
+    pub epoch: Epoch,
+    /// The epoch of the last start on a copy. The primary may lack what earlier ones acknowledged.
+    pub copy_epoch: Epoch,
+    /// The mirror. Unless the standby has it, a snapshot comes first.
+    pub mirror: MirrorId,
+}
+
+/// The reason why a master refuses a [`Request`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    /// The peer's role may not ask that.
+    #[error("only the owner of the project may ask for that")]
+    NotOwner,
+    /// The host with this key may not be the standby.
+    #[error(
+        "this host may not be the standby; the project's owner allows it with: muster master allow-standby {0}"
+    )]
+    HostNotAllowed(Digest),
+    /// The standby has a copy of another master.
+    #[error("the project of this name is another one than that in the standby's state directory")]
+    OtherProject,
+    /// Another standby is connected, or the catalog still names one.
+    #[error("it has another standby")]
+    HasStandby,
+    /// The catalog has no record of this primary.
+    #[error(
+        "no catalog has recorded it as the primary; a standby needs a catalog whose replicas are all upgraded"
+    )]
+    NotRecorded,
+    /// No standby is in sync.
+    #[error("it has no standby that is in sync")]
+    NotInSync,
+    /// The standby has not taken over.
+    #[error("the standby has not taken over in time: it may not reach the catalog")]
+    NotTakenOver,
+    /// The list of hosts is full.
+    #[error("it allows too many hosts already")]
+    TooManyHosts,
+    /// The master's disk fails.
+    #[error("its disk is full or fails")]
+    Disk,
+}
+
+/// A message from a primary to its standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Signal {
+    /// The primary runs.
+    Heartbeat,
+    /// The standby is to take over now.
+    TakeOver,
+}
+
+/// A standby's heartbeat and acknowledgement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The last durable record of this mirror; none until its snapshot is complete.
+    pub durable: Option<Lsn>,
+    /// The number of items that it has stored on this connection.
+    pub items: u64,
+}
+
+/// One step of a copy. It is followed by `length u32` and that many bytes of payload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Item {
+    /// The first item of a backup.
+    Backup {
+        /// The name of the project.
+        project: String,
+        /// The time in milliseconds since 1970.
+        at_ms: u64,
+    },
+    /// What the state directory says beside the journal.
+    Settings(Settings),
+    /// Begins contents of the store.
+    File {
+        /// Their digest.
+        digest: Digest,
+        /// The bytes of the parts that follow.
+        bytes: u64,
+    },
+    /// The payload is the next part of these contents.
+    FilePart,
+    /// Contents are deleted.
+    Forget(Digest),
+    /// The parts up to [`Item::LogEnd`] or [`Item::SnapshotEnd`] replace the event log.
+    LogStart,
+    /// The payload is the next lines of the event log.
+    LogPart,
+    /// The new event log is complete.
+    LogEnd,
+    /// The payload is the next record of a snapshot.
+    SnapshotRecord,
+    /// The snapshot replaces the journal. Its last record has this number.
+    SnapshotEnd(Lsn),
+    /// The payload is the record with this number.
+    Record(Lsn),
+    /// The last item of a backup, with the BLAKE3 digest of all items before it.
+    End(Digest),
+}
+
+/// The settings of a project that are not in its journal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// The person who owns it.
+    pub owner: String,
+    /// The keys of the hosts that may be its standby.
+    pub standby_hosts: Vec<Digest>,
+}

@@ -1,0 +1,169 @@
+//! Chaos tests of a primary, its standbys and the catalog (M15).
+//!
+//! Three hosts run the state machines and the backlog of `muster-standby`, and the catalog is a real
+//! directory. The master is a model: it appends records that name and release files, and acknowledges
+//! them behind the primary's limit. `host` and `mirror` do what the daemon's drivers do.
+
+mod disk;
+mod faults;
+mod history;
+mod host;
+mod mirror;
+mod network;
+mod world;
+
+use muster_proto::Time;
+
+use crate::chaos::{ChaosReport, Failure};
+use faults::FaultPlan;
+use world::World;
+
+/// A deliberate defect of a driver, which a checker must find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StandbyMutant {
+    /// The primary acknowledges what is on its own disk.
+    AcknowledgeBeforeMirror,
+    /// A standby takes over although the catalog does not name its mirror.
+    PromoteStaleStandby,
+    /// The primary goes on alone before the catalog has recorded that.
+    AloneWithoutCatalog,
+    /// A record is sent before its file.
+    RecordBeforeFile,
+    /// A primary with a standby restarts without asking the catalog.
+    RestartWithoutCatalog,
+}
+
+/// What has happened in one world.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StandbyCounts {
+    /// Events.
+    pub events: u64,
+    /// Acknowledged records.
+    pub acknowledged: u64,
+    /// Standbys that became the primary.
+    pub take_overs: u64,
+    /// Those of them whose primary had lost its disk.
+    pub recovered_disks: u64,
+    /// Mirrors that went on after the loss of a link.
+    pub resumed: u64,
+    /// Running primaries that learned of a successor.
+    pub fenced: u64,
+    /// Worlds that lost the only disk with everything.
+    pub unrecoverable: u64,
+}
+
+/// A broken guarantee.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Broken {
+    /// The checker that found it.
+    pub checker: &'static str,
+    /// The virtual time.
+    pub at: Time,
+    /// A sentence about it.
+    pub description: String,
+}
+
+/// Runs one seed.
+///
+/// # Errors
+/// A guarantee is broken.
+pub fn run_seed(seed: u64, mutant: Option<StandbyMutant>) -> Result<StandbyCounts, Broken> {
+    World::new(seed, FaultPlan::draw(seed), mutant).run()
+}
+
+/// Describes the faults of a seed for people.
+pub fn describe_seed(seed: u64) -> String {
+    FaultPlan::draw(seed).to_string()
+}
+
+/// Runs one seed of the chaos profile with this name.
+pub fn report_seed(seed: u64, profile: &'static str) -> ChaosReport {
+    let report = ChaosReport {
+        seeds: 1,
+        ..ChaosReport::default()
+    };
+    match run_seed(seed, None) {
+        Ok(counts) => ChaosReport {
+            events: counts.events,
+            tasks: counts.acknowledged,
+            ..report
+        },
+        Err(Broken {
+            checker,
+            at,
+            description,
+        }) => {
+            let world = describe_seed(seed);
+            let failure = Failure {
+                seed,
+                profile,
+                checker: checker.to_owned(),
+                at: at.0 as f64 / 1e6,
+                description,
+                world,
+                transcript: Vec::new(),
+            };
+            ChaosReport {
+                failures: vec![failure],
+                ..report
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn m15_nothing_acknowledged_is_lost_and_one_master_acknowledges() {
+        let all: Vec<StandbyCounts> = (0..300)
+            .map(|seed| {
+                run_seed(seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"))
+            })
+            .collect();
+        let worlds_with = |count: fn(&StandbyCounts) -> u64| {
+            all.iter().filter(|counts| count(counts) > 0).count()
+        };
+
+        assert!(worlds_with(|it| it.take_overs) > 100);
+        assert!(worlds_with(|it| it.recovered_disks) > 30);
+        assert!(worlds_with(|it| it.fenced) > 30);
+        assert!(worlds_with(|it| it.resumed) > 3);
+        assert!(worlds_with(|it| it.unrecoverable) < 60);
+    }
+
+    #[test]
+    fn each_mutant_of_the_standby_is_found() {
+        for (mutant, checkers) in [
+            (StandbyMutant::AcknowledgeBeforeMirror, &["in_sync"][..]),
+            (
+                StandbyMutant::PromoteStaleStandby,
+                &["nothing_lost", "one_primary"],
+            ),
+            (
+                StandbyMutant::AloneWithoutCatalog,
+                &["in_sync", "one_primary"],
+            ),
+            (StandbyMutant::RecordBeforeFile, &["files"]),
+            (
+                StandbyMutant::RestartWithoutCatalog,
+                &["in_sync", "nothing_lost", "one_primary"],
+            ),
+        ] {
+            let broken = (0..200).find_map(|seed| run_seed(seed, Some(mutant)).err());
+
+            assert!(
+                broken
+                    .as_ref()
+                    .is_some_and(|it| checkers.contains(&it.checker)),
+                "{mutant:?}: {broken:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_seed_gives_the_same_world() {
+        assert_eq!(run_seed(7, None), run_seed(7, None));
+    }
+}

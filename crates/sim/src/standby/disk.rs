@@ -1,0 +1,115 @@
+//! The records of the model of a master, and a host's disk.
+
+use std::collections::BTreeSet;
+
+use muster_proto::{CopyId, Digest, Epoch, Lsn, MirrorId};
+
+/// A record. Its number in the world makes it differ from every other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Record {
+    pub id: u64,
+    pub fact: Fact,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fact {
+    Opened(Epoch),
+    /// A submit or a result with this file.
+    Names(u8),
+    /// A delivery, after which nothing needs this file.
+    Releases(u8),
+}
+
+impl Record {
+    pub fn encode(self) -> Vec<u8> {
+        let (kind, value) = match self.fact {
+            Fact::Opened(epoch) => (0, epoch.0),
+            Fact::Names(file) => (1, file.into()),
+            Fact::Releases(file) => (2, file.into()),
+        };
+        ((u128::from(self.id) << 64) | (kind << 32) | u128::from(value))
+            .to_le_bytes()
+            .to_vec()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Record {
+        let number =
+            u128::from_le_bytes(bytes.try_into().expect("the backlog returns what it got"));
+        let fact = match (number >> 32) as u32 {
+            0 => Fact::Opened(Epoch(number as u32)),
+            1 => Fact::Names(number as u8),
+            _ => Fact::Releases(number as u8),
+        };
+        Record {
+            id: (number >> 64) as u64,
+            fact,
+        }
+    }
+}
+
+pub(super) fn digest_of(file: u8) -> Digest {
+    Digest([file; 32])
+}
+
+/// The role of a state directory, as the daemon stores it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Alone,
+    Paired,
+    Mirror(MirrorId),
+}
+
+/// What survives a crash.
+#[derive(Clone, Debug)]
+pub(super) struct Disk {
+    pub id: CopyId,
+    pub role: Role,
+    pub journal: Vec<Record>,
+    pub files: BTreeSet<Digest>,
+}
+
+impl Disk {
+    pub fn empty(id: CopyId) -> Disk {
+        Disk {
+            id,
+            role: Role::Alone,
+            journal: Vec::new(),
+            files: BTreeSet::new(),
+        }
+    }
+
+    pub fn last(&self) -> Lsn {
+        Lsn(self.journal.len() as u64)
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        let opened = self
+            .journal
+            .iter()
+            .rev()
+            .find_map(|record| match record.fact {
+                Fact::Opened(epoch) => Some(epoch),
+                Fact::Names(_) | Fact::Releases(_) => None,
+            });
+        opened.unwrap_or_default()
+    }
+
+    /// Returns a file that the journal needs and the disk lacks.
+    pub fn missing_file(&self) -> Option<u8> {
+        (0..FILES).find(|file| {
+            !self.files.contains(&digest_of(*file)) && is_needed(self.journal.iter(), *file)
+        })
+    }
+}
+
+/// Whether the last record about a file names it.
+pub(super) fn is_needed<'a>(
+    records: impl DoubleEndedIterator<Item = &'a Record>,
+    file: u8,
+) -> bool {
+    let is_about = |fact: &Fact| *fact == Fact::Names(file) || *fact == Fact::Releases(file);
+    records.rev().map(|record| record.fact).find(is_about) == Some(Fact::Names(file))
+}
+
+/// Few, so that a deleted file is soon named again.
+pub(super) const FILES: u8 = 6;

@@ -1,0 +1,111 @@
+//! The faults of a seed.
+
+use std::fmt;
+
+use muster_proto::rng::Rng;
+use muster_proto::{Span, Time};
+
+use super::network::{CATALOG, HOSTS};
+
+/// The process that a fault hits, by its role at that time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Target {
+    Primary,
+    Standby,
+    Host(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    /// The process is killed, and starts again after this time.
+    Crash(Target, Span),
+    /// The same, and the host returns with an empty disk.
+    LoseDisk(Target, Span),
+    Pause(Target, Span),
+    /// Cuts directions between primary, standby and catalog: one bit for each of the six.
+    Cut(u8, Span),
+    /// No host reaches the catalog.
+    CatalogDown(Span),
+    /// Commits take seconds.
+    SlowDisk(Target, Span),
+    /// The links between the hosts end.
+    ResetLinks,
+    HandOver,
+}
+
+/// The directions of [`Fault::Cut`], between primary, standby and catalog.
+pub(super) const DIRECTIONS: [(usize, usize); 6] = [
+    (0, 1),
+    (1, 0),
+    (0, CATALOG),
+    (CATALOG, 0),
+    (1, CATALOG),
+    (CATALOG, 1),
+];
+
+/// The faults of a world, and how its network behaves.
+#[derive(Clone, Debug)]
+pub(super) struct FaultPlan {
+    pub faults: Vec<(Time, Fault)>,
+    /// The longest usual delay of a message.
+    pub delay: Span,
+    /// The thousandths of calls to the catalog that arrive after their caller has given up.
+    pub late_calls: u64,
+}
+
+impl FaultPlan {
+    pub fn draw(seed: u64) -> FaultPlan {
+        let mut rng = Rng::new(seed).fork(1);
+        let (mut faults, mut at) = (Vec::new(), Time(0));
+        loop {
+            // Faults come in bursts, so that they meet a take-over or a snapshot.
+            let pause_max = *rng.pick(&[50_000, 1_000_000, 4_000_000, 20_000_000]);
+            at = at + Span(rng.below(pause_max));
+            if at >= FAULTS_END {
+                break;
+            }
+            faults.push((at, draw_fault(&mut rng)));
+        }
+        FaultPlan {
+            faults,
+            delay: Span::millis(*rng.pick(&[1, 20, 200])),
+            late_calls: *rng.pick(&[0, 20, 200]),
+        }
+    }
+}
+
+fn draw_fault(rng: &mut Rng) -> Fault {
+    let any = Target::Host(rng.below(HOSTS as u64) as usize);
+    let target = *rng.pick(&[Target::Primary, Target::Primary, Target::Standby, any]);
+    let time_max = *rng.pick(&[500_000, 7_000_000, FAULT_TIME_MAX.0]);
+    let time = Span(rng.below(time_max));
+    match rng.below(16) {
+        0..=2 => Fault::Crash(target, time),
+        3..=4 => Fault::LoseDisk(target, time),
+        5..=6 => Fault::Pause(target, time),
+        7..=10 => Fault::Cut(rng.between(1, 63) as u8, time),
+        11..=12 => Fault::CatalogDown(time),
+        13 => Fault::SlowDisk(target, time),
+        14 => Fault::ResetLinks,
+        _ => Fault::HandOver,
+    }
+}
+
+impl fmt::Display for FaultPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "delays up to {} ms, {} of 1000 calls late",
+            self.delay.0 / 1_000,
+            self.late_calls
+        )?;
+        self.faults
+            .iter()
+            .try_for_each(|(at, fault)| write!(f, "; {:.3} s {fault:?}", at.0 as f64 / 1e6))
+    }
+}
+
+/// The time at which the last fault begins.
+pub(super) const FAULTS_END: Time = Time(60_000_000);
+/// The longest fault: longer than any time-out.
+pub(super) const FAULT_TIME_MAX: Span = Span::secs(20);

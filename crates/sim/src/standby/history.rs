@@ -1,0 +1,70 @@
+//! The checkers: they compare disks and acknowledgements with all that was ever acknowledged.
+
+use super::disk::{Disk, Record};
+
+/// The name of a checker, and what it has found.
+pub(super) type Finding = (&'static str, String);
+
+/// The acknowledged records, and the latest primary.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    pub acknowledged: Vec<Record>,
+    /// The process of the latest primary, and the journal with which it has started.
+    latest: (u64, Vec<Record>),
+}
+
+impl History {
+    /// Notes the start of a primary. It must have all that was acknowledged, with its files.
+    pub fn start_primary(&mut self, process: u64, disk: &Disk) -> Result<(), Finding> {
+        self.check_disk("nothing_lost", disk)?;
+        self.latest = (process, disk.journal.clone());
+        Ok(())
+    }
+
+    /// Notes that a process has acknowledged the record at `index`. An earlier primary may still do
+    /// that for a record that its successor has.
+    pub fn acknowledge(
+        &mut self,
+        process: u64,
+        index: usize,
+        record: Record,
+    ) -> Result<(), Finding> {
+        let (latest, inherited) = &self.latest;
+        let is_known = self
+            .acknowledged
+            .get(index)
+            .is_none_or(|known| *known == record);
+        if !is_known || process != *latest && inherited.get(index) != Some(&record) {
+            return Err((
+                "one_primary",
+                format!(
+                    "two masters acknowledge: the successor lacks record {}",
+                    index + 1
+                ),
+            ));
+        }
+        if index == self.acknowledged.len() {
+            self.acknowledged.push(record);
+        }
+        Ok(())
+    }
+
+    /// Checks a disk that is the primary's, or that the catalog calls in sync.
+    pub fn check_disk(&self, checker: &'static str, disk: &Disk) -> Result<(), Finding> {
+        if !disk.journal.starts_with(&self.acknowledged) {
+            let (has, needs) = (disk.journal.len(), self.acknowledged.len());
+            return Err((
+                checker,
+                format!(
+                    "a disk with {has} records lacks some of the {needs} that were acknowledged"
+                ),
+            ));
+        }
+        disk.missing_file().map_or(Ok(()), |file| {
+            Err((
+                "files",
+                format!("a disk lacks file {file}, which its journal names"),
+            ))
+        })
+    }
+}

@@ -1,0 +1,347 @@
+//! A host and its process: starts, crashes, and the model of a primary's event loop.
+
+use std::collections::BTreeSet;
+
+use muster_proto::catalog::PrimaryRecord;
+use muster_proto::machine::Machine;
+use muster_proto::wire::StandbyState;
+use muster_proto::wire::copies::Signal;
+use muster_proto::{Digest, Epoch, LinkId, Lsn, Span, Time};
+use muster_standby::{
+    Backlog, CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput,
+};
+
+use super::StandbyMutant;
+use super::disk::{Disk, FILES, Fact, Record, Role, digest_of, is_needed};
+use super::history::Finding;
+use super::mirror::{Sender, StandbyProcess};
+use super::network::{Message, Stream};
+use super::world::{PROJECT, World};
+
+pub(super) struct Host {
+    pub disk: Disk,
+    pub process: Process,
+    /// The number that its process has drawn.
+    pub number: u64,
+    pub paused_until: Time,
+    pub slow_until: Time,
+    /// The speed of its clock, in thousandths.
+    rate: u64,
+}
+
+pub(super) enum Process {
+    /// It starts again at this time.
+    Down(Time),
+    Primary(Box<PrimaryProcess>),
+    Standby(Box<StandbyProcess>),
+}
+
+pub(super) struct PrimaryProcess {
+    pub machine: Primary,
+    pub epoch: Epoch,
+    /// The records that are not on its disk.
+    pub unwritten: Vec<Record>,
+    /// The number of records that it has acknowledged.
+    acknowledged: usize,
+    pub backlog: Option<Backlog>,
+    pub sender: Option<Sender>,
+    /// The contents of the standby that has asked last.
+    pub offered: BTreeSet<Digest>,
+}
+
+impl Host {
+    pub fn new(disk: Disk, rate: u64) -> Host {
+        Host {
+            disk,
+            process: Process::Down(Time(0)),
+            number: 0,
+            paused_until: Time(0),
+            slow_until: Time(0),
+            rate,
+        }
+    }
+
+    pub fn clock(&self, now: Time) -> Time {
+        Time(now.0 * self.rate / 1_000)
+    }
+
+    pub fn primary(&self) -> Option<&PrimaryProcess> {
+        if let Process::Primary(primary) = &self.process {
+            Some(primary)
+        } else {
+            None
+        }
+    }
+}
+
+impl World {
+    /// Starts a master on a host's disk; `promoted` is the number under which the catalog has it.
+    pub fn start_primary(&mut self, host: usize, promoted: Option<u64>) -> Result<(), Finding> {
+        let (number, id) = (promoted.unwrap_or_else(|| self.rng.next()), self.rng.next());
+        let host = &mut self.hosts[host];
+        self.history.start_primary(number, &host.disk)?;
+        let epoch = Epoch(host.disk.epoch().0 + 1);
+        let own = PrimaryRecord {
+            project: PROJECT.to_owned(),
+            epoch,
+            copy: host.disk.id,
+            process: number,
+            standby: None,
+        };
+        (host.number, host.disk.role) = (number, Role::Alone);
+        host.process = Process::Primary(Box::new(PrimaryProcess {
+            machine: Primary::new(
+                host.clock(self.now),
+                PrimaryConfig {
+                    own,
+                    takes_over: false,
+                },
+            ),
+            epoch,
+            unwritten: vec![Record {
+                id,
+                fact: Fact::Opened(epoch),
+            }],
+            acknowledged: 0,
+            backlog: None,
+            sender: None,
+            offered: BTreeSet::new(),
+        }));
+        Ok(())
+    }
+
+    /// Kills a host's process. Its disk keeps some of the records that were being written.
+    pub fn crash(&mut self, host: usize, time: Span) {
+        let host = &mut self.hosts[host];
+        host.number = 0;
+        let unwritten = match std::mem::replace(&mut host.process, Process::Down(self.now + time)) {
+            Process::Down(_) => Vec::new(),
+            Process::Primary(primary) => primary.unwritten,
+            Process::Standby(standby) => standby.unwritten,
+        };
+        let kept = self.rng.below(unwritten.len() as u64 + 1) as usize;
+        host.disk.journal.extend(&unwritten[..kept]);
+    }
+
+    pub fn tick(&mut self, host: usize) -> Result<(), Finding> {
+        let disk = &self.hosts[host].disk;
+        let is_unchecked =
+            disk.role == Role::Paired && self.mutant == Some(StandbyMutant::RestartWithoutCatalog);
+        match self.hosts[host].process {
+            Process::Down(until) if self.now < until => Ok(()),
+            Process::Down(_)
+                if (disk.role == Role::Alone || is_unchecked) && !disk.journal.is_empty() =>
+            {
+                self.start_primary(host, None)
+            }
+            // The first host has crashed before its first record.
+            Process::Down(_)
+                if host == 0 && self.history.acknowledged.is_empty() && disk.journal.is_empty() =>
+            {
+                self.start_primary(host, None)
+            }
+            Process::Down(_) => {
+                self.start_standby(host);
+                Ok(())
+            }
+            Process::Standby(_) => self.tick_standby(host),
+            Process::Primary(_) => {
+                self.work(host);
+                self.step_primary(host, PrimaryInput::Tick)?;
+                self.send_to_standby(host);
+                Ok(())
+            }
+        }
+    }
+
+    pub fn take_answer(&mut self, host: usize, answer: CatalogAnswer) -> Result<(), Finding> {
+        match self.hosts[host].process {
+            Process::Down(_) => Ok(()),
+            Process::Primary(_) => self.step_primary(host, PrimaryInput::Catalog(answer)),
+            Process::Standby(_) => self.answer_standby(host, answer),
+        }
+    }
+
+    /// Commits records, makes a new one, and deletes a file whose release is acknowledged.
+    fn work(&mut self, host: usize) {
+        let Host {
+            disk,
+            process: Process::Primary(primary),
+            slow_until,
+            ..
+        } = &mut self.hosts[host]
+        else {
+            return;
+        };
+        if self.now >= *slow_until {
+            disk.journal.append(&mut primary.unwritten);
+        }
+        let file = self.rng.below(FILES.into()) as u8;
+        let (acknowledged, later) = disk.journal.split_at(primary.acknowledged);
+        let is_named_again = later
+            .iter()
+            .chain(&primary.unwritten)
+            .any(|record| record.fact == Fact::Names(file));
+        if !is_needed(acknowledged.iter(), file)
+            && !is_named_again
+            && disk.files.remove(&digest_of(file))
+        {
+            primary
+                .backlog
+                .iter_mut()
+                .for_each(|backlog| backlog.push_forget(digest_of(file)));
+        }
+        if self.rng.permille(500) {
+            let file = self.rng.below(FILES.into()) as u8;
+            let named = self.rng.permille(500).then(|| digest_of(file));
+            let record = Record {
+                id: self.rng.next(),
+                fact: if named.is_some() {
+                    Fact::Names(file)
+                } else {
+                    Fact::Releases(file)
+                },
+            };
+            disk.files.extend(named);
+            primary.unwritten.push(record);
+            primary.backlog.iter_mut().for_each(|backlog| {
+                backlog.push_record(self.now, record.encode(), named.into_iter().collect())
+            });
+        }
+    }
+
+    /// Gives a primary an input, and acknowledges what its limit allows then.
+    pub fn step_primary(&mut self, host: usize, input: PrimaryInput) -> Result<(), Finding> {
+        let now = self.hosts[host].clock(self.now);
+        let Host {
+            disk,
+            process: Process::Primary(primary),
+            ..
+        } = &mut self.hosts[host]
+        else {
+            return Ok(());
+        };
+        let last = Lsn(disk.last().0 + primary.unwritten.len() as u64);
+        let mut outputs = Vec::new();
+        primary
+            .machine
+            .handle(now, PrimaryInput::Appended(last), &mut outputs);
+        primary.machine.handle(now, input, &mut outputs);
+        primary.machine.check();
+        outputs
+            .into_iter()
+            .for_each(|output| self.perform(host, last, output));
+        self.acknowledge(host)
+    }
+
+    fn perform(&mut self, host: usize, last: Lsn, output: PrimaryOutput) {
+        let Host {
+            disk,
+            process: Process::Primary(primary),
+            ..
+        } = &mut self.hosts[host]
+        else {
+            return;
+        };
+        let epoch = primary.epoch;
+        match output {
+            PrimaryOutput::Catalog(call) => {
+                if matches!(&call, CatalogCall::Swap { record, .. } if record.standby.is_some()) {
+                    disk.role = Role::Paired;
+                }
+                self.call(host, call);
+            }
+            PrimaryOutput::Alone => disk.role = Role::Alone,
+            PrimaryOutput::Begin(link, mirror) => {
+                primary.backlog = Some(Backlog::after(last));
+                primary.sender = Some(Sender::with_snapshot(link, last, primary.offered.clone()));
+                self.send(link, Stream::Items, Message::Start(mirror, epoch));
+            }
+            PrimaryOutput::Resume(link, position) => {
+                primary.sender = Some(Sender::resuming(
+                    link,
+                    position.durable,
+                    primary.offered.clone(),
+                ));
+                self.counts.resumed += 1;
+                self.send(link, Stream::Items, Message::Start(position.mirror, epoch));
+            }
+            PrimaryOutput::Refuse(link, _) | PrimaryOutput::Close(link) => {
+                primary.sender.take_if(|sender| sender.link == link);
+                self.send(link, Stream::Signals, Message::Closed);
+            }
+            PrimaryOutput::End => (primary.backlog, primary.sender) = (None, None),
+            PrimaryOutput::AskToTakeOver(link) => {
+                self.send(link, Stream::Signals, Message::Signal(Signal::TakeOver))
+            }
+            PrimaryOutput::HandOverFailed(_) => {}
+            PrimaryOutput::Replaced(_) => {
+                self.counts.fenced += 1;
+                self.crash(host, Span::secs(1));
+            }
+        }
+    }
+
+    fn acknowledge(&mut self, host: usize) -> Result<(), Finding> {
+        let Host {
+            disk,
+            process: Process::Primary(primary),
+            number,
+            ..
+        } = &mut self.hosts[host]
+        else {
+            return Ok(());
+        };
+        if let Some((backlog, confirmed)) =
+            primary.backlog.as_mut().zip(primary.machine.confirmed())
+        {
+            backlog.release(confirmed);
+        }
+        let is_blocked = primary.machine.standby_state() == Some(StandbyState::Blocking);
+        let is_unlimited = self.mutant == Some(StandbyMutant::AcknowledgeBeforeMirror)
+            || is_blocked && self.mutant == Some(StandbyMutant::AloneWithoutCatalog);
+        let limit = if is_unlimited {
+            disk.last()
+        } else {
+            primary.machine.limit().min(disk.last())
+        };
+        if primary.acknowledged >= limit.0 as usize {
+            return Ok(());
+        }
+        for index in primary.acknowledged..limit.0 as usize {
+            self.history
+                .acknowledge(*number, index, disk.journal[index])?;
+        }
+        primary.acknowledged = limit.0 as usize;
+        self.check_in_sync()
+    }
+
+    pub fn receive_at_primary(
+        &mut self,
+        host: usize,
+        link: LinkId,
+        message: Message,
+    ) -> Result<(), Finding> {
+        let Process::Primary(primary) = &mut self.hosts[host].process else {
+            if matches!(message, Message::Request(..)) {
+                self.send(link, Stream::Signals, Message::Closed);
+            }
+            return Ok(());
+        };
+        let input = match message {
+            Message::Request(position, files) => {
+                primary.offered = files;
+                PrimaryInput::Connected { link, position }
+            }
+            Message::Progress(progress) => PrimaryInput::Progress(link, progress),
+            Message::Closed => {
+                primary.sender.take_if(|sender| sender.link == link);
+                PrimaryInput::Disconnected(link)
+            }
+            Message::Start(..) | Message::Signal(_) | Message::Step(_) | Message::Snapshot(_) => {
+                unreachable!("only primaries send these")
+            }
+        };
+        self.step_primary(host, input)
+    }
+}

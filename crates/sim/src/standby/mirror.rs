@@ -1,0 +1,308 @@
+//! Both ends of a mirror: what a primary sends, and the process of a standby.
+
+use std::collections::BTreeSet;
+
+use muster_proto::machine::Machine;
+use muster_proto::wire::copies::{MirrorPosition, Progress, Signal};
+use muster_proto::{CopyId, Digest, Epoch, LinkId, Lsn, MirrorId, Time};
+use muster_standby::{
+    CatalogAnswer, Cursor, HEARTBEAT_INTERVAL, LocalCopy, PRIMARY_TIMEOUT, Standby, StandbyInput,
+    StandbyOutput, Step,
+};
+
+use super::StandbyMutant;
+use super::disk::{Disk, Record, Role};
+use super::history::Finding;
+use super::host::{Host, Process};
+use super::network::{HOSTS, Message, Stream};
+use super::world::{PROJECT, World};
+
+/// The primary's end of a link.
+pub(super) struct Sender {
+    pub link: LinkId,
+    stage: Stage,
+    next_heartbeat: Time,
+}
+
+enum Stage {
+    /// It waits until the journal has this record. The standby has these contents.
+    Journal(Lsn, BTreeSet<Digest>),
+    /// It has read these records, and lists the store next.
+    Store(Vec<Record>, BTreeSet<Digest>),
+    Changes(Cursor),
+}
+
+impl Sender {
+    pub fn with_snapshot(link: LinkId, last: Lsn, held: BTreeSet<Digest>) -> Sender {
+        Sender {
+            link,
+            stage: Stage::Journal(last, held),
+            next_heartbeat: Time(0),
+        }
+    }
+
+    pub fn resuming(link: LinkId, last: Lsn, held: BTreeSet<Digest>) -> Sender {
+        Sender {
+            link,
+            stage: Stage::Changes(Cursor::new(last, held)),
+            next_heartbeat: Time(0),
+        }
+    }
+}
+
+pub(super) struct StandbyProcess {
+    machine: Standby,
+    link: Option<LinkId>,
+    heard_at: Time,
+    /// The mirror and the epoch that the primary has told on this link.
+    pub start: Option<(MirrorId, Epoch)>,
+    pub unwritten: Vec<Record>,
+    items: u64,
+}
+
+fn local_copy(disk: &Disk) -> Option<LocalCopy> {
+    let mirror = if let Role::Mirror(id) = disk.role {
+        Some(id)
+    } else {
+        None
+    };
+    (!disk.journal.is_empty()).then(|| LocalCopy {
+        id: disk.id,
+        epoch: disk.epoch(),
+        mirror,
+    })
+}
+
+impl World {
+    /// Sends the next part of a snapshot, or the backlog.
+    pub fn send_to_standby(&mut self, host: usize) {
+        let Host {
+            disk,
+            process: Process::Primary(primary),
+            ..
+        } = &mut self.hosts[host]
+        else {
+            return;
+        };
+        let (Some(sender), Some(backlog)) = (&mut primary.sender, &primary.backlog) else {
+            return;
+        };
+        let mut messages = Vec::new();
+        match &mut sender.stage {
+            Stage::Journal(least, _) if disk.last() < *least => {}
+            Stage::Journal(_, held) => {
+                sender.stage = Stage::Store(disk.journal.clone(), std::mem::take(held))
+            }
+            Stage::Store(records, held) => {
+                let cursor = Cursor::new(Lsn(records.len() as u64), disk.files.clone());
+                messages.extend(
+                    disk.files
+                        .difference(held)
+                        .map(|digest| Message::Step(Step::File(*digest))),
+                );
+                messages.push(Message::Snapshot(std::mem::take(records)));
+                messages.extend(
+                    held.difference(&disk.files)
+                        .map(|digest| Message::Step(Step::Forget(*digest))),
+                );
+                sender.stage = Stage::Changes(cursor);
+            }
+            Stage::Changes(cursor) => {
+                let mut steps = cursor.next_steps(backlog);
+                if self.mutant == Some(StandbyMutant::RecordBeforeFile) {
+                    steps.sort_by_key(|step| matches!(step, Step::File(_)));
+                }
+                for step in steps {
+                    match step {
+                        Step::File(digest) if !disk.files.contains(&digest) => {
+                            cursor.mark_absent(digest)
+                        }
+                        Step::File(_) | Step::Record(..) | Step::Forget(_) => {
+                            messages.push(Message::Step(step))
+                        }
+                    }
+                }
+            }
+        }
+        let link = sender.link;
+        if self.now >= sender.next_heartbeat {
+            sender.next_heartbeat = self.now + HEARTBEAT_INTERVAL;
+            self.send(link, Stream::Signals, Message::Signal(Signal::Heartbeat));
+        }
+        messages
+            .into_iter()
+            .for_each(|message| self.send(link, Stream::Items, message));
+    }
+
+    pub fn start_standby(&mut self, host: usize) {
+        let host = &mut self.hosts[host];
+        host.number = self.rng.next();
+        let machine = Standby::new(
+            host.clock(self.now),
+            PROJECT.to_owned(),
+            host.number,
+            local_copy(&host.disk),
+        );
+        host.process = Process::Standby(Box::new(StandbyProcess {
+            machine,
+            link: None,
+            heard_at: self.now,
+            start: None,
+            unwritten: Vec::new(),
+            items: 0,
+        }));
+    }
+
+    /// Commits, reports or connects. It dials any host, so it also meets primaries that are replaced.
+    pub fn tick_standby(&mut self, host: usize) -> Result<(), Finding> {
+        let Host {
+            disk,
+            process: Process::Standby(standby),
+            slow_until,
+            ..
+        } = &mut self.hosts[host]
+        else {
+            return Ok(());
+        };
+        if self.now >= *slow_until {
+            disk.journal.append(&mut standby.unwritten);
+        }
+        let position = local_copy(disk)
+            .and_then(|copy| copy.mirror)
+            .map(|mirror| MirrorPosition {
+                mirror,
+                durable: disk.last(),
+            });
+        match (standby.link, standby.start) {
+            (Some(_), _) if self.now > standby.heard_at + PRIMARY_TIMEOUT => {
+                self.leave_primary(host)
+            }
+            (Some(link), Some((mirror, _))) => {
+                let durable = position
+                    .filter(|position| position.mirror == mirror)
+                    .map(|position| position.durable);
+                let progress = Progress {
+                    durable,
+                    items: standby.items,
+                };
+                self.send(link, Stream::ToPrimary, Message::Progress(progress));
+            }
+            (None, _) if standby.unwritten.is_empty() && self.rng.permille(300) => {
+                let link = self.network.open(
+                    host,
+                    (host + 1 + self.rng.below(HOSTS as u64 - 1) as usize) % HOSTS,
+                );
+                (standby.link, standby.heard_at, standby.items) = (Some(link), self.now, 0);
+                let files = disk.files.clone();
+                self.send(link, Stream::ToPrimary, Message::Request(position, files));
+            }
+            (Some(_) | None, _) => {}
+        }
+        self.check_in_sync()?;
+        self.step_standby(host, StandbyInput::Tick)
+    }
+
+    /// Closes a standby's link.
+    pub fn leave_primary(&mut self, host: usize) {
+        if let Process::Standby(standby) = &mut self.hosts[host].process
+            && let Some(link) = standby.link.take()
+        {
+            standby.start = None;
+            self.send(link, Stream::ToPrimary, Message::Closed);
+        }
+    }
+
+    pub fn receive_at_standby(
+        &mut self,
+        host: usize,
+        link: LinkId,
+        message: Message,
+    ) -> Result<(), Finding> {
+        let Host {
+            disk,
+            process: Process::Standby(standby),
+            ..
+        } = &mut self.hosts[host]
+        else {
+            return Ok(());
+        };
+        if standby.link != Some(link) {
+            return Ok(());
+        }
+        standby.items += u64::from(!matches!(message, Message::Signal(_)));
+        match message {
+            Message::Start(_, epoch) if epoch < disk.epoch() => self.leave_primary(host),
+            Message::Start(mirror, epoch) => standby.start = Some((mirror, epoch)),
+            Message::Signal(Signal::Heartbeat) => {
+                standby.heard_at = self.now;
+                return self.step_standby(host, StandbyInput::Heard);
+            }
+            Message::Signal(Signal::TakeOver) => {
+                return self.step_standby(host, StandbyInput::AskedToTakeOver);
+            }
+            Message::Step(Step::File(digest)) => drop(disk.files.insert(digest)),
+            Message::Step(Step::Forget(digest)) => drop(disk.files.remove(&digest)),
+            Message::Step(Step::Record(lsn, bytes)) => {
+                standby.unwritten.push(Record::decode(&bytes));
+                assert_eq!(
+                    lsn.0,
+                    disk.last().0 + standby.unwritten.len() as u64,
+                    "records come without gaps"
+                );
+            }
+            Message::Snapshot(journal) => {
+                let (mirror, _) = standby.start.expect("the start comes first");
+                (disk.id, disk.role, disk.journal) =
+                    (CopyId(self.rng.next()), Role::Mirror(mirror), journal);
+                let copy = local_copy(disk).expect("a snapshot has the primary's start");
+                return self.step_standby(host, StandbyInput::Installed(copy));
+            }
+            Message::Closed => self.leave_primary(host),
+            Message::Request(..) | Message::Progress(_) => unreachable!("only standbys send these"),
+        }
+        Ok(())
+    }
+
+    pub fn answer_standby(
+        &mut self,
+        host: usize,
+        mut answer: CatalogAnswer,
+    ) -> Result<(), Finding> {
+        if let (
+            Some(StandbyMutant::PromoteStaleStandby),
+            CatalogAnswer::Found(Some(found)),
+            Role::Mirror(id),
+        ) = (self.mutant, &mut answer, self.hosts[host].disk.role)
+        {
+            found.record.standby = Some(id);
+        }
+        self.step_standby(host, StandbyInput::Catalog(answer))
+    }
+
+    fn step_standby(&mut self, host: usize, input: StandbyInput) -> Result<(), Finding> {
+        let now = self.hosts[host].clock(self.now);
+        let Process::Standby(standby) = &mut self.hosts[host].process else {
+            return Ok(());
+        };
+        let mut outputs = Vec::new();
+        standby.machine.handle(now, input, &mut outputs);
+        standby.machine.check();
+        for output in outputs {
+            match output {
+                StandbyOutput::Catalog(call) => self.call(host, call),
+                StandbyOutput::Promote => self.promote(host)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn promote(&mut self, host: usize) -> Result<(), Finding> {
+        self.leave_primary(host);
+        if matches!(self.hosts[host].disk.role, Role::Mirror(_)) {
+            self.counts.take_overs += 1;
+            let has_primary_disk = self.hosts.iter().any(|host| host.disk.role == Role::Paired);
+            self.counts.recovered_disks += u64::from(!has_primary_disk);
+        }
+        self.start_primary(host, Some(self.hosts[host].number))
+    }
+}

@@ -1,0 +1,88 @@
+//! Links between hosts: streams that keep their order, and cuts that hold them up.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use muster_proto::wire::copies::{MirrorPosition, Progress, Signal};
+use muster_proto::{Digest, Epoch, LinkId, MirrorId, Span, Time};
+use muster_standby::Step;
+
+use super::disk::Record;
+
+pub(super) const HOSTS: usize = 3;
+/// The number of the catalog among the hosts.
+pub(super) const CATALOG: usize = HOSTS;
+
+#[derive(Clone, Debug)]
+pub(super) enum Message {
+    Request(Option<MirrorPosition>, BTreeSet<Digest>),
+    Progress(Progress),
+    Start(MirrorId, Epoch),
+    Signal(Signal),
+    Step(Step),
+    Snapshot(Vec<Record>),
+    /// The other end has closed the link.
+    Closed,
+}
+
+/// The streams of a link. They are not ordered among each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stream {
+    ToPrimary,
+    Signals,
+    Items,
+}
+
+/// A link from a standby's host to another.
+#[derive(Debug)]
+struct Link {
+    standby: usize,
+    primary: usize,
+    streams: BTreeMap<Stream, VecDeque<Message>>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Network {
+    links: Vec<Link>,
+    /// The end of the last cut, by source and destination.
+    cut_until: BTreeMap<(usize, usize), Time>,
+}
+
+impl Network {
+    pub fn open(&mut self, standby: usize, primary: usize) -> LinkId {
+        self.links.push(Link {
+            standby,
+            primary,
+            streams: BTreeMap::new(),
+        });
+        LinkId(self.links.len() as u32 - 1)
+    }
+
+    /// Returns the source and the destination of a stream.
+    pub fn ends(&self, link: LinkId, stream: Stream) -> (usize, usize) {
+        let Link {
+            standby, primary, ..
+        } = self.links[link.0 as usize];
+        if stream == Stream::ToPrimary {
+            (standby, primary)
+        } else {
+            (primary, standby)
+        }
+    }
+
+    pub fn queue(&mut self, link: LinkId, stream: Stream) -> &mut VecDeque<Message> {
+        self.links[link.0 as usize]
+            .streams
+            .entry(stream)
+            .or_default()
+    }
+
+    pub fn cut(&mut self, way: (usize, usize), now: Time, time: Span) {
+        let until = self.cut_until.entry(way).or_default();
+        *until = (*until).max(now + time);
+    }
+
+    /// Returns the time from which messages pass.
+    pub fn open_at(&self, way: (usize, usize)) -> Time {
+        self.cut_until.get(&way).copied().unwrap_or_default()
+    }
+}

@@ -1,0 +1,370 @@
+//! The event loop of a world: time, messages, the catalog and the faults.
+
+use muster_catalog::{Directory, Proposal};
+use muster_proto::catalog::{Command, CommandId, CommandReply, Key, Value};
+use muster_proto::rng::Rng;
+use muster_proto::wire::StandbyState;
+use muster_proto::{CopyId, LinkId, MasterId, Peer, Role as PeerRole, Span, Time};
+use muster_standby::{CatalogAnswer, CatalogCall, PrimaryInput, Recorded};
+
+use super::disk::{Disk, Role};
+use super::faults::{DIRECTIONS, FAULT_TIME_MAX, FAULTS_END, Fault, FaultPlan, Target};
+use super::history::{Finding, History};
+use super::host::{Host, Process};
+use super::network::{CATALOG, HOSTS, Message, Network, Stream};
+use super::{Broken, StandbyCounts, StandbyMutant};
+use crate::event_queue::EventQueue;
+
+pub(super) enum Event {
+    /// A host's timers, users and disk take a step.
+    Tick(usize),
+    Deliver(LinkId, Stream),
+    /// A call of a host's process arrives at the catalog; with true, its answer is awaited.
+    Call(Caller, CatalogCall, bool),
+    Answer(Caller, CatalogAnswer),
+    Fault(Fault),
+}
+
+/// A host and its process.
+pub(super) type Caller = (usize, u64);
+
+pub(super) struct World {
+    pub now: Time,
+    pub rng: Rng,
+    pub hosts: Vec<Host>,
+    pub network: Network,
+    pub history: History,
+    pub counts: StandbyCounts,
+    pub mutant: Option<StandbyMutant>,
+    plan: FaultPlan,
+    events: EventQueue<Event>,
+    catalog: Directory,
+    /// The number of commands that the catalog has applied.
+    index: u64,
+}
+
+impl World {
+    pub fn new(seed: u64, plan: FaultPlan, mutant: Option<StandbyMutant>) -> World {
+        let mut rng = Rng::new(seed).fork(2);
+        let hosts = (0..HOSTS)
+            .map(|_| Host::new(Disk::empty(CopyId(rng.next())), rng.between(900, 1_100)))
+            .collect();
+        let mut events = EventQueue::new();
+        (0..HOSTS).for_each(|host| events.schedule(Time(0), Event::Tick(host)));
+        plan.faults
+            .iter()
+            .for_each(|(at, fault)| events.schedule(*at + WARM_UP, Event::Fault(*fault)));
+        let mut world = World {
+            now: Time(0),
+            rng,
+            hosts,
+            network: Network::default(),
+            history: History::default(),
+            counts: StandbyCounts::default(),
+            mutant,
+            plan,
+            events,
+            catalog: Directory::default(),
+            index: 0,
+        };
+        world.apply(
+            PeerRole::User,
+            Command::SetCommandVersion {
+                version: muster_catalog::COMMAND_VERSION,
+            },
+        );
+        world
+    }
+
+    pub fn run(mut self) -> Result<StandbyCounts, Broken> {
+        self.run_to_end().map_err(|(checker, description)| Broken {
+            checker,
+            at: self.now,
+            description,
+        })?;
+        Ok(StandbyCounts {
+            acknowledged: self.history.acknowledged.len() as u64,
+            ..self.counts
+        })
+    }
+
+    fn run_to_end(&mut self) -> Result<(), Finding> {
+        self.start_primary(0, None)?;
+        self.run_until(FAULTS_END + WARM_UP + FAULT_TIME_MAX)?;
+        self.plan.late_calls = 0;
+        self.run_until(self.now + RECOVERY_TIME)?;
+        let before = self.history.acknowledged.len();
+        self.run_until(self.now + Span::secs(5))?;
+        if !(0..HOSTS).any(|host| self.may_be_primary(host)) {
+            self.counts.unrecoverable += 1;
+            return Ok(());
+        }
+        let is_in_sync = |host: &Host| {
+            host.primary()
+                .is_some_and(|it| it.machine.standby_state() == Some(StandbyState::InSync))
+        };
+        if self.history.acknowledged.len() == before || !self.hosts.iter().any(is_in_sync) {
+            return Err((
+                "liveness",
+                "after the faults, no primary acknowledges with a standby in sync".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    fn run_until(&mut self, end: Time) -> Result<(), Finding> {
+        while self.events.next_at().is_some_and(|at| at <= end) {
+            let Some((now, event)) = self.events.pop() else {
+                break;
+            };
+            self.now = now;
+            self.counts.events += 1;
+            let host = match &event {
+                Event::Tick(host) | Event::Answer((host, _), _) => Some(*host),
+                Event::Deliver(link, stream) => Some(self.network.ends(*link, *stream).1),
+                Event::Call(..) | Event::Fault(_) => None,
+            };
+            match host
+                .map(|host| self.hosts[host].paused_until)
+                .filter(|until| *until > now)
+            {
+                Some(until) => self
+                    .events
+                    .schedule(until + Span(self.rng.below(1_000)), event),
+                None => self.handle(event)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn handle(&mut self, event: Event) -> Result<(), Finding> {
+        match event {
+            Event::Tick(host) => {
+                self.events.schedule(
+                    self.now + Span(self.rng.between(20_000, 200_000)),
+                    Event::Tick(host),
+                );
+                self.tick(host)
+            }
+            Event::Deliver(link, stream) => {
+                let way = self.network.ends(link, stream);
+                if self.network.open_at(way) > self.now {
+                    self.events
+                        .schedule(self.network.open_at(way), Event::Deliver(link, stream));
+                    return Ok(());
+                }
+                let message = self
+                    .network
+                    .queue(link, stream)
+                    .pop_front()
+                    .expect("each message has its event");
+                if stream == Stream::ToPrimary {
+                    self.receive_at_primary(way.1, link, message)
+                } else {
+                    self.receive_at_standby(way.1, link, message)
+                }
+            }
+            Event::Call(caller, call, is_awaited) => {
+                let answer = self.answer(call);
+                if is_awaited {
+                    let is_lost = self.network.open_at((CATALOG, caller.0)) > self.now;
+                    let (delay, answer) = if is_lost {
+                        (CALL_TIMEOUT, CatalogAnswer::Failed)
+                    } else {
+                        (self.draw_delay(), answer)
+                    };
+                    self.events
+                        .schedule(self.now + delay, Event::Answer(caller, answer));
+                }
+                self.check_in_sync()
+            }
+            Event::Answer((host, process), answer) if self.hosts[host].number == process => {
+                self.take_answer(host, answer)
+            }
+            Event::Answer(..) => Ok(()),
+            Event::Fault(fault) => self.inject(fault),
+        }
+    }
+
+    pub fn send(&mut self, link: LinkId, stream: Stream, message: Message) {
+        self.network.queue(link, stream).push_back(message);
+        let at = self.now + self.draw_delay();
+        self.events.schedule(at, Event::Deliver(link, stream));
+    }
+
+    /// Sends a call to the catalog. One that is held up arrives after its caller was told that it failed.
+    pub fn call(&mut self, host: usize, call: CatalogCall) {
+        let caller = (host, self.hosts[host].number);
+        let mut at = self.network.open_at((host, CATALOG)).max(self.now) + self.draw_delay();
+        if self.rng.permille(self.plan.late_calls) {
+            at = at + CALL_TIMEOUT + Span(self.rng.below(10_000_000));
+        }
+        let is_awaited = at < self.now + CALL_TIMEOUT;
+        if !is_awaited {
+            self.events.schedule(
+                self.now + CALL_TIMEOUT,
+                Event::Answer(caller, CatalogAnswer::Failed),
+            );
+        }
+        if is_awaited || self.rng.permille(500) {
+            self.events
+                .schedule(at, Event::Call(caller, call, is_awaited));
+        }
+    }
+
+    /// Checks the disk of the mirror that the catalog names.
+    pub fn check_in_sync(&self) -> Result<(), Finding> {
+        let named = self.recorded().and_then(|found| found.record.standby);
+        let disk = self
+            .hosts
+            .iter()
+            .map(|host| &host.disk)
+            .find(|disk| named.is_some_and(|id| disk.role == Role::Mirror(id)));
+        disk.map_or(Ok(()), |disk| self.history.check_disk("in_sync", disk))
+    }
+
+    fn draw_delay(&mut self) -> Span {
+        Span(1 + self.rng.below(self.plan.delay.0))
+    }
+
+    fn answer(&mut self, call: CatalogCall) -> CatalogAnswer {
+        if let CatalogCall::Swap { expect, record } = call
+            && !matches!(
+                self.apply(
+                    PeerRole::Master,
+                    Command::SetPrimary {
+                        master: MASTER,
+                        record,
+                        expect
+                    }
+                ),
+                CommandReply::Done { .. }
+            )
+        {
+            return CatalogAnswer::Failed;
+        }
+        CatalogAnswer::Found(self.recorded())
+    }
+
+    fn apply(&mut self, role: PeerRole, command: Command) -> CommandReply {
+        let requester = Peer {
+            role,
+            site: "home".to_owned(),
+            name: PROJECT.to_owned(),
+        };
+        self.index += 2;
+        let open = Proposal {
+            requester: requester.clone(),
+            id: None,
+            command: Command::OpenSession,
+        };
+        let CommandReply::SessionOpened { session } = self.catalog.apply(self.index - 1, &open)
+        else {
+            unreachable!("every role may open a session");
+        };
+        self.catalog.apply(
+            self.index,
+            &Proposal {
+                requester,
+                id: Some(CommandId { session, seq: 1 }),
+                command,
+            },
+        )
+    }
+
+    fn recorded(&self) -> Option<Recorded> {
+        let item = self.catalog.get(&Key::of_primary(MASTER))?;
+        let Value::Primary(record) = &item.value else {
+            return None;
+        };
+        Some(Recorded {
+            version: item.version,
+            record: record.clone(),
+        })
+    }
+
+    /// Whether the record names a host's disk, as the primary's or as the mirror in sync.
+    fn may_be_primary(&self, host: usize) -> bool {
+        let disk = &self.hosts[host].disk;
+        self.recorded().is_some_and(|Recorded { record, .. }| {
+            record.copy == disk.id
+                || record
+                    .standby
+                    .is_some_and(|id| disk.role == Role::Mirror(id))
+        })
+    }
+
+    fn host_of(&self, target: Target) -> usize {
+        let record = self.recorded().map(|found| found.record);
+        let primary = self
+            .hosts
+            .iter()
+            .position(|host| record.as_ref().is_some_and(|it| it.copy == host.disk.id))
+            .unwrap_or(0);
+        let follows = |host: &usize| {
+            *host != primary
+                && matches!(&self.hosts[*host].process, Process::Standby(it) if it.start.is_some())
+        };
+        match target {
+            Target::Primary => primary,
+            Target::Standby => (0..HOSTS).find(follows).unwrap_or((primary + 1) % HOSTS),
+            Target::Host(host) => host,
+        }
+    }
+
+    fn inject(&mut self, fault: Fault) -> Result<(), Finding> {
+        let now = self.now;
+        match fault {
+            Fault::Crash(target, time) => self.crash(self.host_of(target), time),
+            Fault::LoseDisk(target, time) => {
+                let host = self.host_of(target);
+                let is_only = !(0..HOSTS).any(|other| other != host && self.may_be_primary(other));
+                self.crash(host, time);
+                // Most worlds are to go on. The others show that no stale standby takes over.
+                if !is_only || self.rng.permille(50) {
+                    self.hosts[host].disk = Disk::empty(CopyId(self.rng.next()));
+                }
+            }
+            Fault::Pause(target, time) => {
+                let host = self.host_of(target);
+                self.hosts[host].paused_until = now + time;
+            }
+            Fault::Cut(bits, time) => {
+                let ends = [
+                    self.host_of(Target::Primary),
+                    self.host_of(Target::Standby),
+                    CATALOG,
+                    CATALOG,
+                ];
+                for (_, (from, to)) in DIRECTIONS
+                    .into_iter()
+                    .enumerate()
+                    .filter(|(bit, _)| bits & (1 << bit) != 0)
+                {
+                    self.network.cut((ends[from], ends[to]), now, time);
+                }
+            }
+            Fault::CatalogDown(time) => {
+                (0..HOSTS).for_each(|host| self.network.cut((host, CATALOG), now, time))
+            }
+            Fault::SlowDisk(target, time) => {
+                let host = self.host_of(target);
+                self.hosts[host].slow_until = now + time;
+            }
+            Fault::ResetLinks => (0..HOSTS).for_each(|host| self.leave_primary(host)),
+            Fault::HandOver => {
+                return self.step_primary(self.host_of(Target::Primary), PrimaryInput::HandOver);
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) const PROJECT: &str = "fold";
+const MASTER: MasterId = MasterId(7);
+/// The time after which the daemons give a call up.
+const CALL_TIMEOUT: Span = Span::secs(3);
+/// The time before the first fault.
+const WARM_UP: Span = Span::secs(1);
+/// The time for a take-over and a new mirror after the last fault, and the last late call.
+const RECOVERY_TIME: Span = Span::secs(40);

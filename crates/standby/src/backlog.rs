@@ -1,0 +1,180 @@
+//! The records and deletions that a standby has not confirmed, and the order in which they are sent.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use muster_proto::limits::MIRROR_BACKLOG_BYTES_MAX;
+use muster_proto::{Digest, Lsn, Time};
+
+/// The changes of a primary's state since the start of a mirror, without those that are confirmed.
+#[derive(Debug)]
+pub struct Backlog {
+    entries: VecDeque<Entry>,
+    /// The number of entries that were released.
+    released: u64,
+    /// The last record.
+    last: Lsn,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// The number of the record; for a deletion, that of the record before it.
+    lsn: Lsn,
+    change: Change,
+}
+
+#[derive(Debug)]
+enum Change {
+    Record {
+        at: Time,
+        bytes: Arc<[u8]>,
+        files: Vec<Digest>,
+    },
+    Forget(Digest),
+}
+
+/// What the driver sends next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// These contents, if the store has them. If not, it calls [`Cursor::mark_absent`].
+    File(Digest),
+    /// This record.
+    Record(Lsn, Arc<[u8]>),
+    /// The deletion of these contents.
+    Forget(Digest),
+}
+
+/// The place of one connection in a backlog.
+#[derive(Debug)]
+pub struct Cursor {
+    /// The last record that the standby had when the connection began.
+    start: Lsn,
+    /// The number of entries that were passed.
+    passed: u64,
+    /// The contents that the standby has, or gets by earlier steps.
+    files: BTreeSet<Digest>,
+}
+
+impl Entry {
+    /// Whether a standby with the records up to `durable` must not get it. An earlier deletion
+    /// could remove contents that one of those records names again.
+    fn is_covered_by(&self, durable: Lsn) -> bool {
+        match self.change {
+            Change::Record { .. } => self.lsn <= durable,
+            Change::Forget(_) => self.lsn < durable,
+        }
+    }
+
+    fn weight(&self) -> usize {
+        size_of::<Entry>()
+            + match &self.change {
+                Change::Record { bytes, files, .. } => bytes.len() + size_of_val(&files[..]),
+                Change::Forget(_) => 0,
+            }
+    }
+}
+
+impl Backlog {
+    /// Creates the backlog of a journal whose last record is `last`.
+    pub fn after(last: Lsn) -> Backlog {
+        Backlog {
+            entries: VecDeque::new(),
+            released: 0,
+            last,
+            bytes: 0,
+        }
+    }
+
+    /// Adds the next record, with the contents that it names.
+    pub fn push_record(&mut self, now: Time, bytes: Vec<u8>, files: Vec<Digest>) {
+        self.last.0 += 1;
+        self.push(Change::Record {
+            at: now,
+            bytes: bytes.into(),
+            files,
+        });
+    }
+
+    /// Adds the deletion of contents.
+    pub fn push_forget(&mut self, digest: Digest) {
+        self.push(Change::Forget(digest));
+    }
+
+    /// Drops what a standby with the records up to `durable` does not need.
+    pub fn release(&mut self, durable: Lsn) {
+        while let Some(entry) = self
+            .entries
+            .front()
+            .filter(|entry| entry.is_covered_by(durable))
+        {
+            self.bytes -= entry.weight();
+            self.released += 1;
+            self.entries.pop_front();
+        }
+    }
+
+    /// Whether it exceeds its limit, so that the mirror has to end.
+    pub fn is_full(&self) -> bool {
+        self.bytes > MIRROR_BACKLOG_BYTES_MAX
+    }
+
+    /// Returns the time of the oldest record.
+    pub fn oldest(&self) -> Option<Time> {
+        self.entries.iter().find_map(|entry| match entry.change {
+            Change::Record { at, .. } => Some(at),
+            Change::Forget(_) => None,
+        })
+    }
+
+    fn push(&mut self, change: Change) {
+        let entry = Entry {
+            lsn: self.last,
+            change,
+        };
+        self.bytes += entry.weight();
+        self.entries.push_back(entry);
+    }
+}
+
+impl Cursor {
+    /// Creates the cursor for a standby that has the records up to `start`, and these contents.
+    pub fn new(start: Lsn, files: BTreeSet<Digest>) -> Cursor {
+        Cursor {
+            start,
+            passed: 0,
+            files,
+        }
+    }
+
+    /// Returns the next steps, and none if all are sent. Contents come before the record that names them.
+    pub fn next_steps(&mut self, backlog: &Backlog) -> Vec<Step> {
+        self.passed = self.passed.max(backlog.released);
+        let mut steps = Vec::new();
+        let first = usize::try_from(self.passed - backlog.released).unwrap_or(usize::MAX);
+        for entry in backlog.entries.range(first.min(backlog.entries.len())..) {
+            if steps.len() >= STEPS_MAX {
+                break;
+            }
+            self.passed += 1;
+            match &entry.change {
+                _ if entry.is_covered_by(self.start) => {}
+                Change::Record { bytes, files, .. } => {
+                    let missing = files.iter().filter(|digest| self.files.insert(**digest));
+                    steps.extend(missing.map(|digest| Step::File(*digest)));
+                    steps.push(Step::Record(entry.lsn, Arc::clone(bytes)));
+                }
+                Change::Forget(digest) => steps.extend(self.files.take(digest).map(Step::Forget)),
+            }
+        }
+        steps
+    }
+
+    /// Notes that contents were not sent: they are at a site, or were deleted after a later record.
+    pub fn mark_absent(&mut self, digest: Digest) {
+        self.files.remove(&digest);
+    }
+}
+
+/// The steps after which a call returns. The event loop waits while it runs.
+const STEPS_MAX: usize = 1_024;

@@ -1,0 +1,64 @@
+//! The calls by which both roles read and replace the record of a primary, one at a time.
+
+use muster_proto::Time;
+use muster_proto::catalog::PrimaryRecord;
+
+/// A call to the catalog. The driver answers each one.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CatalogCall {
+    /// Read the record, linearizably.
+    Read,
+    /// Replace the record if it has the version `expect`, which is 0 if there is none.
+    Swap {
+        /// The version.
+        expect: u64,
+        /// The new record.
+        record: PrimaryRecord,
+    },
+}
+
+/// The answer to a [`CatalogCall`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CatalogAnswer {
+    /// The record that was read or written.
+    Found(Option<Recorded>),
+    /// The call was refused or not answered. A swap may still take effect, at any later time.
+    Failed,
+}
+
+/// A record in the catalog.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Recorded {
+    /// Its version.
+    pub version: u64,
+    /// The record.
+    pub record: PrimaryRecord,
+}
+
+/// When the next read is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextCall {
+    /// A call awaits its answer.
+    Pending,
+    At(Time),
+}
+
+impl NextCall {
+    pub fn time(self) -> Option<Time> {
+        match self {
+            NextCall::Pending => None,
+            NextCall::At(at) => Some(at),
+        }
+    }
+
+    pub fn is_due(self, now: Time) -> bool {
+        self.time().is_some_and(|at| at <= now)
+    }
+
+    /// Makes the next read due at once, unless a call is pending.
+    pub fn hurry(&mut self, now: Time) {
+        if let NextCall::At(at) = self {
+            *at = now;
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! The state machines that decide which copy of a master's state may acknowledge (M15).
+//!
+//! The catalog has one record for each master: its primary, and the mirror that is in sync, if one
+//! is. Every change is a compare-and-set. Three rules make it safe:
+//!
+//! 1. Before the [`Primary`] records a mirror, the standby has everything that was acknowledged, and
+//!    each further acknowledgement waits for the standby.
+//! 2. The primary stops waiting only when it has read its own record without a mirror, at a version
+//!    that no request under way can change.
+//! 3. A [`Standby`] becomes the primary only by replacing a record that names its mirror.
+//!
+//! ```text
+//!          standby connects             nearly level              recorded
+//! alone ──────────────────> catching up ────────────> synchronous ─────────> in sync
+//!   ^                            │                        │                     │ silent
+//!   └────────────────────────────┴────────────────────────┘                     v
+//!   └──────────────────────── recorded without it ───────────────────────── blocking
+//! ```
+//!
+//! Time-outs only decide when a process tries. The [`Backlog`] orders records, files and deletions.
+//! Sockets, disks and clocks are the driver's.
+
+mod backlog;
+mod catalog_calls;
+mod mirror;
+mod primary;
+mod standby;
+
+pub use backlog::{Backlog, Cursor, Step};
+pub use catalog_calls::{CatalogAnswer, CatalogCall, Recorded};
+pub use primary::{Primary, PrimaryConfig, PrimaryInput, PrimaryOutput};
+pub use standby::{LocalCopy, Standby, StandbyInput, StandbyOutput};
+
+use muster_proto::Span;
+
+/// The interval of heartbeats in both directions.
+pub const HEARTBEAT_INTERVAL: Span = Span::millis(500);
+/// The silence after which a primary tries to go on alone.
+pub const STANDBY_TIMEOUT: Span = Span::secs(3);
+/// The silence after which a standby tries to take over. It is the longer one, so that the primary
+/// stays if only the link between them is cut.
+pub const PRIMARY_TIMEOUT: Span = Span::secs(6);

@@ -1,0 +1,130 @@
+//! What a primary knows of its standby: how far it is, and whether it answers.
+
+use muster_proto::wire::copies::{MirrorPosition, Progress};
+use muster_proto::{LinkId, Lsn, MirrorId, Span, Time};
+
+use crate::STANDBY_TIMEOUT;
+
+/// One mirror, from its snapshot to its end. It may outlive a link.
+#[derive(Debug)]
+pub(crate) struct Mirror {
+    pub id: MirrorId,
+    pub link: Option<LinkId>,
+    /// The last record on the standby's disk; none until the snapshot is there.
+    pub confirmed: Option<Lsn>,
+    /// Whether records for it were dropped.
+    pub is_broken: bool,
+    /// Whether the catalog named it when it last answered.
+    pub was_named: bool,
+    stage: Stage,
+    heard_at: Time,
+    /// The last time at which the standby had stored something or lacked nothing.
+    progress_at: Time,
+    items: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Snapshot,
+    /// The standby receives the records up to `target`, which was the last one at `since`.
+    CatchingUp {
+        target: Lsn,
+        since: Time,
+        round: u32,
+    },
+    /// Acknowledgements wait for the standby. Those up to `from` may have left without it.
+    Synchronous {
+        from: Lsn,
+    },
+}
+
+impl Mirror {
+    pub fn new(now: Time, id: MirrorId, link: LinkId) -> Mirror {
+        Mirror {
+            id,
+            link: Some(link),
+            confirmed: None,
+            is_broken: false,
+            was_named: false,
+            stage: Stage::Snapshot,
+            heard_at: now,
+            progress_at: now,
+            items: 0,
+        }
+    }
+
+    /// Returns the last record that may be acknowledged, if there is a limit.
+    pub fn limit(&self) -> Option<Lsn> {
+        match self.stage {
+            Stage::Snapshot | Stage::CatchingUp { .. } => None,
+            Stage::Synchronous { from } => Some(self.confirmed.map_or(from, |lsn| lsn.max(from))),
+        }
+    }
+
+    /// Whether the standby has everything that may have been acknowledged.
+    pub fn is_complete(&self) -> bool {
+        self.confirmed.is_some() && self.limit() == self.confirmed
+    }
+
+    /// Returns the time at which the standby counts as failed, unless it is heard.
+    pub fn fails_at(&self) -> Time {
+        let silent_at = self.heard_at + STANDBY_TIMEOUT;
+        if self.link.is_none() || self.is_broken {
+            Time(0)
+        } else if self.limit().is_some() {
+            silent_at.min(self.progress_at + STALL_TIMEOUT)
+        } else {
+            silent_at
+        }
+    }
+
+    /// Whether a standby at `position` can go on from there. Its disk may have been rolled back.
+    pub fn can_resume(&self, position: MirrorPosition) -> bool {
+        let is_whole = self
+            .confirmed
+            .is_some_and(|confirmed| confirmed <= position.durable);
+        position.mirror == self.id && is_whole && !self.is_broken
+    }
+
+    pub fn resume(&mut self, now: Time, link: LinkId) {
+        (self.link, self.heard_at, self.items) = (Some(link), now, 0);
+    }
+
+    /// Takes a message of the standby. `last` is the primary's last record.
+    pub fn add_progress(&mut self, now: Time, progress: Progress, last: Lsn) {
+        self.heard_at = now;
+        self.confirmed = self
+            .confirmed
+            .max(progress.durable.map(|lsn| lsn.min(last)));
+        if progress.items != self.items || self.confirmed == Some(last) {
+            (self.items, self.progress_at) = (progress.items, now);
+        }
+        let Some(confirmed) = self.confirmed else {
+            return;
+        };
+        let next_round = |round| Stage::CatchingUp {
+            target: last,
+            since: now,
+            round,
+        };
+        self.stage = match self.stage {
+            Stage::Synchronous { .. } => return,
+            Stage::CatchingUp { target, .. } if confirmed < target => return,
+            Stage::Snapshot if confirmed < last => next_round(1),
+            Stage::CatchingUp { since, round, .. }
+                if now.since(since) > SHORT_ROUND && round < ROUNDS_MAX =>
+            {
+                next_round(round + 1)
+            }
+            Stage::Snapshot | Stage::CatchingUp { .. } => Stage::Synchronous { from: last },
+        };
+        self.progress_at = now;
+    }
+}
+
+/// The time for which acknowledgements wait for a standby that answers and stores nothing.
+const STALL_TIMEOUT: Span = Span::secs(10);
+/// A standby that has caught up in this time delays acknowledgements no longer than that.
+const SHORT_ROUND: Span = Span::secs(1);
+/// The rounds after which the primary slows down to a standby that does not come closer.
+const ROUNDS_MAX: u32 = 8;

@@ -1,0 +1,366 @@
+//! The state machine of a primary: keeps its record in the catalog, and limits its acknowledgements.
+
+use muster_proto::catalog::PrimaryRecord;
+use muster_proto::machine::{Deadline, Machine};
+use muster_proto::rng::Rng;
+use muster_proto::wire::StandbyState;
+use muster_proto::wire::copies::{MirrorPosition, Progress, Refusal};
+use muster_proto::{LinkId, Lsn, MirrorId, Span, Time};
+
+use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, Recorded};
+use crate::mirror::Mirror;
+
+/// The settings of a primary.
+#[derive(Clone, Debug)]
+pub struct PrimaryConfig {
+    /// Its record, without a standby.
+    pub own: PrimaryRecord,
+    /// Whether it was told to take over.
+    pub takes_over: bool,
+}
+
+impl PrimaryConfig {
+    /// Whether this process may go on when the catalog has `found`.
+    pub fn may_replace(&self, found: &PrimaryRecord) -> bool {
+        let own = &self.own;
+        // A crash between the catalog's record and the journal's leaves the epoch unused.
+        let is_repeated = found.epoch == own.epoch && found.copy == own.copy;
+        let is_earlier = found.epoch < own.epoch || is_repeated;
+        found.process == own.process || is_earlier && (found.standby.is_none() || self.takes_over)
+    }
+}
+
+/// An input of a [`Primary`].
+#[derive(Clone, Debug)]
+pub enum PrimaryInput {
+    /// The deadline has passed.
+    Tick,
+    /// The journal ends with this record. The driver says so before every other input.
+    Appended(Lsn),
+    /// The answer to a call.
+    Catalog(CatalogAnswer),
+    /// A standby that the owner allows has connected.
+    Connected {
+        /// Its link.
+        link: LinkId,
+        /// What it has.
+        position: Option<MirrorPosition>,
+    },
+    /// A standby has reported.
+    Progress(LinkId, Progress),
+    /// A link has ended.
+    Disconnected(LinkId),
+    /// The backlog has exceeded its limit, and was dropped.
+    BacklogDropped,
+    /// The owner wants the standby to take over.
+    HandOver,
+}
+
+/// An output of a [`Primary`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PrimaryOutput {
+    /// Call the catalog. Before a swap names a mirror, the driver notes durably that this state
+    /// directory may not start without the catalog.
+    Catalog(CatalogCall),
+    /// That note can go: no standby can take over.
+    Alone,
+    /// Start a backlog. Send a snapshot on the link, and then the backlog.
+    Begin(LinkId, MirrorId),
+    /// Send the backlog from this position on.
+    Resume(LinkId, MirrorPosition),
+    /// Refuse a standby.
+    Refuse(LinkId, Refusal),
+    /// Close a link.
+    Close(LinkId),
+    /// Drop the backlog.
+    End,
+    /// Tell the standby to take over.
+    AskToTakeOver(LinkId),
+    /// The hand-over does not take place.
+    HandOverFailed(Refusal),
+    /// The catalog names another process. This one acknowledges nothing more.
+    Replaced(PrimaryRecord),
+}
+
+/// The state machine of a primary.
+#[derive(Debug)]
+pub struct Primary {
+    config: PrimaryConfig,
+    rng: Rng,
+    last: Lsn,
+    mirror: Option<Mirror>,
+    /// What the last call has found, unless it failed.
+    found: Option<Found>,
+    /// Whether the catalog has had its record.
+    is_recorded: bool,
+    /// The version that the last swap with a mirror expected, as long as the record may name one.
+    named_at: Option<u64>,
+    next_call: NextCall,
+    hand_over_until: Option<Time>,
+    is_replaced: bool,
+    /// The time of the last input.
+    now: Time,
+}
+
+/// The record in the catalog.
+#[derive(Clone, Copy, Debug)]
+struct Found {
+    version: u64,
+    is_own: bool,
+    standby: Option<MirrorId>,
+}
+
+impl Primary {
+    /// Creates a primary without a standby.
+    pub fn new(now: Time, config: PrimaryConfig) -> Primary {
+        Primary {
+            rng: Rng::new(config.own.process),
+            config,
+            last: Lsn(0),
+            mirror: None,
+            found: None,
+            is_recorded: false,
+            named_at: None,
+            next_call: NextCall::At(now),
+            hand_over_until: None,
+            is_replaced: false,
+            now,
+        }
+    }
+
+    /// Returns the last record that may be acknowledged once it is on the primary's disk.
+    pub fn limit(&self) -> Lsn {
+        if self.is_replaced {
+            return Lsn(0);
+        }
+        self.mirror
+            .as_ref()
+            .and_then(Mirror::limit)
+            .unwrap_or(Lsn(u64::MAX))
+    }
+
+    /// Returns the last record that the standby has confirmed.
+    pub fn confirmed(&self) -> Option<Lsn> {
+        self.mirror.as_ref()?.confirmed
+    }
+
+    /// Returns the state of the standby, if there is one.
+    pub fn standby_state(&self) -> Option<StandbyState> {
+        let mirror = self.mirror.as_ref()?;
+        Some(if !self.is_healthy(mirror) {
+            StandbyState::Blocking
+        } else if mirror.was_named {
+            StandbyState::InSync
+        } else {
+            StandbyState::CatchingUp
+        })
+    }
+
+    /// A standby that takes over on request closes its link, and must find the record unchanged.
+    fn is_healthy(&self, mirror: &Mirror) -> bool {
+        self.now < mirror.fails_at() || self.hand_over_until.is_some()
+    }
+
+    fn take_answer(&mut self, answer: CatalogAnswer, out: &mut Vec<PrimaryOutput>) {
+        self.found = match answer {
+            CatalogAnswer::Failed => None,
+            CatalogAnswer::Found(None) => Some(Found {
+                version: 0,
+                is_own: false,
+                standby: None,
+            }),
+            CatalogAnswer::Found(Some(Recorded { record, .. }))
+                if !self.config.may_replace(&record) =>
+            {
+                self.is_replaced = true;
+                return out.push(PrimaryOutput::Replaced(record));
+            }
+            CatalogAnswer::Found(Some(Recorded { version, record })) => Some(Found {
+                version,
+                is_own: record.process == self.config.own.process,
+                standby: record.standby,
+            }),
+        };
+        let is_urgent =
+            self.hand_over_until.is_some() || self.found.is_none() && self.mirror.is_some();
+        self.next_call = NextCall::At(
+            self.now
+                + if is_urgent {
+                    RETRY_INTERVAL
+                } else {
+                    READ_INTERVAL
+                },
+        );
+        let Some(found) = self.found else { return };
+        if let Some(mirror) = &mut self.mirror {
+            mirror.was_named = found.standby == Some(mirror.id);
+        }
+        self.is_recorded |= found.is_own;
+        let is_alone = found.is_own && found.standby.is_none();
+        if self
+            .named_at
+            .take_if(|version| is_alone && found.version > *version)
+            .is_some()
+        {
+            out.push(PrimaryOutput::Alone);
+        }
+    }
+
+    fn connect(
+        &mut self,
+        link: LinkId,
+        position: Option<MirrorPosition>,
+        out: &mut Vec<PrimaryOutput>,
+    ) {
+        match (&mut self.mirror, position) {
+            (Some(mirror), Some(position)) if mirror.can_resume(position) => {
+                out.extend(mirror.link.map(PrimaryOutput::Close));
+                mirror.resume(self.now, link);
+                out.push(PrimaryOutput::Resume(link, position));
+            }
+            (Some(_), _) => out.push(PrimaryOutput::Refuse(link, Refusal::HasStandby)),
+            (None, _) if !self.is_recorded => {
+                out.push(PrimaryOutput::Refuse(link, Refusal::NotRecorded))
+            }
+            (None, _) => {
+                let id = MirrorId(self.rng.next());
+                self.mirror = Some(Mirror::new(self.now, id, link));
+                out.push(PrimaryOutput::Begin(link, id));
+            }
+        }
+    }
+
+    fn hand_over(&mut self, out: &mut Vec<PrimaryOutput>) {
+        let is_in_sync = self.standby_state() == Some(StandbyState::InSync);
+        match self.mirror.as_ref().and_then(|mirror| mirror.link) {
+            _ if self.hand_over_until.is_some() => {}
+            Some(link) if is_in_sync => {
+                self.hand_over_until = Some(self.now + HAND_OVER_TIMEOUT);
+                self.next_call.hurry(self.now);
+                out.push(PrimaryOutput::AskToTakeOver(link));
+            }
+            Some(_) | None => out.push(PrimaryOutput::HandOverFailed(Refusal::NotInSync)),
+        }
+    }
+
+    /// Ends a mirror that has failed and that the catalog cannot name, and makes the next call.
+    fn advance(&mut self, out: &mut Vec<PrimaryOutput>) {
+        if self
+            .hand_over_until
+            .take_if(|until| *until <= self.now)
+            .is_some()
+        {
+            out.push(PrimaryOutput::HandOverFailed(Refusal::NotTakenOver));
+        }
+        let healthy = self
+            .mirror
+            .as_ref()
+            .filter(|mirror| self.is_healthy(mirror));
+        let wanted = healthy
+            .filter(|mirror| mirror.is_complete())
+            .map(|mirror| mirror.id);
+        if healthy.is_none()
+            && self.named_at.is_none()
+            && let Some(mirror) = self.mirror.take()
+        {
+            out.extend(mirror.link.map(PrimaryOutput::Close));
+            out.push(PrimaryOutput::End);
+        }
+        if self.next_call == NextCall::Pending {
+            return;
+        }
+        // A swap that names the mirror may still be under way. A new version makes it fail.
+        let must_cancel = wanted.is_none() && self.named_at.is_some();
+        let call = match self.found {
+            Some(found) if !found.is_own || found.standby != wanted || must_cancel => {
+                if wanted.is_some() {
+                    self.named_at = Some(found.version);
+                }
+                let record = PrimaryRecord {
+                    standby: wanted,
+                    ..self.config.own.clone()
+                };
+                CatalogCall::Swap {
+                    expect: found.version,
+                    record,
+                }
+            }
+            Some(_) | None if self.next_call.is_due(self.now) => CatalogCall::Read,
+            Some(_) | None => return,
+        };
+        self.next_call = NextCall::Pending;
+        out.push(PrimaryOutput::Catalog(call));
+    }
+}
+
+impl Machine for Primary {
+    type Input = PrimaryInput;
+    type Output = PrimaryOutput;
+
+    fn handle(&mut self, now: Time, input: PrimaryInput, out: &mut Vec<PrimaryOutput>) {
+        if self.is_replaced {
+            return;
+        }
+        self.now = now;
+        let on = |link| move |mirror: &&mut Mirror| mirror.link == Some(link);
+        match input {
+            PrimaryInput::Tick => {}
+            PrimaryInput::Appended(last) => {
+                self.last = last;
+                return;
+            }
+            PrimaryInput::Catalog(answer) => self.take_answer(answer, out),
+            PrimaryInput::Connected { link, position } => self.connect(link, position, out),
+            PrimaryInput::Progress(link, progress) => {
+                if let Some(mirror) = self.mirror.as_mut().filter(on(link)) {
+                    mirror.add_progress(now, progress, self.last);
+                }
+            }
+            PrimaryInput::Disconnected(link) => {
+                if let Some(mirror) = self.mirror.as_mut().filter(on(link)) {
+                    mirror.link = None;
+                }
+            }
+            PrimaryInput::BacklogDropped => {
+                if let Some(mirror) = &mut self.mirror {
+                    mirror.is_broken = true;
+                }
+            }
+            PrimaryInput::HandOver => self.hand_over(out),
+        }
+        if !self.is_replaced {
+            self.advance(out);
+        }
+    }
+
+    fn deadline(&self) -> Option<Deadline> {
+        let fails_at = self
+            .mirror
+            .as_ref()
+            .map(Mirror::fails_at)
+            .filter(|at| *at > self.now);
+        let at = [self.next_call.time(), fails_at, self.hand_over_until]
+            .into_iter()
+            .flatten()
+            .min();
+        at.filter(|_| !self.is_replaced).map(|at| Deadline {
+            at,
+            why: "the primary checks its standby and its record",
+        })
+    }
+
+    fn check(&self) {
+        let is_complete = self.mirror.as_ref().is_some_and(Mirror::is_complete);
+        assert!(
+            self.named_at.is_none() || is_complete,
+            "a mirror that the catalog may name has all that was acknowledged"
+        );
+    }
+}
+
+/// The interval at which a primary looks for a successor.
+const READ_INTERVAL: Span = Span::secs(2);
+/// The same while acknowledgements or a hand-over may wait for the answer.
+const RETRY_INTERVAL: Span = Span::millis(200);
+/// The time that a standby has to take over on request.
+const HAND_OVER_TIMEOUT: Span = Span::secs(8);

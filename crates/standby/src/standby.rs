@@ -1,0 +1,152 @@
+//! The state machine of a process that waits to become the primary.
+//!
+//! It is a standby, or a restarted primary whose standby may have taken over.
+
+use muster_proto::catalog::PrimaryRecord;
+use muster_proto::machine::{Deadline, Machine};
+use muster_proto::{CopyId, Epoch, MirrorId, Span, Time};
+
+use crate::PRIMARY_TIMEOUT;
+use crate::catalog_calls::{CatalogAnswer, CatalogCall, NextCall, Recorded};
+
+/// The copy of a master's state on this process's disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LocalCopy {
+    /// Its directory.
+    pub id: CopyId,
+    /// The last epoch in its journal.
+    pub epoch: Epoch,
+    /// The mirror that it is, if a primary has sent it.
+    pub mirror: Option<MirrorId>,
+}
+
+/// An input of a [`Standby`].
+#[derive(Clone, Debug)]
+pub enum StandbyInput {
+    /// The deadline has passed.
+    Tick,
+    /// The answer to a call.
+    Catalog(CatalogAnswer),
+    /// The primary has sent a heartbeat.
+    Heard,
+    /// The primary asks it to take over.
+    AskedToTakeOver,
+    /// A snapshot has replaced the copy.
+    Installed(LocalCopy),
+}
+
+/// An output of a [`Standby`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StandbyOutput {
+    /// Call the catalog.
+    Catalog(CatalogCall),
+    /// The catalog names this process. Stop writing the mirror, and then start a master on it.
+    Promote,
+}
+
+/// The state machine of a standby.
+#[derive(Debug)]
+pub struct Standby {
+    project: String,
+    process: u64,
+    copy: Option<LocalCopy>,
+    /// The time from which it tries to take over, unless the primary is heard.
+    silent_at: Time,
+    /// The time until which it tries that on request.
+    asked_until: Time,
+    next_call: NextCall,
+}
+
+impl Standby {
+    /// Creates the standby of a project. `process` is a number that this process has drawn.
+    pub fn new(now: Time, project: String, process: u64, copy: Option<LocalCopy>) -> Standby {
+        Standby {
+            project,
+            process,
+            copy,
+            silent_at: now + PRIMARY_TIMEOUT,
+            asked_until: Time(0),
+            next_call: NextCall::At(now),
+        }
+    }
+
+    fn take_answer(&mut self, now: Time, answer: CatalogAnswer, out: &mut Vec<StandbyOutput>) {
+        let is_urgent = now < self.asked_until || now >= self.silent_at;
+        let usual = self.silent_at.min(now + READ_INTERVAL);
+        self.next_call = NextCall::At(if is_urgent {
+            now + RETRY_INTERVAL
+        } else {
+            usual
+        });
+        let (CatalogAnswer::Found(Some(Recorded { version, record })), Some(copy)) =
+            (answer, self.copy)
+        else {
+            return;
+        };
+        let epoch = Epoch(copy.epoch.0.saturating_add(1));
+        // A directory that was rolled back has an epoch far below that of its record.
+        let is_primary = record.copy == copy.id && record.epoch <= epoch;
+        let is_in_sync = copy.mirror.is_some() && record.standby == copy.mirror;
+        if record.process == self.process {
+            self.next_call = NextCall::Pending;
+            out.push(StandbyOutput::Promote);
+        } else if is_primary || is_in_sync && is_urgent {
+            let record = PrimaryRecord {
+                project: self.project.clone(),
+                epoch,
+                copy: copy.id,
+                process: self.process,
+                standby: None,
+            };
+            self.next_call = NextCall::Pending;
+            out.push(StandbyOutput::Catalog(CatalogCall::Swap {
+                expect: version,
+                record,
+            }));
+        }
+    }
+}
+
+impl Machine for Standby {
+    type Input = StandbyInput;
+    type Output = StandbyOutput;
+
+    fn handle(&mut self, now: Time, input: StandbyInput, out: &mut Vec<StandbyOutput>) {
+        match input {
+            StandbyInput::Tick => {}
+            StandbyInput::Catalog(answer) => self.take_answer(now, answer, out),
+            StandbyInput::Heard => self.silent_at = now + PRIMARY_TIMEOUT,
+            StandbyInput::AskedToTakeOver => {
+                self.asked_until = now + ASKED_TIMEOUT;
+                self.next_call.hurry(now);
+            }
+            StandbyInput::Installed(copy) => self.copy = Some(copy),
+        }
+        if self.copy.is_some() && self.next_call.is_due(now) {
+            self.next_call = NextCall::Pending;
+            out.push(StandbyOutput::Catalog(CatalogCall::Read));
+        }
+    }
+
+    fn deadline(&self) -> Option<Deadline> {
+        let at = self.copy.and(self.next_call.time())?;
+        Some(Deadline {
+            at,
+            why: "the standby reads the record of the primary",
+        })
+    }
+
+    fn check(&self) {
+        assert!(
+            self.copy.is_some() || self.next_call != NextCall::Pending,
+            "only a standby with a copy calls the catalog"
+        );
+    }
+}
+
+/// The interval at which a standby reads the record while it hears the primary.
+const READ_INTERVAL: Span = Span::secs(2);
+/// The same while it tries to take over.
+const RETRY_INTERVAL: Span = Span::millis(500);
+/// The time for which a request to take over holds. The primary waits longer.
+const ASKED_TIMEOUT: Span = Span::secs(3);

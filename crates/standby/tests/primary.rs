@@ -1,0 +1,185 @@
+//! Scripts of a primary, for the cases that the simulator's profile `standby` does not draw.
+
+use muster_proto::catalog::PrimaryRecord;
+use muster_proto::machine::Machine;
+use muster_proto::wire::StandbyState;
+use muster_proto::wire::copies::{MirrorPosition, Progress, Refusal};
+use muster_proto::{CopyId, Epoch, LinkId, Lsn, MirrorId, Span, Time};
+use muster_standby::{
+    CatalogAnswer, CatalogCall, Primary, PrimaryConfig, PrimaryInput, PrimaryOutput, Recorded,
+};
+
+#[test]
+fn a_start_replaces_an_earlier_record_and_one_with_a_standby_only_as_a_take_over() {
+    let found = |epoch, copy, standby: Option<u64>| PrimaryRecord {
+        epoch: Epoch(epoch),
+        copy: CopyId(copy),
+        process: 2,
+        standby: standby.map(MirrorId),
+        ..own()
+    };
+    for (found, may_start, may_take_over) in [
+        (found(4, 2, None), true, true),
+        (found(4, 2, Some(9)), false, true),
+        (found(5, 1, None), true, true),
+        (found(5, 2, None), false, false),
+        (found(6, 1, None), false, false),
+    ] {
+        let may = [false, true].map(|takes_over| {
+            PrimaryConfig {
+                own: own(),
+                takes_over,
+            }
+            .may_replace(&found)
+        });
+
+        assert_eq!(may, [may_start, may_take_over], "{found:?}");
+    }
+}
+
+#[test]
+fn a_primary_waits_until_a_swap_that_named_its_standby_can_no_longer_succeed() {
+    let (mut script, _) = Script::naming_a_standby();
+    script.step(PrimaryInput::Catalog(CatalogAnswer::Failed));
+    script.step(PrimaryInput::Disconnected(LINK));
+    script.now = script.now + Span::secs(1);
+    script.step(PrimaryInput::Tick);
+
+    let outputs = script.answer(1, None);
+
+    assert_eq!(
+        outputs,
+        [PrimaryOutput::Catalog(CatalogCall::Swap {
+            expect: 1,
+            record: own()
+        })]
+    );
+    assert_eq!(script.primary.limit(), Lsn(10));
+    assert_eq!(
+        script.answer(2, None),
+        [PrimaryOutput::Alone, PrimaryOutput::End]
+    );
+    assert_eq!(script.primary.limit(), Lsn(u64::MAX));
+}
+
+#[test]
+fn a_standby_resumes_unless_its_disk_was_rolled_back_or_the_backlog_dropped() {
+    let (mut script, mirror) = Script::naming_a_standby();
+    let connect = |script: &mut Script, durable| {
+        let position = Some(MirrorPosition {
+            mirror,
+            durable: Lsn(durable),
+        });
+        script.step(PrimaryInput::Disconnected(LINK));
+        script
+            .step(PrimaryInput::Connected {
+                link: LINK,
+                position,
+            })
+            .remove(0)
+    };
+    let refused = PrimaryOutput::Refuse(LINK, Refusal::HasStandby);
+
+    assert_eq!(connect(&mut script, 9), refused);
+    assert!(matches!(
+        connect(&mut script, 10),
+        PrimaryOutput::Resume(..)
+    ));
+    script.step(PrimaryInput::BacklogDropped);
+    assert_eq!(connect(&mut script, 10), refused);
+}
+
+#[test]
+fn a_standby_that_answers_and_stores_nothing_is_given_up() {
+    let (mut script, mirror) = Script::naming_a_standby();
+    script.answer(2, Some(mirror));
+    script.step(PrimaryInput::Appended(Lsn(11)));
+
+    let states = [5, 9, 11].map(|seconds| {
+        script.now = Time(0) + Span::secs(seconds);
+        script.step(PrimaryInput::Progress(LINK, AT_10));
+        script.primary.standby_state().unwrap()
+    });
+
+    assert_eq!(
+        states,
+        [
+            StandbyState::InSync,
+            StandbyState::InSync,
+            StandbyState::Blocking
+        ]
+    );
+}
+
+const LINK: LinkId = LinkId(1);
+const AT_10: Progress = Progress {
+    durable: Some(Lsn(10)),
+    items: 1,
+};
+
+fn own() -> PrimaryRecord {
+    PrimaryRecord {
+        project: "p".to_owned(),
+        epoch: Epoch(5),
+        copy: CopyId(1),
+        process: 1,
+        standby: None,
+    }
+}
+
+struct Script {
+    primary: Primary,
+    now: Time,
+}
+
+impl Script {
+    /// Returns a primary with ten records, whose swap of version 1 that names a mirror is under way.
+    fn naming_a_standby() -> (Script, MirrorId) {
+        let primary = Primary::new(
+            Time(0),
+            PrimaryConfig {
+                own: own(),
+                takes_over: false,
+            },
+        );
+        let mut script = Script {
+            primary,
+            now: Time(0),
+        };
+        script.step(PrimaryInput::Appended(Lsn(10)));
+        script.step(PrimaryInput::Tick);
+        script.answer(1, None);
+        let [PrimaryOutput::Begin(_, mirror)] = script.step(PrimaryInput::Connected {
+            link: LINK,
+            position: None,
+        })[..] else {
+            panic!("a mirror begins");
+        };
+        let record = PrimaryRecord {
+            standby: Some(mirror),
+            ..own()
+        };
+        assert_eq!(
+            script.step(PrimaryInput::Progress(LINK, AT_10)),
+            [PrimaryOutput::Catalog(CatalogCall::Swap {
+                expect: 1,
+                record
+            })]
+        );
+        (script, mirror)
+    }
+
+    fn answer(&mut self, version: u64, standby: Option<MirrorId>) -> Vec<PrimaryOutput> {
+        let record = PrimaryRecord { standby, ..own() };
+        self.step(PrimaryInput::Catalog(CatalogAnswer::Found(Some(
+            Recorded { version, record },
+        ))))
+    }
+
+    fn step(&mut self, input: PrimaryInput) -> Vec<PrimaryOutput> {
+        let mut outputs = Vec::new();
+        self.primary.handle(self.now, input, &mut outputs);
+        self.primary.check();
+        outputs
+    }
+}

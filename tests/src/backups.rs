@@ -1,0 +1,98 @@
+//! `muster master backup` and `restore`.
+
+use std::fs;
+
+use crate::fixture::sh;
+use crate::hosts::Hosts;
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history() {
+    let hosts = Hosts::new();
+    let owner = hosts.host("owner");
+    let mut master = owner.start("p", "master --project p");
+    let mut worker = owner.start("worker", format!("worker {}", master.address));
+    owner.output("submit --wait true");
+    owner.output(format!(
+        "submit --output made -- {}",
+        sh("seq 100000 > made")
+    ));
+    until_true("the result is there", SOON, || {
+        owner.status("p").unwrap()["tasks"]["undelivered"] == 1
+    });
+    worker.stop();
+    owner.write("input", "of the open task\n");
+    owner.output("submit --input input cat input");
+
+    let written = owner.run("master backup file --json").ended_with(0).json();
+    owner.output("submit true");
+    master.kill();
+    fs::remove_dir_all(owner.master_dir("p")).unwrap();
+    let said = owner.output("master restore file");
+
+    assert_eq!(
+        ["submitted", "open", "undelivered", "files"].map(|it| &written[it]),
+        [3, 1, 1, 2]
+    );
+    assert!(
+        said.contains("3 submitted, the last is 3; 1 open, 2 ended, 1 with results"),
+        "{said}"
+    );
+    let master = owner.start(
+        "restored",
+        said.rsplit_once("with: muster ").unwrap().1.trim(),
+    );
+    let _worker = owner.start("fresh", format!("worker {}", master.address));
+    assert_eq!(owner.output("wait 2"), "");
+    assert_eq!(
+        fs::read_to_string(owner.home.join("made"))
+            .unwrap()
+            .lines()
+            .count(),
+        100_000
+    );
+    assert_eq!(owner.output("wait 3"), "of the open task\n");
+    assert!(owner.output("status --tasks 1").contains("done"));
+    assert!(owner.run("wait 4").ended_with(1).stderr.contains("MU0319"));
+}
+
+#[test]
+fn a_damaged_backup_is_refused_and_no_other_file_or_state_is_replaced() {
+    let hosts = Hosts::new();
+    let owner = hosts.host("owner");
+    let _master = owner.start("p", "master --project p");
+    owner.write("input", &"data".repeat(1_000));
+    owner.output("submit --input input true");
+    owner.output("master backup file");
+    owner.output("master backup file");
+    let whole = fs::read(owner.home.join("file")).unwrap();
+
+    owner.run("master backup input").ended_with(1);
+    assert_eq!(fs::metadata(owner.home.join("input")).unwrap().len(), 4_000);
+    assert!(
+        owner
+            .run("master restore file")
+            .ended_with(1)
+            .stderr
+            .contains("is not empty")
+    );
+    owner
+        .run("master restore file --project q --state-dir new")
+        .ended_with(1);
+    let changed = |at: usize| [&whole[..at], &[!whole[at]], &whole[at + 1..]].concat();
+    let places = (0..whole.len())
+        .step_by(whole.len() / 12)
+        .chain([whole.len() - 1]);
+    for damaged in places
+        .flat_map(|at| [changed(at), whole[..at].to_vec()])
+        .chain([whole.repeat(2)])
+    {
+        fs::write(owner.home.join("damaged"), damaged).unwrap();
+
+        owner
+            .run("master restore damaged --state-dir new")
+            .ended_with(1);
+
+        assert!(!owner.home.join("new").exists());
+    }
+}

@@ -1,0 +1,159 @@
+//! A master that is replaced stops, and the others follow its successor.
+
+use std::fs;
+use std::process::Command;
+
+use rustix::process::Signal;
+
+use crate::fixture::{Running, sh};
+use crate::hosts::{Host, Hosts, Process};
+use crate::wait::{LONG, SOON, until_true};
+
+/// Stops the master of `p`, and copies its state to `copy`.
+fn copy_state(host: &Host<'_>, master: &mut Process<'_>) {
+    master.stop();
+    let mut copy = Command::new("cp");
+    assert!(
+        copy.arg("-a")
+            .arg(host.master_dir("p"))
+            .arg(host.home.join("copy"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    fs::remove_file(host.home.join("copy/port")).unwrap();
+}
+
+#[test]
+fn a_master_that_the_catalog_replaces_exits_and_does_not_start_again() {
+    let hosts = Hosts::new();
+    let (owner, _catalog) = hosts.owner_with_catalog();
+    let mut master = owner.start_registered("p");
+    copy_state(&owner, &mut master);
+    master.start();
+    let _worker = owner.start("worker", format!("worker {}", master.address));
+    owner.output("run --on p true");
+
+    let mut successor = owner.start("copy", "master --project p --state-dir copy --take-over");
+
+    assert!(master.fails().contains("the catalog names"));
+    assert_eq!(owner.output("run --on p echo followed"), "followed\n");
+    successor.stop();
+    let refused = owner
+        .run("master --project p --listen 127.0.0.1:0")
+        .ended_with(1);
+    assert!(refused.stderr.contains("MU0209"), "{refused:?}");
+}
+
+#[test]
+fn the_catalog_refuses_an_older_copy_after_the_name_is_free_and_takes_a_new_project() {
+    let hosts = Hosts::new();
+    let (owner, _catalog) = hosts.owner_with_catalog();
+    let mut master = owner.start_registered("p");
+    copy_state(&owner, &mut master);
+    master.start();
+    // A standby is accepted only when the catalog has the record of this start.
+    let mut standby = owner.start("standby", "master --project p --state-dir mirror --standby");
+    until_true("it is in sync", LONG, || {
+        owner
+            .status("p")
+            .is_some_and(|it| it["standby"]["state"] == "in_sync")
+    });
+    standby.stop();
+    owner.output("submit true");
+    master.stop();
+    assert!(!owner.output("projects").contains("127.0.0.1"));
+
+    let refused = owner
+        .run("master --project p --state-dir copy --listen 127.0.0.1:0")
+        .ended_with(1);
+
+    assert!(refused.stderr.contains("with epoch 2"), "{refused:?}");
+    let _new = owner.start("new", "master --project p --state-dir new");
+    until_true("the new project has the name", SOON, || {
+        owner.status("p").is_some_and(|it| it["epoch"] == 1)
+    });
+}
+
+#[test]
+fn a_foreman_with_both_addresses_leaves_a_replaced_master_and_tells_it() {
+    for is_paused in [false, true] {
+        let hosts = Hosts::new();
+        let owner = hosts.host("owner");
+        let mut master = owner.start("p", "master --project p");
+        copy_state(&owner, &mut master);
+        master.start();
+        let mut successor = owner.start("copy", "master --project p --state-dir copy --take-over");
+        successor.stop();
+        let _foreman = owner.start(
+            "foreman",
+            format!(
+                "foreman --site lab --parent {} --parent {}",
+                master.address, successor.address
+            ),
+        );
+        let at = format!("--master {}", master.address);
+        until_true("the site is linked", SOON, || {
+            owner.output(format!("status {at}")).contains("lab/")
+        });
+
+        if is_paused {
+            master.signal(Signal::STOP);
+        }
+        successor.start();
+        until_true("the site has moved", SOON, || {
+            owner.output("status").contains("lab/")
+        });
+        if is_paused {
+            master.signal(Signal::CONT);
+        }
+
+        assert!(master.fails().contains("the foreman lab/"));
+    }
+}
+
+#[test]
+fn a_master_whose_lock_another_host_has_taken_acknowledges_nothing_and_exits() {
+    let hosts = Hosts::new();
+    let owner = hosts.host("owner");
+    let mut master = owner.start("p", "master --project p");
+    owner.output("submit true");
+    let (lock, holder) = (
+        owner.master_dir("p").join("journal/lock"),
+        "77\nother-host\nboot\n",
+    );
+
+    fs::write(&lock, holder).unwrap();
+
+    let mut submit = Running::start(owner.muster("submit true"));
+    assert!(master.fails().contains("process 77 on other-host"));
+    assert!(
+        submit
+            .child()
+            .try_wait()
+            .unwrap()
+            .is_none_or(|status| !status.success())
+    );
+    assert_eq!(fs::read_to_string(lock).unwrap(), holder);
+}
+
+#[test]
+fn a_waiting_command_follows_a_master_that_moves_with_or_without_a_catalog() {
+    for has_catalog in [true, false] {
+        let hosts = Hosts::new();
+        let (mut owner, _catalog) = hosts.owner_with_catalog();
+        owner.catalog = owner.catalog.filter(|_| has_catalog);
+        let mut master = owner.start("p", "master --project p");
+        until_true("it is found", SOON, || owner.status("p").is_some());
+        let run = Running::start(owner.muster(format!("run --on p -- {}", sh("echo result"))));
+        until_true("the task is there", SOON, || {
+            owner.status("p").unwrap()["tasks"]["submitted"] == 1
+        });
+
+        copy_state(&owner, &mut master);
+        let moved = owner.start("copy", "master --project p --state-dir copy");
+        let _worker = owner.start("worker", format!("worker {}", moved.address));
+
+        assert_eq!(run.finish(LONG).ended_with(0).stdout, "result\n");
+    }
+}

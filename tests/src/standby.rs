@@ -1,0 +1,302 @@
+//! A primary and its standby on hosts with separate homes.
+
+use std::fs;
+
+use rustix::process::Signal;
+
+use crate::fixture::{Running, is_soak, sh};
+use crate::hosts::{Host, Hosts, Process};
+use crate::wait::{LONG, SOON, until, until_true};
+
+/// The owner's host with the catalog and a site, and two invited hosts for the masters of `p`.
+struct Pair<'a> {
+    owner: Host<'a>,
+    catalog: Process<'a>,
+    _site: [Process<'a>; 2],
+    hosts: [Host<'a>; 2],
+    masters: [Process<'a>; 2],
+}
+
+/// Starts the first master as the primary, and the second as its standby in sync.
+fn start(hosts: &Hosts) -> Pair<'_> {
+    let (owner, catalog) = hosts.owner_with_catalog();
+    let [a, b] = ["a", "b"].map(|name| hosts.host(name));
+    owner.invite(&a, "--role master --name a");
+    owner.invite(&b, "--role master --name b");
+    let primary = a.start_registered("p");
+    owner.output("master allow-standby b --project p");
+    let standby = b.start("p", "master --project p --standby");
+    let foreman = owner.start("foreman", "foreman --site lab");
+    let worker = owner.start(
+        "worker",
+        format!("worker {} --site lab --cores 2", foreman.address),
+    );
+    wait_for_state(&owner, "in_sync");
+    Pair {
+        owner,
+        catalog,
+        _site: [foreman, worker],
+        hosts: [a, b],
+        masters: [primary, standby],
+    }
+}
+
+fn wait_for_state(host: &Host<'_>, state: &str) {
+    until_true(&format!("the standby is {state}"), LONG, || {
+        host.status("p")
+            .is_some_and(|status| status["standby"]["state"] == state)
+    });
+}
+
+fn lines(host: &Host<'_>, name: &str) -> Vec<String> {
+    let text = fs::read_to_string(host.home.join(name)).unwrap_or_default();
+    text.lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn m15_a_waiting_run_gets_all_results_although_each_primary_loses_its_disk() {
+    let hosts = Hosts::new();
+    let mut pair = start(&hosts);
+    let (owner, losses, tasks) = (&pair.owner, if is_soak() { 5 } else { 2 }, 120);
+    (1..=tasks).for_each(|n| owner.write(&format!("{n}.in"), &format!("input {n}\n")));
+    // Each primary has tasks that are open, running and finished when it is lost.
+    let (home, share) = (owner.home.display(), tasks / (losses + 1));
+    let script = format!(
+        "until [ -e {home}/gate$((({{}} - 1) / {share})) ]; do sleep 0.05; done; echo {{}} >> {home}/runs; cat {{}}.in {{}}.in > {{}}.out"
+    );
+    let run = Running::start(owner.muster(format!(
+        "run --on p --array 1-{tasks} --input {{}}.in --output {{}}.out -- {}",
+        sh(&script)
+    )));
+
+    for loss in 0..losses {
+        owner.write(&format!("gate{loss}"), "");
+        until_true("tasks have run", LONG, || {
+            lines(owner, "runs").len() > loss * share + share / 2
+        });
+        let (host, master) = (&pair.hosts[loss % 2], &mut pair.masters[loss % 2]);
+        master.kill();
+        fs::remove_dir_all(host.master_dir("p")).unwrap();
+        // A command that starts meanwhile waits for the take-over.
+        assert_eq!(owner.status("p").unwrap()["epoch"], loss + 2);
+        *master = host.start("p", "master --project p --standby");
+        wait_for_state(owner, "in_sync");
+    }
+    owner.write(&format!("gate{losses}"), "");
+
+    run.finish(LONG).ended_with(0);
+    for n in 1..=tasks {
+        assert_eq!(
+            lines(owner, &format!("{n}.out")),
+            vec![format!("input {n}"); 2]
+        );
+    }
+    assert_eq!(lines(owner, "runs").len(), tasks, "no task runs again");
+    assert_eq!(
+        owner
+            .output("status --project p --tasks done --json")
+            .lines()
+            .count(),
+        tasks,
+        "the event log has followed"
+    );
+    assert_eq!(
+        owner.output("submit --project p true"),
+        format!("{}\n", tasks + 1)
+    );
+}
+
+#[test]
+fn a_paused_primary_is_replaced_exits_and_returns_as_the_standby() {
+    let hosts = Hosts::new();
+    let mut pair = start(&hosts);
+    let owner = &pair.owner;
+    owner.output("submit --project p echo first");
+
+    pair.masters[0].signal(Signal::STOP);
+    assert_eq!(owner.output("submit --project p echo second"), "2\n");
+    pair.masters[0].signal(Signal::CONT);
+
+    assert!(pair.masters[0].fails().contains("this master is replaced"));
+    pair.masters[0].start();
+    wait_for_state(owner, "in_sync");
+    pair.masters[1].kill();
+    assert_eq!(
+        [1, 2].map(|task| owner.output(format!("wait --project p {task}"))),
+        ["first\n", "second\n"]
+    );
+}
+
+#[test]
+fn a_hand_over_changes_the_roles_of_both_processes_and_back() {
+    let hosts = Hosts::new();
+    let mut pair = start(&hosts);
+    let owner = &pair.owner;
+
+    for (round, primary) in [(1, 1), (2, 0)] {
+        let said = owner.output("master hand-over --project p");
+
+        assert!(said.contains(&pair.masters[primary].address), "{said}");
+        assert_eq!(
+            owner.output("submit --project p true"),
+            format!("{round}\n")
+        );
+        wait_for_state(owner, "in_sync");
+    }
+    pair.masters[1].stop();
+    wait_for_state(owner, "lost");
+    let refused = owner.run("master hand-over --project p").ended_with(1);
+    assert!(
+        refused.stderr.contains("no standby that is in sync"),
+        "{refused:?}"
+    );
+}
+
+#[test]
+fn a_standby_that_is_not_in_sync_takes_over_only_when_it_is_told_to() {
+    let hosts = Hosts::new();
+    let mut pair = start(&hosts);
+    let owner = &pair.owner;
+    owner.output("submit --project p true");
+    pair.masters[1].kill();
+    owner.output("submit --project p true");
+    pair.masters[0].kill();
+
+    pair.masters[1].start();
+
+    // Its command waits 5 s, and a second one outlasts the standby's time-out.
+    assert_eq!([owner.status("p"), owner.status("p")], [None, None]);
+    pair.masters[1].stop();
+    let _forced = pair.hosts[1].start("forced", "master --project p --take-over");
+    assert_eq!(
+        until("it answers", SOON, || owner.status("p"))["tasks"]["submitted"],
+        1
+    );
+    let refused = pair.hosts[0]
+        .run("master --project p --listen 127.0.0.1:0")
+        .ended_with(1);
+    assert!(refused.stderr.contains("--standby"), "{refused:?}");
+
+    let follower = pair.hosts[0].start("follower", "master --project p --standby");
+    wait_for_state(owner, "in_sync");
+    let entries = fs::read_dir(pair.hosts[0].master_dir("p"))
+        .unwrap()
+        .flatten();
+    let kept = entries
+        .map(|entry| entry.path())
+        .find(|path| path.join("journal").exists());
+    assert!(
+        follower
+            .log()
+            .contains(kept.expect("the later state is kept").to_str().unwrap())
+    );
+}
+
+#[test]
+fn c8_a_primary_without_standby_and_catalog_acknowledges_nothing_until_one_returns() {
+    let hosts = Hosts::new();
+    let mut pair = start(&hosts);
+    let (owner, at) = (&pair.owner, format!("--master {}", pair.masters[0].address));
+    pair.catalog.kill();
+    assert_eq!(owner.output(format!("submit {at} true")), "1\n");
+    pair.masters[1].kill();
+
+    let mut submit = Running::start(owner.muster(format!("submit {at} true")));
+    until_true("the submit waits", SOON, || {
+        let status = owner
+            .run(format!("status {at} --json"))
+            .ended_with(0)
+            .json();
+        status["standby"]["state"] == "blocking" && status["tasks"]["submitted"] == 2
+    });
+
+    assert!(
+        owner
+            .output(format!("explain {at} 2"))
+            .contains("nothing is acknowledged")
+    );
+    assert!(submit.child().try_wait().unwrap().is_none());
+    pair.catalog.start();
+    assert_eq!(submit.finish(LONG).ended_with(0).stdout, "2\n");
+}
+
+#[test]
+fn only_the_owner_decides_which_host_may_be_the_standby() {
+    let hosts = Hosts::new();
+    let pair = start(&hosts);
+    let (owner, [a, b]) = (&pair.owner, &pair.hosts);
+
+    owner.output("master deny-standby b --project p");
+
+    wait_for_state(owner, "lost");
+    let note = until("the status names the host", SOON, || {
+        let status = owner.output("status --project p");
+        Some(status.split_once("muster ")?.1.lines().next()?.to_owned())
+    });
+    for line in [&note, "master backup all", "master hand-over"] {
+        let refused = b.run(format!("{line} --project p")).ended_with(1);
+        assert!(refused.stderr.contains("only the owner"), "{refused:?}");
+    }
+    a.output(format!("{note} --project p"));
+    wait_for_state(owner, "in_sync");
+}
+
+#[test]
+fn a_primary_that_has_lost_its_directory_does_not_start_an_empty_project_under_the_name() {
+    let hosts = Hosts::new();
+    let mut pair = start(&hosts);
+    pair.owner.output("submit --project p echo kept");
+    pair.masters[0].kill();
+    fs::remove_dir_all(pair.hosts[0].master_dir("p")).unwrap();
+
+    let refused = pair.hosts[0].run(format!(
+        "master --project p --listen {}",
+        pair.masters[0].address
+    ));
+
+    assert!(refused.ended_with(1).stderr.contains("--standby"));
+    assert_eq!(pair.owner.output("wait --project p 1"), "kept\n");
+}
+
+#[test]
+fn a_submit_whose_files_only_the_lost_primary_had_sends_them_again() {
+    let hosts = Hosts::new();
+    let mut pair = start(&hosts);
+    let (owner, at) = (&pair.owner, format!("--master {}", pair.masters[0].address));
+    // Without the catalog, the standby stays in sync although it gets nothing.
+    pair.catalog.kill();
+    pair.masters[1].kill();
+    owner.write("input", "sent twice\n");
+    let submit = Running::start(owner.muster(format!("submit {at} --input input cat input")));
+    until_true("the primary has the task", SOON, || {
+        owner.run(format!("status {at} --json")).json()["tasks"]["submitted"] == 1
+    });
+
+    pair.masters[0].kill();
+    pair.catalog.start();
+    pair.masters[1].start();
+
+    assert_eq!(submit.finish(LONG).ended_with(0).stdout, "1\n");
+    assert_eq!(owner.output("wait --project p 1"), "sent twice\n");
+}
+
+#[test]
+fn a_workflow_follows_the_primary_with_the_files_between_its_rules() {
+    let hosts = Hosts::new();
+    let mut pair = start(&hosts);
+    let (owner, home) = (&pair.owner, pair.owner.home.display());
+    let rules = format!(
+        "a:\n\tseq 100000 > a\nb: a\n\ttouch {home}/began; until [ -e {home}/gate ]; do sleep 0.05; done; tac a > b\nc: a b\n\tcat a b > c\n"
+    );
+    owner.write("Makeflow", &rules);
+    let workflow = Running::start(owner.muster("makeflow --on p"));
+    until_true("the second rule runs", SOON, || {
+        owner.home.join("began").exists()
+    });
+
+    pair.masters[0].stop();
+    owner.write("gate", "");
+
+    workflow.finish(LONG).ended_with(0);
+    assert_eq!(lines(owner, "c").len(), 200_000);
+}
