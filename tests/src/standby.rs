@@ -254,7 +254,12 @@ fn a_primary_that_has_lost_its_directory_does_not_start_an_empty_project_under_t
         pair.masters[0].address
     ));
 
-    assert!(refused.ended_with(1).stderr.contains("--standby"));
+    assert!(
+        refused
+            .ended_with(1)
+            .stderr
+            .contains("has a standby in sync")
+    );
     assert_eq!(pair.owner.output("wait --project p 1"), "kept\n");
 }
 
@@ -299,4 +304,26 @@ fn a_workflow_follows_the_primary_with_the_files_between_its_rules() {
 
     workflow.finish(LONG).ended_with(0);
     assert_eq!(lines(owner, "c").len(), 200_000);
+}
+
+#[test]
+fn a_restart_with_the_same_take_over_does_not_replace_the_standby_that_took_over() {
+    let hosts = Hosts::new();
+    let mut pair = start(&hosts);
+    let owner = &pair.owner;
+    pair.masters[1].stop();
+    pair.masters[0].stop();
+    let mut service = pair.hosts[0].start("service", "master --project p --take-over");
+    pair.masters[1].start();
+    wait_for_state(owner, "in_sync");
+    service.kill();
+    let task = owner.output("submit --project p echo kept");
+
+    service.start();
+
+    wait_for_state(owner, "in_sync");
+    assert_eq!(
+        owner.output(format!("wait --project p {}", task.trim())),
+        "kept\n"
+    );
 }

@@ -168,6 +168,12 @@ pub enum DaemonError {
          gone for good, --take-over starts without it"
     )]
     NeedsCatalog,
+    /// A new project would take the name of one that a standby has.
+    #[error(
+        "the project {0} has a standby in sync, and this state directory is empty: start that standby, and give --standby here. If it is \
+         gone for good, --take-over starts a new, empty project"
+    )]
+    HasStandby(String),
     /// A standby is to take over before it has a snapshot.
     #[error("the state directory {} holds no complete copy of a master's state", .0.display())]
     NoCopy(PathBuf),

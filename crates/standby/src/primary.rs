@@ -54,6 +54,8 @@ pub enum PrimaryInput {
     BacklogDropped,
     /// The owner wants the standby to take over.
     HandOver,
+    /// The process shuts down. It leaves its standby in the record, so that that takes over.
+    Leaving,
 }
 
 /// An output of a [`Primary`].
@@ -97,6 +99,7 @@ pub struct Primary {
     named_at: Option<u64>,
     next_call: NextCall,
     hand_over_until: Option<Time>,
+    is_leaving: bool,
     is_replaced: bool,
     /// The time of the last input.
     now: Time,
@@ -123,6 +126,7 @@ impl Primary {
             named_at: None,
             next_call: NextCall::At(now),
             hand_over_until: None,
+            is_leaving: false,
             is_replaced: false,
             now,
         }
@@ -157,8 +161,11 @@ impl Primary {
     }
 
     /// A standby that takes over on request closes its link, and must find the record unchanged.
+    /// So must one whose primary closes the link, because it shuts down.
     fn is_healthy(&self, mirror: &Mirror) -> bool {
-        self.now < mirror.fails_at() || self.hand_over_until.is_some()
+        self.now < mirror.fails_at()
+            || self.hand_over_until.is_some()
+            || self.is_leaving && self.named_at.is_some()
     }
 
     fn take_answer(&mut self, answer: CatalogAnswer, out: &mut Vec<PrimaryOutput>) {
@@ -327,6 +334,7 @@ impl Machine for Primary {
                 }
             }
             PrimaryInput::HandOver => self.hand_over(out),
+            PrimaryInput::Leaving => self.is_leaving = true,
         }
         if !self.is_replaced {
             self.advance(out);

@@ -120,7 +120,10 @@ impl Machine for Standby {
                 self.asked_until = now + ASKED_TIMEOUT;
                 self.next_call.hurry(now);
             }
-            StandbyInput::Installed(copy) => self.copy = Some(copy),
+            StandbyInput::Installed(copy) => {
+                // The silence before belongs to another mirror.
+                (self.copy, self.silent_at) = (Some(copy), now + PRIMARY_TIMEOUT);
+            }
         }
         if self.copy.is_some() && self.next_call.is_due(now) {
             self.next_call = NextCall::Pending;

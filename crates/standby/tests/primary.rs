@@ -111,6 +111,17 @@ fn a_standby_that_answers_and_stores_nothing_is_given_up() {
     );
 }
 
+#[test]
+fn a_primary_that_shuts_down_leaves_its_standby_in_the_record() {
+    let (mut script, mirror) = Script::naming_a_standby();
+    script.answer(2, Some(mirror));
+
+    script.step(PrimaryInput::Leaving);
+
+    assert_eq!(script.step(PrimaryInput::Disconnected(LINK)), []);
+    assert_eq!(script.primary.limit(), Lsn(10));
+}
+
 const LINK: LinkId = LinkId(1);
 const AT_10: Progress = Progress {
     durable: Some(Lsn(10)),

@@ -430,6 +430,9 @@ fn needs_upgrade(operation: &CatalogOperation) -> bool {
     if let CatalogOperation::Query(Query::Get(key), _) = operation {
         return matches!(key.kind, KeyKind::Claim | KeyKind::Primary);
     }
+    if let CatalogOperation::Query(Query::List { filter, .. }, _) = operation {
+        return filter.kind == KeyKind::Primary;
+    }
     matches!(operation, CatalogOperation::Command(_, command) if command.version() > 1)
 }
 

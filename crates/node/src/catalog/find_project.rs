@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use muster_proto::MasterId;
-use muster_proto::catalog::{Freshness, Key, KeyKind, Value};
+use muster_proto::catalog::{Filter, Freshness, Key, KeyKind, Pattern, Value};
 use muster_standby::Recorded;
 
 use super::addresses::resolve;
@@ -44,6 +44,19 @@ pub async fn find_id(client: &Client, project: &str, timeout: Duration) -> Optio
         return None;
     };
     Some(claim.master)
+}
+
+/// Returns whether a project of this name has a standby in sync, even if its name is free; false if the catalog does not say.
+pub async fn has_standby(client: &Client, project: &str, timeout: Duration) -> bool {
+    let filter = Filter {
+        kind: KeyKind::Primary,
+        names: Pattern::All,
+    };
+    let (items, _) = client
+        .list(&filter, Freshness::Linearizable, timeout)
+        .await
+        .unwrap_or_default();
+    items.iter().any(|named| matches!(&named.item.value, Value::Primary(record) if record.project == project && record.standby.is_some()))
 }
 
 /// Returns the record of a master's primary.

@@ -58,6 +58,7 @@ pub async fn keep_claimed(
         is_registered: false,
         told: None,
         epoch: None,
+        unclaimed: 0,
     };
     let mut said = None;
     loop {
@@ -72,7 +73,12 @@ pub async fn keep_claimed(
                     tracing::info!(%name, "registered with the catalog");
                 }
                 said = None;
-                RENEW_INTERVAL
+                // A new catalog knows claims a second after its first project has registered.
+                if (1..=CLAIM_TRIES).contains(&registration.unclaimed) {
+                    CLAIM_PAUSE
+                } else {
+                    RENEW_INTERVAL
+                }
             }
             // The lease has expired meanwhile.
             Err(CatalogError::Refused(Refusal::NotFound)) if was_registered => continue,
@@ -99,6 +105,8 @@ struct Registration {
     told: Option<Value>,
     /// The epoch with which a project was last registered.
     epoch: Option<Epoch>,
+    /// The times in a row that the catalog has not known claims.
+    unclaimed: u32,
 }
 
 impl Registration {
@@ -122,7 +130,7 @@ impl Registration {
         sent
     }
 
-    async fn send(&self, value: &Value) -> Result<(), CatalogError> {
+    async fn send(&mut self, value: &Value) -> Result<(), CatalogError> {
         let key = self.key.clone();
         if let Some(claim) = &self.claim {
             if claim.waits_for_name
@@ -140,8 +148,13 @@ impl Registration {
                 .command(claim.command(key.clone(), value.clone()), REGISTER_TIMEOUT)
                 .await
             {
-                Err(CatalogError::Refused(Refusal::NeedsUpgrade)) => {}
-                claimed => return claimed.map(drop),
+                Err(CatalogError::Refused(Refusal::NeedsUpgrade)) => {
+                    self.unclaimed = self.unclaimed.saturating_add(1)
+                }
+                claimed => {
+                    self.unclaimed = 0;
+                    return claimed.map(drop);
+                }
             }
         }
         let command = if self.is_registered {
@@ -207,6 +220,9 @@ const LEASE: Span = Span::secs(30);
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest interval between two updates.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// The tries to claim a name that follow each other quickly, and the pause between them.
+const CLAIM_TRIES: u32 = 20;
+const CLAIM_PAUSE: Duration = Duration::from_millis(300);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The time limit of one registration.

@@ -138,7 +138,7 @@ pub(super) async fn run_primary(
     let (options, common) = (process.options, &process.options.common);
     let clock = Clock::start();
     let mut known = open_state::<DurableState>(&common.state_dir, journal_history(options))?;
-    let role = open_role(&common.state_dir, start, &known.events)?;
+    let role = open_role(options, start, &known.events)?;
     let credentials = Arc::new(load_identity(options)?);
     let owner = state::project_owner(common)?;
     let (store, files) = state::open_store(&common.state_dir)?;
@@ -168,6 +168,7 @@ pub(super) async fn run_primary(
         store: &store,
         credentials: &credentials,
         lock: known.lock,
+        is_stopping: process.is_stopping.clone(),
         last: Lsn(known.journal.1.0 - 1),
     };
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
@@ -303,10 +304,11 @@ pub(super) fn load_identity(options: &MasterOptions) -> Result<Credentials, Daem
 
 /// Notes that the state directory is that of a primary without a standby.
 fn open_role(
-    dir: &Path,
+    options: &MasterOptions,
     start: PrimaryStart,
     events: &[MasterEvent],
 ) -> Result<RoleFile, DaemonError> {
+    let dir = &options.common.state_dir;
     let mut role = RoleFile::load(dir)?;
     let is_copy =
         matches!(start, PrimaryStart::Promoted(_)) || matches!(role.role(), CopyRole::Mirror(_));
@@ -314,6 +316,7 @@ fn open_role(
         return Err(DaemonError::NoCopy(dir.to_owned()));
     }
     role.set(CopyRole::Alone)
+        .and_then(|()| role.set_took_over(options.start == MasterStart::TakeOver))
         .map_err(|source| DaemonError::State {
             path: dir.to_owned(),
             source,

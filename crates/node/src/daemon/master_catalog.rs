@@ -16,7 +16,7 @@ use super::master_roles::MasterKind;
 use super::project_name::{self, ANSWER_TIMEOUT, Registered};
 use super::{DaemonError, OBSERVE_INTERVAL};
 use crate::catalog::Client;
-use crate::catalog::find_project::find_primary;
+use crate::catalog::find_project::{find_primary, has_standby};
 use crate::catalog::register::Claim;
 use crate::driver::{Observer, Successor};
 
@@ -87,6 +87,10 @@ impl MasterCatalog {
     ) -> Result<(), DaemonError> {
         if !self.registered.has_answered {
             return Ok(());
+        }
+        let is_new = primary.own.epoch == Epoch(1);
+        if is_new && has_standby(&self.client, &primary.own.project, ANSWER_TIMEOUT).await {
+            return Err(DaemonError::HasStandby(primary.own.project.clone()));
         }
         match find_primary(&self.client, master, ANSWER_TIMEOUT).await {
             Ok(Some(found)) if !primary.may_replace(&found.record) => Err(DaemonError::Replaced(

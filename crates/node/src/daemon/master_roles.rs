@@ -59,7 +59,7 @@ impl MasterKind {
 pub(super) struct MasterProcess<'a> {
     pub options: &'a MasterOptions,
     pub kind: MasterKind,
-    is_stopping: watch::Receiver<bool>,
+    pub is_stopping: watch::Receiver<bool>,
     ready: Option<Box<dyn FnOnce(SocketAddr) + 'a>>,
     port_file: PortFile,
 }
@@ -144,13 +144,20 @@ async fn run_role(
 }
 
 fn first_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
-    match options.start {
-        MasterStart::TakeOver => Ok(MasterRole::Primary(PrimaryStart::TakeOver)),
-        MasterStart::Standby => Ok(MasterRole::Standby),
-        MasterStart::Plain => match RoleFile::load(&options.common.state_dir)?.role() {
-            CopyRole::Alone => Ok(MasterRole::Primary(PrimaryStart::Plain)),
-            CopyRole::Paired | CopyRole::Mirror(_) => Ok(MasterRole::Standby),
-            CopyRole::Replaced(reason) => Err(DaemonError::Replaced(reason.clone())),
-        },
+    let file = RoleFile::load(&options.common.state_dir)?;
+    match (options.start, file.role()) {
+        (MasterStart::TakeOver, CopyRole::Paired | CopyRole::Mirror(_)) if file.took_over() => {
+            tracing::warn!(
+                "--take-over is ignored: the last start had it too, and a standby may have taken over since. To force it, start once without it"
+            );
+            Ok(MasterRole::Standby)
+        }
+        (MasterStart::TakeOver, _) => Ok(MasterRole::Primary(PrimaryStart::TakeOver)),
+        (MasterStart::Standby, _)
+        | (MasterStart::Plain, CopyRole::Paired | CopyRole::Mirror(_)) => Ok(MasterRole::Standby),
+        (MasterStart::Plain, CopyRole::Alone) => Ok(MasterRole::Primary(PrimaryStart::Plain)),
+        (MasterStart::Plain, CopyRole::Replaced(reason)) => {
+            Err(DaemonError::Replaced(reason.clone()))
+        }
     }
 }

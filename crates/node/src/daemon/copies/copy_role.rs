@@ -38,6 +38,9 @@ struct Stored {
     location: u64,
     /// Drawn with each snapshot. Directories of two hosts may have the same location.
     nonce: u64,
+    /// Whether the last start had `--take-over`. A service repeats that at each restart.
+    #[serde(default)]
+    took_over: bool,
 }
 
 impl RoleFile {
@@ -79,6 +82,19 @@ impl RoleFile {
         self.store(Stored {
             role,
             ..self.stored
+        })
+    }
+
+    /// Whether the last start had `--take-over`.
+    pub fn took_over(&self) -> bool {
+        self.stored.took_over
+    }
+
+    /// Notes whether this start has `--take-over`.
+    pub fn set_took_over(&mut self, took_over: bool) -> io::Result<()> {
+        self.store(Stored {
+            took_over,
+            ..self.stored.clone()
         })
     }
 

@@ -136,6 +136,11 @@ impl Follower {
     }
 
     async fn read_signals(&self, receiving: &mut RecvStream) -> Result<(), MirrorError> {
+        // The reply to the request counts as the first.
+        self.events
+            .send(FollowerEvent::Signal(Signal::Heartbeat))
+            .await
+            .ok();
         loop {
             let read = timeout(
                 Duration::from_micros(PRIMARY_TIMEOUT.0),

@@ -37,6 +37,14 @@ impl MirrorDir {
         })
     }
 
+    /// Notes whether this start has `--take-over`.
+    pub fn set_took_over(&mut self, took_over: bool) -> Result<(), DaemonError> {
+        let path = self.writer.dir.clone();
+        self.role
+            .set_took_over(took_over)
+            .map_err(|source| DaemonError::State { path, source })
+    }
+
     /// Returns the master of which it has a copy.
     pub fn master(&self) -> Option<MasterId> {
         self.held.map(|(master, _)| master)

@@ -20,7 +20,7 @@ use muster_transfer::store_handle::blocking;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::Tasks;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 use super::copy_role::{CopyRole, RoleFile};
@@ -42,6 +42,8 @@ pub(in crate::daemon) struct PrimarySetup<'a> {
     pub store: &'a Arc<ContentStore>,
     pub credentials: &'a Credentials,
     pub lock: LockWatch,
+    /// Whether the process was told to stop.
+    pub is_stopping: watch::Receiver<bool>,
     /// The last record before this start.
     pub last: Lsn,
 }
@@ -193,7 +195,7 @@ impl PrimaryTasks {
                 run_jobs(Arc::clone(&context), client, queued),
             );
             let driver = PrimaryDriver::new(Arc::clone(&context), config, jobs);
-            tasks.spawn("primary", driver.run(received));
+            tasks.spawn("primary", driver.run(received, setup.is_stopping));
         }
         Ok((
             PrimaryTasks {
@@ -317,7 +319,7 @@ impl PrimaryDriver {
         }
     }
 
-    async fn run(mut self, mut events: mpsc::Receiver<Event>) {
+    async fn run(mut self, mut events: mpsc::Receiver<Event>, is_stopping: watch::Receiver<bool>) {
         let (clock, feed) = (self.context.clock, Arc::clone(&self.context.feed));
         loop {
             let pause = self
@@ -345,7 +347,11 @@ impl PrimaryDriver {
                     PrimaryInput::HandOver
                 }
             };
-            feed.change(|state| self.step(clock.now(), input, state));
+            // The event loop closes the standby's link only after this is set.
+            let leaving = is_stopping.borrow().then_some(PrimaryInput::Leaving);
+            for input in leaving.into_iter().chain([input]) {
+                feed.change(|state| self.step(clock.now(), input, state));
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use super::mirror_dir::MirrorDir;
 use super::{HEARTBEAT_INTERVAL, primary_record};
 use crate::catalog::Client;
 use crate::catalog::addresses::resolve;
-use crate::daemon::master::{RELATIONS, load_identity};
+use crate::daemon::master::{MasterStart, RELATIONS, load_identity};
 use crate::daemon::master_roles::MasterProcess;
 use crate::daemon::{DaemonError, discovery, open_acceptor, report_ready, state};
 
@@ -33,7 +33,8 @@ pub(in crate::daemon) async fn run_standby(
         .discovery
         .as_ref()
         .ok_or(DaemonError::NeedsCatalog)?;
-    let dir = MirrorDir::open(&common.state_dir)?;
+    let mut dir = MirrorDir::open(&common.state_dir)?;
+    dir.set_took_over(options.start == MasterStart::TakeOver)?;
     let credentials = Arc::new(load_identity(options)?);
     // It keeps its port for the take-over.
     let mut listener =

@@ -1,0 +1,49 @@
+//! Scripts of a standby.
+
+use muster_proto::catalog::PrimaryRecord;
+use muster_proto::machine::Machine;
+use muster_proto::{CopyId, Epoch, MirrorId, Span, Time};
+use muster_standby::{
+    CatalogAnswer, CatalogCall, LocalCopy, PRIMARY_TIMEOUT, Recorded, Standby, StandbyInput,
+    StandbyOutput,
+};
+
+#[test]
+fn a_standby_that_returns_takes_over_only_after_a_new_silence() {
+    let mut standby = Standby::new(Time(0), "p".to_owned(), 2, None);
+    let (returned, mirror) = (Time(0) + Span::secs(60), Some(MirrorId(9)));
+    let copy = LocalCopy {
+        id: CopyId(2),
+        epoch: Epoch(1),
+        mirror,
+    };
+    standby.handle(returned, StandbyInput::Installed(copy), &mut Vec::new());
+    let record = PrimaryRecord {
+        project: "p".to_owned(),
+        epoch: Epoch(1),
+        copy: CopyId(1),
+        process: 1,
+        standby: mirror,
+    };
+
+    let swaps = [Span::secs(1), PRIMARY_TIMEOUT].map(|later| {
+        let (found, mut outputs) = (
+            Recorded {
+                version: 3,
+                record: record.clone(),
+            },
+            Vec::new(),
+        );
+        standby.handle(
+            returned + later,
+            StandbyInput::Catalog(CatalogAnswer::Found(Some(found))),
+            &mut outputs,
+        );
+        matches!(
+            outputs[..],
+            [StandbyOutput::Catalog(CatalogCall::Swap { expect: 3, .. })]
+        )
+    });
+
+    assert_eq!(swaps, [false, true]);
+}
