@@ -157,3 +157,37 @@ fn a_waiting_command_follows_a_master_that_moves_with_or_without_a_catalog() {
         assert_eq!(run.finish(LONG).ended_with(0).stdout, "result\n");
     }
 }
+
+#[test]
+fn a_replaced_master_ignores_the_take_over_with_which_it_had_started() {
+    let hosts = Hosts::new();
+    let (owner, _catalog) = hosts.owner_with_catalog();
+    copy_state(&owner, &mut owner.start_registered("p"));
+    let line = "master --project p --take-over --listen 127.0.0.1:0";
+    let mut first = owner.start("first", "master --project p --take-over");
+    until_true("it is found", SOON, || owner.status("p").is_some());
+    let _second = owner.start("second", "master --project p --state-dir copy --take-over");
+    first.fails();
+
+    let refused = owner.run(line).ended_with(1);
+
+    assert!(
+        refused.stderr.contains("--take-over is ignored"),
+        "{refused:?}"
+    );
+    assert!(owner.status("p").is_some());
+}
+
+#[test]
+fn a_master_whose_name_another_project_takes_exits() {
+    let hosts = Hosts::new();
+    let (owner, catalog) = hosts.owner_with_catalog();
+    let mut first = owner.start_registered("p");
+    until_true("names are bound to projects", SOON, || {
+        catalog.log().contains("new command version")
+    });
+
+    let _other = owner.start("other", "master --project p --state-dir other --take-over");
+
+    assert!(first.fails().contains("this master is replaced"));
+}

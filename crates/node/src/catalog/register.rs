@@ -1,11 +1,10 @@
 //! Keeps a name registered as long as its owner runs.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use muster_proto::catalog::{Command, Freshness, Key, ProjectClaim, Refusal, Value};
 use muster_proto::{Epoch, Span};
-use tokio::sync::{Notify, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::{CatalogError, Client};
@@ -19,8 +18,8 @@ pub struct Claim {
     pub replaces: bool,
     /// Whether another master was running under the name, which may not have claimed it.
     pub waits_for_name: bool,
-    /// Is notified when a later process has taken the name from this one.
-    pub outdated: Arc<Notify>,
+    /// Gets the refusal when a later process or another project has taken the name from this one.
+    pub lost: mpsc::Sender<Refusal>,
 }
 
 impl Claim {
@@ -119,9 +118,10 @@ impl Registration {
         }
         // Before the first success, the entry may be that of an earlier project of this name.
         if let (Some(claim), Some(_)) = (&self.claim, self.epoch)
-            && sent == Err(CatalogError::Refused(Refusal::Outdated))
+            && let Err(CatalogError::Refused(refusal @ (Refusal::Outdated | Refusal::OwnedByOther))) =
+                sent
         {
-            claim.outdated.notify_one();
+            claim.lost.try_send(refusal).ok();
         }
         self.told = sent.is_ok().then_some(value);
         if let Some(claim) = self.claim.as_mut().filter(|_| sent.is_ok()) {

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::{CatalogError, Client};
 use muster_transport::Backoff;
+use muster_transport::clock::Clock;
 
 /// The registered items by name; none until the catalog has answered for the first time.
 pub type KnownItems = Option<BTreeMap<String, Item>>;
@@ -25,7 +26,8 @@ pub async fn watch_items(client: Client, kind: KeyKind, known: watch::Sender<Kno
     let mut said = None;
     while !known.is_closed() {
         let Err(why) = list_and_watch(&client, &filter, &known, &mut said).await else {
-            return;
+            sleep(PAUSE_MAX).await;
+            continue;
         };
         // The missed changes are no longer kept: list everything again.
         if matches!(why, CatalogError::Compacted { .. }) {
@@ -40,7 +42,8 @@ pub async fn watch_items(client: Client, kind: KeyKind, known: watch::Sender<Kno
     }
 }
 
-/// Lists and then watches; returns when the receivers are dropped.
+/// Lists and then watches; returns when the receivers are dropped, or the connection was lost. The catalog may
+/// have been founded anew then, and counts its revisions from the start.
 async fn list_and_watch(
     client: &Client,
     filter: &Filter,
@@ -54,10 +57,17 @@ async fn list_and_watch(
     let names = listed.into_iter().map(|named| (named.key.name, named.item));
     known.send_replace(Some(names.collect()));
     loop {
+        let clock = Clock::start();
         let (changes, next) = tokio::select! {
             watched = client.watch(revision, filter, WATCH_TIMEOUT) => watched?,
             () = known.closed() => return Ok(()),
         };
+        if changes.is_empty()
+            && next == revision
+            && Duration::from_micros(clock.now().0) < WATCH_TIMEOUT - PAUSE_MAX
+        {
+            return Ok(());
+        }
         revision = next;
         if changes.is_empty() {
             continue;

@@ -121,7 +121,7 @@ impl MasterCatalog {
             },
             replaces: !registered.is_running && !is_promoted,
             waits_for_name: registered.is_running,
-            outdated: tasks.outdated(),
+            lost: tasks.name_lost(),
         };
         let note_epoch = tasks.epoch_observer();
         let project = move |master: &Master| {

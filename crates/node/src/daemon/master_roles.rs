@@ -144,20 +144,26 @@ async fn run_role(
 }
 
 fn first_role(options: &MasterOptions) -> Result<MasterRole, DaemonError> {
-    let file = RoleFile::load(&options.common.state_dir)?;
-    match (options.start, file.role()) {
+    let mut file = RoleFile::load(&options.common.state_dir)?;
+    match (options.start, file.role().clone()) {
         (MasterStart::TakeOver, CopyRole::Paired | CopyRole::Mirror(_)) if file.took_over() => {
             tracing::warn!(
                 "--take-over is ignored: the last start had it too, and a standby may have taken over since. To force it, start once without it"
             );
             Ok(MasterRole::Standby)
         }
+        (MasterStart::TakeOver, CopyRole::Replaced(reason)) if file.took_over() => {
+            let advice = "--take-over is ignored, because the last start had it too; to force it, start once without it";
+            Err(DaemonError::Replaced(format!("{reason}. {advice}")))
+        }
         (MasterStart::TakeOver, _) => Ok(MasterRole::Primary(PrimaryStart::TakeOver)),
         (MasterStart::Standby, _)
         | (MasterStart::Plain, CopyRole::Paired | CopyRole::Mirror(_)) => Ok(MasterRole::Standby),
         (MasterStart::Plain, CopyRole::Alone) => Ok(MasterRole::Primary(PrimaryStart::Plain)),
         (MasterStart::Plain, CopyRole::Replaced(reason)) => {
-            Err(DaemonError::Replaced(reason.clone()))
+            // If that fails, the next --take-over says so again.
+            file.set_took_over(false).ok();
+            Err(DaemonError::Replaced(reason))
         }
     }
 }

@@ -55,6 +55,8 @@ impl FeedState {
 pub enum Successor {
     /// The catalog names it, with this epoch if that is known.
     Catalog(Option<Epoch>),
+    /// It is another project, and has the name in the catalog. Sites have followed the name.
+    Name,
     /// This foreman serves it.
     Foreman(Peer),
     /// It has the lock of the state directory; the text says which process.
@@ -72,6 +74,7 @@ impl fmt::Display for Successor {
             Successor::Catalog(None) => {
                 f.write_str("the catalog names a later master of this project")
             }
+            Successor::Name => f.write_str("another project has taken its name in the catalog"),
             Successor::Foreman(peer) => write!(
                 f,
                 "the foreman {}/{} serves another master with a copy of this state",

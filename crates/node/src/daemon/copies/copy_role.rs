@@ -56,6 +56,7 @@ impl RoleFile {
         if stored.location != location && matches!(stored.role, CopyRole::Mirror(_)) {
             stored.role = CopyRole::Mirror(None);
         }
+        stored.took_over &= stored.location == location;
         stored.location = location;
         Ok(RoleFile {
             dir: dir.to_owned(),

@@ -91,7 +91,7 @@ impl Follower {
             };
             let why = error.to_string();
             if why != said || matches!(error, MirrorError::Ended) {
-                tracing::warn!(%why, "the standby follows no primary; unless it was in sync, it takes over only with --take-over");
+                tracing::warn!(%why, "following no primary; this master becomes the primary if the catalog has recorded it as that or as in sync, and otherwise needs --take-over");
                 said = why;
             }
             sleep(if matches!(error, MirrorError::Local(_)) {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_master::Master;
+use muster_proto::catalog::Refusal as NameRefusal;
 use muster_proto::limits::STANDBY_HOSTS_MAX;
 use muster_proto::machine::Machine;
 use muster_proto::wire::StandbyState;
@@ -20,7 +21,7 @@ use muster_transfer::store_handle::blocking;
 use muster_transport::clock::Clock;
 use muster_transport::identity::Credentials;
 use muster_transport::tasks::Tasks;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 use super::copy_role::{CopyRole, RoleFile};
@@ -131,7 +132,7 @@ impl PrimaryContext {
 /// The tasks beside a primary's event loop.
 pub(in crate::daemon) struct PrimaryTasks {
     context: Arc<PrimaryContext>,
-    outdated: Arc<Notify>,
+    name_lost: mpsc::Sender<NameRefusal>,
     tasks: Tasks,
 }
 
@@ -177,10 +178,15 @@ impl PrimaryTasks {
             role: Mutex::new(setup.role),
             is_handing_over: AtomicBool::new(false),
         });
-        let (outdated, mut tasks) = (Arc::new(Notify::new()), Tasks::new());
+        let ((name_lost, refusals), mut tasks) = (mpsc::channel(1), Tasks::new());
         tasks.spawn(
             "successor",
-            watch_for_successor(Arc::clone(&feed), setup.lock, Arc::clone(&outdated)),
+            watch_for_successor(
+                Arc::clone(&feed),
+                setup.lock,
+                refusals,
+                setup.catalog.is_some(),
+            ),
         );
         let (links, accepted) = mpsc::channel(EVENTS_MAX);
         tasks.spawn(
@@ -200,16 +206,16 @@ impl PrimaryTasks {
         Ok((
             PrimaryTasks {
                 context,
-                outdated,
+                name_lost,
                 tasks,
             },
             Copies { feed, links },
         ))
     }
 
-    /// Returns what the registration notifies when a later process has the name.
-    pub fn outdated(&self) -> Arc<Notify> {
-        Arc::clone(&self.outdated)
+    /// Returns what the registration tells that it has lost the name.
+    pub fn name_lost(&self) -> mpsc::Sender<NameRefusal> {
+        self.name_lost.clone()
     }
 
     /// Returns what is told the master's epoch, which a take-over may raise.
@@ -225,8 +231,8 @@ impl PrimaryTasks {
     /// Ends the tasks of a replaced master, and notes that in its directory. Returns whether the owner had asked for it.
     pub async fn end_replaced(mut self, successor: &Successor) -> bool {
         self.tasks.stop().await;
-        if matches!(successor, Successor::Lock(_)) {
-            // The directory belongs to the successor.
+        if matches!(successor, Successor::Lock(_) | Successor::Name) {
+            // The directory belongs to the successor, or no other copy has run.
             return false;
         }
         let replaced = CopyRole::Replaced(successor.to_string());
@@ -244,11 +250,20 @@ impl PrimaryTasks {
     }
 }
 
-/// Stops the master when its lock or its name is taken.
-async fn watch_for_successor(feed: Arc<MirrorFeed>, lock: LockWatch, outdated: Arc<Notify>) {
+/// Stops the master when its lock or its name is taken. The master of a program needs no name, and waits until it is free.
+async fn watch_for_successor(
+    feed: Arc<MirrorFeed>,
+    lock: LockWatch,
+    mut refusals: mpsc::Receiver<NameRefusal>,
+    needs_name: bool,
+) {
     loop {
         tokio::select! {
-            () = outdated.notified() => return feed.fence(Successor::Catalog(None)),
+            Some(refusal) = refusals.recv() => if refusal == NameRefusal::Outdated {
+                return feed.fence(Successor::Catalog(None));
+            } else if needs_name {
+                return feed.fence(Successor::Name);
+            },
             () = sleep(LOCK_INTERVAL) => {}
         }
         let lock = lock.clone();

@@ -77,6 +77,7 @@ pub(in crate::daemon) async fn run_standby(
     if is_promoted {
         tracing::info!("the catalog has made this master the primary");
     } else {
+        tracing::info!("shutting down");
         // The primary goes on alone as soon as it sees the end of the connection.
         sleep(HEARTBEAT_INTERVAL / 10).await;
     }
