@@ -21,7 +21,7 @@ use super::copies::primary::{PrimarySetup, PrimaryTasks};
 use super::discovery::CatalogSession;
 use super::event_log::{self, EventLog, EventLogHandle};
 use super::master_catalog::MasterCatalog;
-use super::master_roles::{MasterKind, MasterProcess};
+use super::master_roles::{MasterKind, RoleContext};
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, state,
 };
@@ -132,7 +132,7 @@ impl Drop for AddressFile {
 
 /// Runs the primary until it is told to stop, or is replaced.
 pub(super) async fn run_primary(
-    process: &mut MasterProcess<'_>,
+    process: &mut RoleContext<'_>,
     start: PrimaryStart,
 ) -> Result<PrimaryEnd, DaemonError> {
     let (options, common) = (process.options, &process.options.common);
@@ -208,7 +208,7 @@ struct OpenedMaster {
 
 /// Says that the master is ready, and runs its driver.
 async fn serve(
-    process: &mut MasterProcess<'_>,
+    process: &mut RoleContext<'_>,
     master: Master,
     opened: OpenedMaster,
 ) -> Result<(), DaemonError> {

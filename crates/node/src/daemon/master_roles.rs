@@ -56,7 +56,7 @@ impl MasterKind {
 }
 
 /// What outlives a role.
-pub(super) struct MasterProcess<'a> {
+pub(super) struct RoleContext<'a> {
     pub options: &'a MasterOptions,
     pub kind: MasterKind,
     pub is_stopping: watch::Receiver<bool>,
@@ -64,7 +64,7 @@ pub(super) struct MasterProcess<'a> {
     port_file: PortFile,
 }
 
-impl MasterProcess<'_> {
+impl RoleContext<'_> {
     /// Returns a future that is ready when the process has to stop.
     pub fn shutdown(&self) -> ShutdownFuture {
         let mut is_stopping = self.is_stopping.clone();
@@ -90,7 +90,7 @@ fn run(
     let mut runtime = kind.runtime()?;
     let mut shutdown = runtime.block_on(async { shutdown() })?;
     let (stop, is_stopping) = watch::channel(false);
-    let mut process = MasterProcess {
+    let mut process = RoleContext {
         options,
         kind,
         is_stopping,
@@ -129,7 +129,7 @@ enum MasterRole {
 
 /// Returns the next role; none if the process has to stop.
 async fn run_role(
-    process: &mut MasterProcess<'_>,
+    process: &mut RoleContext<'_>,
     role: MasterRole,
 ) -> Result<Option<MasterRole>, DaemonError> {
     Ok(match role {

@@ -21,12 +21,12 @@ use super::{HEARTBEAT_INTERVAL, primary_record};
 use crate::catalog::Client;
 use crate::catalog::addresses::resolve;
 use crate::daemon::master::{MasterStart, RELATIONS, load_identity};
-use crate::daemon::master_roles::MasterProcess;
+use crate::daemon::master_roles::RoleContext;
 use crate::daemon::{DaemonError, discovery, open_acceptor, report_ready, state};
 
 /// Returns the number under which the catalog has recorded this process as the primary, or none if it was told to stop.
 pub(in crate::daemon) async fn run_standby(
-    process: &mut MasterProcess<'_>,
+    process: &mut RoleContext<'_>,
 ) -> Result<Option<u64>, DaemonError> {
     let (options, common) = (process.options, &process.options.common);
     let discovery = options
