@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use crate::fixture::sh;
+use crate::fixture::{Running, sh};
 use crate::hosts::Hosts;
-use crate::wait::{SOON, until_true};
+use crate::wait::{LONG, SOON, until_true};
 
 #[test]
 fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history() {
@@ -54,6 +54,41 @@ fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history()
     assert_eq!(owner.output("wait 3"), "of the open task\n");
     assert!(owner.output("status --tasks 1").contains("done"));
     assert!(owner.run("wait 4").ended_with(1).stderr.contains("MU0319"));
+}
+
+#[test]
+fn a_result_that_comes_again_after_a_restore_replaces_no_newer_file() {
+    // `run` leaves no record of its submit on this computer.
+    for (submit, take) in [("submit", Some("wait 1")), ("run --on p", None)] {
+        let hosts = Hosts::new();
+        let owner = hosts.host("owner");
+        let mut master = owner.start("p", "master --project p");
+        let write = |text| sh(&format!("echo {text} > result; echo same > same"));
+        let outputs = "--output result --output same --";
+        let first = Running::start(owner.muster(format!("{submit} {outputs} {}", write("old"))));
+        until_true("the task is there", SOON, || {
+            owner.status("p").unwrap()["tasks"]["submitted"] == 1
+        });
+        owner.output("master backup file");
+        let mut worker = owner.start("worker", format!("worker {}", master.address));
+        first.finish(LONG).ended_with(0);
+        take.map(|line| owner.output(line));
+        owner.output(format!("submit --wait {outputs} {}", write("new")));
+        worker.stop();
+        master.kill();
+        fs::remove_dir_all(owner.master_dir("p")).unwrap();
+        owner.output("master restore file");
+        let master = owner.start("restored", "master --project p --take-over");
+        let _worker = owner.start("fresh", format!("worker {}", master.address));
+        owner.output("submit true");
+
+        owner.run("wait all");
+
+        let read = |name| fs::read_to_string(owner.home.join(name)).ok();
+        assert_eq!(read("result").unwrap(), "new\n", "{submit}");
+        assert_eq!(read("result.t1").unwrap(), "old\n", "{submit}");
+        assert_eq!(read("same.t1"), None, "{submit}");
+    }
 }
 
 #[test]

@@ -226,8 +226,13 @@ fn only_the_owner_decides_which_host_may_be_the_standby() {
     let pair = start(&hosts);
     let (owner, [a, b]) = (&pair.owner, &pair.hosts);
 
+    let own_host = owner.run("master deny-standby a --project p").ended_with(1);
     owner.output("master deny-standby b --project p");
 
+    assert!(
+        own_host.stderr.contains("hand the project over"),
+        "{own_host:?}"
+    );
     wait_for_state(owner, "lost");
     let note = until("the status names the host", SOON, || {
         let status = owner.output("status --project p");

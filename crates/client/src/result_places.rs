@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_proto::{Digest, TaskId};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat};
 
 use crate::ResultFile;
 
@@ -18,12 +19,17 @@ use crate::ResultFile;
 pub struct ResultPlaces {
     /// The time of the file system when the command began: seconds and nanoseconds. Files that changed later are the
     /// user's.
-    since: Option<(i64, i64)>,
+    since: Option<FileTime>,
     inner: Mutex<Placed>,
 }
 
+/// A time as file systems record it: seconds and nanoseconds since 1970.
+pub type FileTime = (i64, i64);
+
 #[derive(Debug, Default)]
 struct Placed {
+    /// When the tasks whose results come next were submitted, if that was before the command.
+    submit_times: HashMap<TaskId, FileTime>,
     /// The results that were placed or met last.
     written: HashMap<PlaceKey, (TaskId, Digest)>,
     /// The generation before `written`. Files of still older ones are protected by their times.
@@ -59,7 +65,7 @@ pub struct ResultNotes {
 pub enum ApartReason {
     /// Another task has returned a file of this name.
     SameName,
-    /// The user has changed the file of this name since the command began.
+    /// The user has changed the file of this name since the command began, or since the submit.
     ChangedMeanwhile,
 }
 
@@ -85,12 +91,10 @@ impl ResultPlaces {
         }
     }
 
-    /// Begins a command that returns results of tasks which were submitted at this time, in seconds and nanoseconds since 1970.
-    pub fn since(time: (i64, i64)) -> ResultPlaces {
-        ResultPlaces {
-            since: Some(time),
-            inner: Mutex::default(),
-        }
+    /// Sets when the tasks whose results come next were submitted. A result replaces no file that
+    /// has changed since the submit of its task.
+    pub fn set_submit_times(&self, times: HashMap<TaskId, FileTime>) {
+        self.lock().submit_times = times;
     }
 
     /// Changes what the user is told.
@@ -122,7 +126,12 @@ impl ResultPlaces {
             Some(_) => Some(ApartReason::SameName),
             None => {
                 let there = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW);
-                let is_changed = there.is_ok_and(|there| self.is_later(&there));
+                let submitted = placed.submit_times.get(&task).copied();
+                let since = submitted.into_iter().chain(self.since).min();
+                let is_changed = there.is_ok_and(|there| {
+                    since.is_some_and(|since| change_time(&there) > since)
+                        && !has_contents((dir, name), &there, digest)
+                });
                 is_changed.then_some(ApartReason::ChangedMeanwhile)
             }
         };
@@ -142,11 +151,6 @@ impl ResultPlaces {
         Ok(beside)
     }
 
-    fn is_later(&self, found: &Stat) -> bool {
-        let changed = (found.st_ctime, found.st_ctime_nsec as i64);
-        self.since.is_some_and(|since| changed > since)
-    }
-
     fn lock(&self) -> MutexGuard<'_, Placed> {
         // Each change is complete when the lock is released, so a poisoned lock is still consistent.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
@@ -154,12 +158,26 @@ impl ResultPlaces {
 }
 
 /// Returns the present time as the file system of `dir` sees it, from a file without a name.
-fn file_system_time(dir: &Path) -> io::Result<(i64, i64)> {
+pub(crate) fn file_system_time(dir: &Path) -> io::Result<FileTime> {
     let existing = dir.ancestors().find(|dir| dir.is_dir());
     let existing = existing.filter(|dir| !dir.as_os_str().is_empty());
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     let mode = Mode::RUSR | Mode::WUSR;
     let file = rustix::fs::openat(CWD, existing.unwrap_or(Path::new(".")), flags, mode)?;
-    let found = rustix::fs::fstat(file.as_fd())?;
-    Ok((found.st_ctime, found.st_ctime_nsec as i64))
+    Ok(change_time(&rustix::fs::fstat(file.as_fd())?))
+}
+
+fn change_time(found: &Stat) -> FileTime {
+    (found.st_ctime, found.st_ctime_nsec as i64)
+}
+
+/// Whether `name` is a regular file with these contents, such as a result that comes again.
+fn has_contents((dir, name): (BorrowedFd<'_>, &[u8]), found: &Stat, digest: Digest) -> bool {
+    let hash = || -> io::Result<Digest> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::openat(dir, name, flags, Mode::empty())?);
+        let hash = blake3::Hasher::new().update_reader(file)?.finalize();
+        Ok(Digest(*hash.as_bytes()))
+    };
+    FileType::from_raw_mode(found.st_mode).is_file() && hash().is_ok_and(|it| it == digest)
 }

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use crate::ensemble::EnsembleSpec;
+use crate::result_places::{FileTime, file_system_time};
 use crate::sandbox_path::local_path;
 use crate::{Client, FileError, TaskRange, dirs};
 
@@ -43,6 +44,9 @@ struct Part {
     range: TaskRange,
     /// The first task of the submit.
     submit: TaskId,
+    /// The time at which the submit began.
+    #[serde(default)]
+    at: Option<FileTime>,
     output_dirs: OutputDirs,
     description: SubmitDescription,
 }
@@ -105,6 +109,7 @@ enum OutputDirs {
 pub struct SubmitRecorder {
     dir: PathBuf,
     file: File,
+    began: Option<FileTime>,
     description: SubmitDescription,
     first: Option<TaskId>,
 }
@@ -124,6 +129,7 @@ impl SubmitRecorder {
         let dir = dir_of(master)?;
         let file = open_for_append(&dir).map_err(|source| FileError::new(&dir, source))?;
         Ok(SubmitRecorder {
+            began: file_system_time(&dir).ok(),
             dir,
             file,
             description: SubmitDescription::default(),
@@ -166,6 +172,7 @@ impl SubmitRecorder {
                     incarnation,
                     range,
                     submit,
+                    at: self.began,
                     output_dirs,
                     description,
                 };
@@ -327,6 +334,11 @@ impl SubmittedTasks {
     ) -> Option<(TaskId, &SubmitDescription)> {
         let part = self.part_of(client, task)?;
         Some((part.submit, &part.description))
+    }
+
+    /// Returns the time at which a task's submit began, by the clock of this computer's files.
+    pub fn submit_time(&self, client: &Client, task: TaskId) -> Option<FileTime> {
+        self.part_of(client, task)?.at
     }
 
     /// Returns the tasks of a part that the master lacks, and of which the user has not been told.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use muster_client::queue::CallError;
+use muster_proto::diagnostic::Diagnostic;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyConnectionError, PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -22,14 +23,17 @@ pub fn to_python(error: impl Into<CallError>) -> PyErr {
         CallError::File(error) => file_error(&error.path, error.source),
         CallError::System(error) => error.into(),
         CallError::Master(error) => io::Error::other(error).into(),
-        error @ (CallError::NotFound(_) | CallError::Unreachable(_)) => {
-            PyConnectionError::new_err(error.to_string())
-        }
-        error @ (CallError::Keys(_) | CallError::Failed(_)) => {
-            MusterError::new_err(error.to_string())
-        }
+        error @ CallError::NotFound(_) => PyConnectionError::new_err(error.to_string()),
+        CallError::Unreachable(error) => PyConnectionError::new_err(with_code(&error)),
+        error @ CallError::Keys(_) => MusterError::new_err(error.to_string()),
+        CallError::Failed(error) => MusterError::new_err(with_code(&error)),
         error @ CallError::Forked => PyRuntimeError::new_err(error.to_string()),
     }
+}
+
+/// Returns the message of an error with the code of its page.
+fn with_code(error: &impl Diagnostic) -> String {
+    format!("{error} ({})", error.code())
 }
 
 /// Returns Python's `ValueError`.

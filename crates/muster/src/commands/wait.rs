@@ -16,7 +16,6 @@ use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, ReceiveArgs, check_not_r
 use crate::output::run_on_done;
 use crate::receive::{People, Selection, note_results_of_others, receive};
 use crate::runtime::runtime;
-use crate::submitted::LastSubmit;
 use crate::task_list::TaskFilter;
 
 /// Wait for tasks and bring their outputs back
@@ -53,10 +52,7 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
     let exit = runtime.block_on(async {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
         let people = args.people(&client)?;
-        let places = match LastSubmit::read(&name) {
-            Ok(last) => ResultPlaces::since(last.at),
-            Err(_) => ResultPlaces::begin(args.receive.output_dir()),
-        };
+        let places = ResultPlaces::begin(args.receive.output_dir());
         let selection = Selection::find(&client, (&text, &filter), &name, people);
         let exit = receive(&args.receive, &client, selection, places).await;
         if matches!(exit, Ok(ExitCode::Interrupted | ExitCode::TimedOut)) {

@@ -1,13 +1,13 @@
 //! Receives outcomes: brings their outputs, prints them, and tells the master.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use muster_client::download::{TaskStreams, download, keep_unplaced};
-use muster_client::result_places::ResultPlaces;
+use muster_client::result_places::{FileTime, ResultPlaces};
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
 use muster_client::signer::{Signer, locate};
 use muster_client::submitted_tasks::SubmittedTasks;
@@ -156,6 +156,7 @@ impl<'a> Receiver<'a> {
         let default = self.args.output_dir();
         let output_dir = |task| dirs.get(&task).map_or(default, PathBuf::as_path).to_owned();
         let places = &self.places;
+        places.set_submit_times(self.submit_times(outcomes).await?);
         let written = download(
             self.client,
             self.scratch.path(),
@@ -253,18 +254,58 @@ impl<'a> Receiver<'a> {
         let mut commands = BTreeMap::new();
         let named = outcomes.iter();
         let named = named.filter(|outcome| self.args.json || !outcome.is_done());
-        let tasks = named.map(|outcome| outcome.task);
-        let Some((first, last)) = tasks.clone().min().zip(tasks.max()) else {
-            return Ok(commands);
-        };
         let add = |record: &TaskRecord| {
             commands.insert(record.task, shell_quote(&record.command));
+        };
+        self.for_each_record(named.map(|it| it.task).collect(), add)
+            .await?;
+        Ok(commands)
+    }
+
+    /// Returns when tasks were submitted. The master knows it for those of other computers and of
+    /// programs, by its own clock.
+    async fn submit_times(
+        &self,
+        outcomes: &[Outcome],
+    ) -> Result<HashMap<TaskId, FileTime>, CommandError> {
+        let (mut times, mut unrecorded) = (HashMap::new(), Vec::new());
+        for task in outcomes.iter().map(|outcome| outcome.task) {
+            match self.submitted.submit_time(self.client, task) {
+                Some(time) => times.extend([(task, time)]),
+                None => unrecorded.push(task),
+            }
+        }
+        let add = |record: &TaskRecord| {
+            if let Some(ms) = record.submitted_ms {
+                // The end of that millisecond.
+                let time = (
+                    (ms / 1_000) as i64,
+                    (ms % 1_000) as i64 * 1_000_000 + 999_999,
+                );
+                times.entry(record.task).or_insert(time);
+            }
+        };
+        self.for_each_record(unrecorded, add).await?;
+        Ok(times)
+    }
+
+    /// Visits the records from the first to the last of `tasks`, unless the master cannot list them.
+    async fn for_each_record(
+        &self,
+        tasks: Vec<TaskId>,
+        mut visit: impl FnMut(&TaskRecord),
+    ) -> Result<(), CommandError> {
+        let Some((first, last)) = tasks.iter().min().zip(tasks.iter().max()) else {
+            return Ok(());
+        };
+        let visit = |record: &TaskRecord| {
+            visit(record);
             Ok(())
         };
-        let listed = TaskFilter::of(vec![(first, last)]);
-        match listed.for_each(self.client, add).await {
+        let listed = TaskFilter::of(vec![(*first, *last)]);
+        match listed.for_each(self.client, visit).await {
             Err(error) if error.exit_code() != ExitCode::VersionMismatch => Err(error),
-            Ok(()) | Err(_) => Ok(commands),
+            Ok(()) | Err(_) => Ok(()),
         }
     }
 

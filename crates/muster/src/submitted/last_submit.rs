@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use muster_client::{Client, FileError, TaskRange, dirs};
@@ -22,8 +21,6 @@ use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, format_ranges};
 pub struct LastSubmit {
     /// Their numbers.
     pub ranges: Vec<TaskRange>,
-    /// The time of the submit in seconds and nanoseconds since 1970.
-    pub at: (i64, i64),
     /// None if a release without incarnations has submitted them.
     origin: Option<Origin>,
 }
@@ -143,10 +140,8 @@ impl LastSubmit {
         };
         let origin = fs::read(path_of(ORIGINS, name)?).unwrap_or_default();
         let origin: Option<Origin> = serde_json::from_slice(&origin).ok();
-        let found = fs::metadata(&path).map_err(|source| FileError::new(&path, source))?;
         Ok(LastSubmit {
             ranges,
-            at: (found.mtime(), found.mtime_nsec()),
             origin: origin.filter(|origin| origin.tasks == tasks),
         })
     }

@@ -131,6 +131,9 @@ pub enum Refusal {
     /// The master's disk fails.
     #[error("its disk is full or fails")]
     Disk,
+    /// The owner denies the host of the primary.
+    #[error("it runs on that host; hand the project over to a standby first")]
+    OwnHost,
 }
 
 /// A message from a primary to its standby.

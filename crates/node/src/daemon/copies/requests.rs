@@ -112,6 +112,9 @@ impl Connection {
                 self.change_hosts(move |hosts| hosts.extend((!hosts.contains(&key)).then_some(key)))
                     .await
             }
+            (Request::DenyStandby(key), Role::User) if self.context.own_key == Some(key) => {
+                Err(Refusal::OwnHost)
+            }
             (Request::DenyStandby(key), Role::User) => {
                 self.change_hosts(move |hosts| hosts.retain(|host| *host != key))
                     .await
