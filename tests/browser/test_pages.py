@@ -25,7 +25,7 @@ def test_the_pages_are_readable_on_a_desk_and_on_a_telephone(tmp_path: Path) -> 
     project = Project(tmp_path)
     try:
         pages = links(project)
-        assert len(pages) == 6
+        assert len(pages) == 9
         assert check(pages, tmp_path) == []
     finally:
         project.stop()
@@ -67,6 +67,8 @@ class Project:
 
 def links(project: Project) -> dict[str, str]:
     """Starts everything and returns the pages by name."""
+    project.start("catalog", "start", "--listen", "127.0.0.1:0", "--port-file", "catalog.port")
+    project.env["MUSTER_CATALOG"] = project.port("catalog.port")
     project.start("master", "--project", "pages", "--listen", "127.0.0.1:0", "--port-file", "master.port")
     master = project.port("master.port")
     site = ["--site", "campus", "--parent", master, "--listen", "127.0.0.1:0", "--port-file", "site.port"]
@@ -79,10 +81,12 @@ def links(project: Project) -> dict[str, str]:
         env=project.env, cwd=project.home, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
     )  # fmt: skip
     project.call("submit", "--master", master, "--memory", "900T", "--", "true", "a task that fits nowhere")
+    project.call("submit", "--master", master, "--", "sh", "-c", "echo '<b>begun</b>'; sleep 600")
     project.call("report", "pages", "-o", "report.html")
     link = project.start("web", "--project", "pages")
     base = link.partition("?")[0]
     pages = {"overview": link, "tasks": f"{base}tasks?state=failed", "failure": f"{base}task?id=10", "sites": f"{base}sites", "files": f"{base}files"}
+    pages |= {"workers": f"{base}workers", "running": f"{base}task?id=62", "federation": f"{base}federation"}
     return {**pages, "report": (project.home / "report.html").as_uri()}
 
 
@@ -123,7 +127,20 @@ def check(pages: dict[str, str], directory: Path) -> list[str]:
                         wrong.append(f"{what}: no rule was tried")
                     for rule in found["violations"]:
                         wrong.append(f"{what}: {rule['id']}: {rule['nodes'][0]['html'][:200]}")
+        wrong += check_updates(driver, pages["overview"])
         wrong += [f"logged: {entry['message']}" for entry in driver.get_log("browser") if entry["level"] == "SEVERE"]
     finally:
         driver.quit()
     return wrong
+
+
+def check_updates(driver, link: str) -> list[str]:
+    """Opens the table of the overview's figure, and waits for an update. It must stay open."""
+    driver.get(link)
+    driver.execute_script("const it = document.querySelector('details'); it.open = true; it.isOld = true")
+    for _ in range(300):
+        is_old, is_open = driver.execute_script("const it = document.querySelector('details'); return [it.isOld, it.open]")
+        if not is_old:
+            return [] if is_open else ["an update has closed a table"]
+        time.sleep(0.1)
+    return ["the overview is not updated"]

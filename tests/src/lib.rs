@@ -75,6 +75,8 @@ mod old_hosts;
 #[cfg(test)]
 mod orphans;
 #[cfg(test)]
+mod pages;
+#[cfg(test)]
 mod partition;
 #[cfg(test)]
 mod pools;
@@ -116,6 +118,8 @@ mod task_records;
 mod topologies;
 #[cfg(test)]
 mod up_to_date;
+#[cfg(test)]
+mod views;
 #[cfg(test)]
 mod wait;
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Pages, metrics, reports and events of real projects.
 
 use std::fs;
-use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
@@ -10,41 +9,20 @@ use muster_testkit::require_program;
 
 use crate::daemon::Daemon;
 use crate::fixture::{Fixture, Running, finished, sh};
-use crate::wait::{LONG, SOON, until, until_true};
-
-const TOKEN: &str = "0123456789abcdef";
-
-/// Requests a page with the token.
-fn get(address: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(address).expect("the pages are served");
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\nConnection: close\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).expect("it is sent");
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).expect("a text");
-    reply
-}
+use crate::pages::{Pages, TOKEN, get};
+use crate::wait::{LONG, SOON, until_true};
 
 #[test]
 fn the_pages_of_a_project_show_workers_that_leave_and_tasks_that_fail() {
     let fixture = Fixture::new();
     let mut master = Daemon::master(&fixture, "p");
     let mut worker = Daemon::worker(&fixture, "w1", &master.address(), 2);
-    let port = fixture.path("web.out");
     let script = sh("echo '<i>lost</i>' >&2; exit 3");
     fixture
         .run(format!("submit --wait --project p -- {script}"), LONG)
         .ended_with(1);
-    let mut web = fixture.muster("web --project p");
-    web.env("MUSTER_WEB_TOKEN", TOKEN);
-    web.stdout(fs::File::create(&port).expect("a file"));
-    let _web = Running::with_its_streams(web);
-    let address = until("it prints its link", SOON, || {
-        let link = fs::read_to_string(&port).ok()?;
-        let address = link.strip_prefix("http://")?.split('/').next()?;
-        Some(address.to_owned())
-    });
+    let pages = Pages::serve(fixture.muster("web --project p"));
+    let address = pages.address.clone();
     until_true("the worker is listed", SOON, || {
         get(&address, "/").contains("home/w1")
     });

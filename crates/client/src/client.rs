@@ -38,6 +38,7 @@ mod data_finder;
 mod error;
 mod files;
 mod identity_check;
+mod inspect;
 mod local_store;
 mod master_address;
 mod outcome_watch;
@@ -356,8 +357,10 @@ impl Client {
     /// # Errors
     /// The master cannot be reached or refuses.
     pub async fn explain(&self, subject: ExplainSubject) -> Result<Vec<String>, ClientError> {
-        self.request(Explain { subject }.into(), ReplySender::Explained)
-            .await
+        self.request(Explain { subject }.into(), |reply| {
+            ReplySender::Explained(subject, reply)
+        })
+        .await
     }
 
     /// Returns the records of the tasks from `first` to `last`, in order, as many as the master sends at once. None if its

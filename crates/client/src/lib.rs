@@ -109,6 +109,8 @@ pub mod submit_ensemble;
 pub mod submitted_tasks;
 #[doc(hidden)]
 pub mod task_options;
+#[doc(hidden)]
+pub mod task_places;
 mod unpack_results;
 #[doc(hidden)]
 pub mod url_inputs;

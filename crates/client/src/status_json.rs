@@ -1,7 +1,7 @@
 //! The status of a master or foreman as JSON, by the contract `muster.status/1`.
 
 use muster_proto::Role;
-use muster_proto::wire::{CacheStatus, FileUse, SiteStatus, StatusReply};
+use muster_proto::wire::{CacheStatus, FileUse, SiteActivity, SiteStatus, StatusReply};
 use serde_json::{Map, Value, json};
 
 /// Returns the status as JSON. `project` is the name that the caller used.
@@ -46,6 +46,9 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
             "attempts": tasks.attempts,
             "failed": status.failed,
         },
+        "phases": status.phases(),
+        "is_estimate": status.is_estimate(),
+        "activity": status.activity.iter().flat_map(|it| &it.sites).map(activity_json).collect::<Vec<_>>(),
         "losses": losses,
         "links": links,
         "cache": cache_json(&status.cache),
@@ -61,6 +64,22 @@ pub fn status(project: Option<&str>, status: &StatusReply) -> Value {
         })),
         "certificate_seconds_left": status.certificates_left.map(|left| left.0 / 1_000_000),
         "protection": status.protection.iter().map(|(protection, workers)| (protection.as_str().to_owned(), json!(workers))).collect::<Map<_, _>>(),
+    })
+}
+
+fn activity_json(site: &SiteActivity) -> Value {
+    let load = site.load();
+    json!({
+        "site": site.site,
+        "parent_site": Some(&site.parent_site).filter(|parent| !parent.is_empty()),
+        "workers": site.workers,
+        "cores": site.cores_milli as f64 / 1e3,
+        "used_cores": site.used_cores_milli as f64 / 1e3,
+        "running": load.running,
+        "staging": load.staging,
+        "unreachable": load.unreachable,
+        "paused_pools": site.paused_pools,
+        "is_silent": site.is_silent,
     })
 }
 

@@ -1,7 +1,7 @@
 //! Links to children: offers, inventories, lost children, and the wait for inventories after a restart.
 
 use muster_proto::outcome::Loss;
-use muster_proto::wire::Inventory;
+use muster_proto::wire::{Inventory, Pools};
 use muster_proto::{AttemptId, LinkId, Span, TaskKey, Time};
 use muster_sched::{ChildId, RunClock};
 
@@ -9,6 +9,19 @@ use crate::leases::LeaseStage;
 use crate::{Effect, Foreman, SiteState, SpoolEvent};
 
 impl Foreman {
+    /// Notes the time after which a worker ends by itself.
+    pub(crate) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
+        self.children
+            .set_time_left(now, link, left, &mut self.sched);
+        self.note_activity(|table| table.set_end(link, now + left));
+    }
+
+    /// Notes what a peer reports about its pools.
+    pub(crate) fn accept_pools(&mut self, link: LinkId, frame: Pools) {
+        self.note_activity(|table| table.set_paused(link, &frame));
+        self.pools.set_reported(link, frame, &self.children);
+    }
+
     /// Reconciles the attempts that a child lists with those that it should hold.
     pub(crate) fn reconcile_inventory(
         &mut self,

@@ -20,6 +20,7 @@
 //!
 //! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a master.
 
+mod activity;
 mod arrivals;
 mod children;
 mod demand;
@@ -138,6 +139,8 @@ pub struct Foreman {
 
     outbox: Outbox,
     queries: UserQueries,
+    /// `None` where no view reads it, as in simulations.
+    activity: Option<Box<activity::SiteReports>>,
     is_draining: bool,
     /// Whether the next tick has effects to hand out.
     needs_tick: bool,
@@ -194,6 +197,7 @@ impl Foreman {
             admission: Admission::default(),
             outbox: Outbox::default(),
             queries: UserQueries::default(),
+            activity: None,
             is_draining: false,
             needs_tick: true,
             config,
@@ -270,6 +274,7 @@ impl Foreman {
         self.outbox.flush(self.journal.gates(), out);
         self.parents.end_turn(self.journal.gates().recorded);
         self.send_offers(out);
+        self.report_activity_if_due(now, out);
         // After the reports, so that an inventory that follows them need not list their attempts.
         self.finish_restart(now, out);
         let evicted = if self.is_disk_full {
@@ -305,16 +310,16 @@ impl Foreman {
             Frame::Drains(drains) => self.set_drains(link, drains, out),
             Frame::RetireTemplates(retire) => self.retire_templates(link, &retire),
             Frame::Offer(offer) => self.accept_offer(link, offer),
+            Frame::Activity(report) => self.note_activity(|it| it.set_report(now, link, report)),
+            Frame::Inspect(inspect) => self.inspect(now, link, inspect, out),
+            Frame::InspectReply(reply) => self.queries.add_workers(link, reply),
             Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
             Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
             Frame::Started(started) => self.mark_started(now, link, &started),
-            Frame::TimeLeft(left) => {
-                self.children
-                    .set_time_left(now, link, left.span, &mut self.sched);
-            }
+            Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
             Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
             Frame::Demand(demand) => self.set_demand(link, demand.tasks),
-            Frame::Pools(frame) => self.pools.set_reported(link, frame, &self.children),
+            Frame::Pools(frame) => self.accept_pools(link, frame),
             Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &self.children),
             Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
@@ -374,6 +379,7 @@ impl Foreman {
         self.copies.disconnect(link);
         self.end_data_requests(link, out);
         self.queries.disconnect(link);
+        self.note_activity(|table| table.disconnect(link));
         if self.pools.disconnect(link) {
             self.send_room(out);
         }
@@ -415,7 +421,8 @@ impl Machine for Foreman {
                 }),
                 Relation::Child => {
                     let is_foreman = peer.role == Role::Foreman;
-                    let child = self.children.connect(link, peer, &mut self.sched);
+                    let child = self.children.connect(link, peer.clone(), &mut self.sched);
+                    self.note_activity(|table| table.connect(link, child, peer));
                     self.offers.set_connected(child, true);
                     if is_foreman {
                         self.tell_projects(link, out);
@@ -460,6 +467,7 @@ impl Machine for Foreman {
             restart,
             placement,
             self.queries.deadline(),
+            self.activity.as_ref().and_then(|it| it.debounce.deadline()),
             self.children.deadline(),
         ]
         .into_iter()

@@ -228,6 +228,7 @@ impl Foreman {
             let frame = Pools {
                 pools: self.pools.summaries(),
                 notes: self.pool_notes(),
+                paused: Vec::new(),
             };
             out.extend(
                 self.parents

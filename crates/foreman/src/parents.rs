@@ -57,6 +57,7 @@ impl Foreman {
         let brought = self.spool.masters.iter().filter(|(_, by)| **by == peer);
         self.parents
             .connect(link, &peer, brought.map(|(master, _)| *master));
+        self.report_activity(out);
         // The parent needs the offer to choose the second tries of these results.
         self.return_stranded();
         self.send_offers(out);

@@ -151,6 +151,7 @@ impl Foreman {
         let Some(child) = self.children.child_at(link) else {
             return;
         };
+        self.note_activity(|table| table.set_offer(link, &offer));
         if self.rules.cores_milli_max.is_none() {
             self.set_offer(child, link, &offer);
         }

@@ -111,14 +111,15 @@ impl Foreman {
             tasks: Box::new(tasks),
             losses,
             links: parents
-                .chain(self.children.link_statuses(&self.sched))
+                .chain(self.children.link_statuses(&self.sched, |_| true))
                 .collect(),
             notes: notes.collect(),
             cache: Box::new(self.cache.status()),
             sites: below.sites,
             certificates_left: below.certificates_left,
             protection: self.children.protection().into(),
-            pools: self.pools.summaries(),
+            pools: self.pools.summaries().into(),
+            activity: self.activity_summary(),
             ..StatusReply::default()
         }
         .cut()

@@ -1,7 +1,7 @@
 //! Links to children: reconciles their inventories, and gives up the leases of those that do not come back.
 
 use muster_proto::outcome::Loss;
-use muster_proto::wire::{HeldAttempt, Inventory, Offer};
+use muster_proto::wire::{HeldAttempt, Inventory, Offer, Pools};
 use muster_proto::{LinkId, Role, Span, TaskKey, Time};
 use muster_sched::ChildId;
 
@@ -9,8 +9,22 @@ use crate::leases::{LiveTask, TaskStage};
 use crate::{Effect, Master, MasterEvent};
 
 impl Master {
+    /// Notes the time after which a worker ends by itself.
+    pub(crate) fn set_time_left(&mut self, now: Time, link: LinkId, left: Span) {
+        self.children
+            .set_time_left(now, link, left, &mut self.sched);
+        self.note_activity(now, |table| table.set_end(link, now + left));
+    }
+
+    /// Notes what a peer reports about its pools.
+    pub(crate) fn accept_pools(&mut self, now: Time, link: LinkId, frame: Pools) {
+        self.note_activity(now, |table| table.set_paused(link, &frame));
+        self.pools.set_reported(link, frame, &self.children);
+    }
+
     /// Takes over what a child offers.
-    pub(crate) fn accept_offer(&mut self, link: LinkId, offer: &Offer) {
+    pub(crate) fn accept_offer(&mut self, now: Time, link: LinkId, offer: &Offer) {
+        self.note_activity(now, |table| table.set_offer(link, offer));
         self.children.set_offer(link, offer, &mut self.sched);
         self.second_tries.is_stale = true;
         if let Some(peer) = self
@@ -46,6 +60,7 @@ impl Master {
             self.awaited_outputs.absent_since(peer, now);
         }
         self.event_log.mark_slots_changed(child);
+        self.note_activity(now, |table| table.disconnect(link));
         self.fetches.disconnect(link);
         // Tasks that waited for a file from this site wait for the site now.
         for digest in self.awaited_outputs.digests() {

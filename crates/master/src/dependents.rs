@@ -67,6 +67,16 @@ impl Dependents {
         !dependencies.is_empty()
     }
 
+    /// Returns the number of tasks that wait.
+    pub fn count(&self) -> u64 {
+        self.unmet.len() as u64
+    }
+
+    /// Whether a task waits.
+    pub fn contains(&self, task: TaskId) -> bool {
+        self.unmet.contains_key(&task)
+    }
+
     /// Whether a task is the first that another still waits for.
     pub fn is_awaited(&self, task: TaskId) -> bool {
         self.watched.contains_key(&task)

@@ -38,13 +38,16 @@ mod file_timers;
 mod files;
 mod history;
 mod identity;
+mod inspect;
 mod intermediate_outputs;
 mod leases;
 mod leases_ahead;
 mod legacy;
 mod lineage;
+mod load_samples;
 mod made_inputs;
 mod output_cache;
+mod phases;
 mod predecessor_runs;
 mod progress;
 mod project;
@@ -79,6 +82,7 @@ mod variants;
 pub use event::{Amended, MasterEvent, Opened, Submitted};
 pub use failed_tasks::FailedTasks;
 pub use identity::{NewIncarnation, StartHistory};
+pub use inspect::LogQuestion;
 pub use lineage::{Lineage, MadeOutputs, Maker};
 pub use predecessor_runs::LeasedAhead;
 pub use recompute::RECOMPUTE_SESSION;
@@ -86,15 +90,14 @@ pub use recomputed::Recomputed;
 pub use snapshot::{Counters, StatePart};
 pub use state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
 pub use submits::{SavedSubmit, SubmitPart};
-pub use task_list::{EndedTask, LISTED_MAX, ListedTasks, LogEntry, LogEvent, LogRequest};
+pub use task_list::{EndedTask, LISTED_MAX, LogEntry, LogEvent, LogReply, LogRequest};
 
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_proto::machine::{Deadline, Input, Machine, Output, Relation};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{
-    CancelTasks, CancelWaiting, CloseCode, ExplainReply, ExplainSubject, Frame, QueueSize,
-    StopTasks,
+    CancelTasks, CancelWaiting, CloseCode, ExplainSubject, Frame, QueueSize, StopTasks,
 };
 use muster_proto::{
     AttemptId, AttemptNo, Epoch, LinkId, Lsn, MasterId, Peer, TaskId, TaskKey, Time, WallStart,
@@ -189,6 +192,8 @@ pub struct Master {
     attempts: AttemptCounts,
     queries: UserQueries,
     pools: PoolTracker,
+    /// `None` where no view reads it, as in simulations.
+    activity: Option<Box<load_samples::ProjectActivity>>,
     data_requests: DataRequests,
     intermediate_outputs: IntermediateOutputs,
     recall_timer: RecallTimer,
@@ -251,6 +256,7 @@ impl Master {
             attempts: AttemptCounts::default(),
             queries: UserQueries::default(),
             pools: PoolTracker::default(),
+            activity: None,
             data_requests: DataRequests::default(),
             intermediate_outputs: IntermediateOutputs::default(),
             recall_timer: RecallTimer::default(),
@@ -334,6 +340,7 @@ impl Master {
         self.retire_templates();
         self.outbox.flush(self.journal.gates(), out);
         self.delete_unreferenced(now, out);
+        self.sample_load(now, out);
         for (link, answer) in self.queries.take_answers(now, &self.children) {
             out.push(send_now(link, self.complete_answer(now, answer)));
         }
@@ -341,15 +348,15 @@ impl Master {
 
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
         match self.limit_to_own(now, link, frame) {
-            Frame::Offer(offer) => self.accept_offer(link, &offer),
+            Frame::Offer(offer) => self.accept_offer(now, link, &offer),
+            Frame::Activity(it) => self.note_activity(now, |table| table.set_report(now, link, it)),
+            Frame::Inspect(inspect) => self.inspect(now, link, inspect, out),
+            Frame::InspectReply(reply) => self.queries.add_workers(link, reply),
             Frame::Inventory(inventory) => self.reconcile_inventory(now, link, &inventory, out),
             Frame::Reports(reports) => self.accept_reports(now, link, reports, out),
             Frame::Started(started) => self.mark_started(now, link, &started),
             Frame::Speculate(frame) => self.permit_speculation(link, &frame),
-            Frame::TimeLeft(left) => {
-                self.children
-                    .set_time_left(now, link, left.span, &mut self.sched);
-            }
+            Frame::TimeLeft(left) => self.set_time_left(now, link, left.span),
             Frame::PoolCapacity(room) => self.answer_demand(link, room.workers, out),
             Frame::Submit(submit) => self.submit(now, link, submit, out),
             Frame::Watch(watch) => self.watch(link, watch, out),
@@ -370,7 +377,7 @@ impl Master {
             }
             Frame::RetryTasks(frame) => self.retry_tasks(now, link, frame, out),
             Frame::Drains(drains) => self.change_drains(link, &drains, out),
-            Frame::Pools(frame) => self.pools.set_reported(link, frame, &self.children),
+            Frame::Pools(frame) => self.accept_pools(now, link, frame),
             Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
             Frame::StatusReply(reply) => self.queries.add_status(link, reply, &self.children),
             Frame::Explain(explain) => self.explain(now, link, explain.subject, out),
@@ -449,7 +456,7 @@ impl Master {
 }
 
 impl Machine for Master {
-    type Input = Input<ListedTasks>;
+    type Input = Input<LogReply>;
     type Output = Effect;
 
     fn handle(&mut self, now: Time, input: Self::Input, out: &mut Vec<Self::Output>) {
@@ -476,7 +483,8 @@ impl Machine for Master {
                 Relation::Child => {
                     self.announce_process(now, link, peer.role, out);
                     self.announce_project(link, peer.role, out);
-                    self.children.connect(link, peer, &mut self.sched);
+                    let child = self.children.connect(link, peer.clone(), &mut self.sched);
+                    self.note_activity(now, |table| table.connect(link, child, peer));
                     self.tell_drains(link, out);
                 }
                 Relation::User => {
@@ -498,9 +506,7 @@ impl Machine for Master {
             Input::Arriving { .. } => {}
             Input::Announced { digest } => self.files.keep_for_submit(now, digest),
             Input::Drain => self.is_draining = true,
-            Input::Local(ListedTasks { link, lines }) => {
-                out.push(send_now(link, ExplainReply { lines }));
-            }
+            Input::Local(LogReply { link, frame }) => out.push(send_now(link, frame)),
         }
         self.needs_tick = true;
     }
@@ -527,6 +533,7 @@ impl Machine for Master {
             self.failed_timers.deadline(),
             placement,
             self.queries.deadline(),
+            self.activity.as_ref().and_then(|it| it.deadline()),
             self.children.deadline(),
             self.continuations.deadline(),
             self.eviction.deadline(),

@@ -2,7 +2,7 @@
 
 use muster_proto::outcome::Loss;
 use muster_proto::wire::{Frame, OutputUnavailable, ReadOutput, StatusReply, TaskCounts};
-use muster_proto::{LinkId, TaskId, Time};
+use muster_proto::{LinkId, Role, TaskId, Time};
 use muster_sched::{SiteReplies, UserAnswer};
 
 use crate::leases::TaskStage;
@@ -73,12 +73,18 @@ impl Master {
     /// Turns an answer into a frame: adds this master's status to that of the sites.
     pub(crate) fn complete_answer(&self, now: Time, answer: UserAnswer) -> Frame {
         match answer {
-            UserAnswer::Status(below) => self.status(now, below).into(),
+            UserAnswer::Status(below) => self.status(now, below, |_| true).into(),
             UserAnswer::Complete(frame) => frame,
         }
     }
 
-    fn status(&self, now: Time, below: SiteReplies) -> StatusReply {
+    /// Returns the status, with the links to those children whose role `is_listed`.
+    pub(crate) fn status(
+        &self,
+        now: Time,
+        below: SiteReplies,
+        is_listed: fn(Role) -> bool,
+    ) -> StatusReply {
         let losses = Loss::count_by_name(self.attempts.losses());
         let pool_notes = self.pool_notes();
         let notes = self
@@ -96,11 +102,15 @@ impl Master {
             .collect();
         StatusReply {
             standby: None,
+            activity: self.activity_summary(),
             epoch: self.state.epoch.0,
             rss_bytes: 0,
             tasks: Box::new(self.counts()),
             losses,
-            links: self.children.link_statuses(&self.sched).collect(),
+            links: self
+                .children
+                .link_statuses(&self.sched, is_listed)
+                .collect(),
             notes,
             pool_notes: pool_notes.into(),
             cache: Box::default(),
@@ -110,7 +120,7 @@ impl Master {
             protection: self.children.protection().into(),
             failed: self.state.failed.len() as u64,
             master: self.state.master,
-            pools: self.pools.summaries(),
+            pools: self.pools.summaries().into(),
         }
         .cut()
     }

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::{BATCH_MAX, SUBMITS_BYTES_MAX};
 use muster_proto::submit::{RowRun, Rows, SubmitKey};
-use muster_proto::task_set::TaskRange;
-use muster_proto::wire::{QuerySubmit, SubmitInfo, SubmitRecord};
+use muster_proto::task_set::{TaskRange, TaskSet};
+use muster_proto::wire::{QuerySubmit, SubmitInfo, SubmitProgress, SubmitRecord};
 use muster_proto::{LinkId, Span, TaskId, TemplateId, Time};
 use muster_sched::send_after;
 use serde::{Deserialize, Serialize};
@@ -80,6 +80,60 @@ impl Master {
         };
         let record = name.and_then(|name| submits.record(&name, query.range));
         out.push(send_after(self.journal.last(), link, SubmitInfo { record }));
+    }
+
+    /// Returns how far the oldest submits with open tasks are, and the latest submits.
+    pub(crate) fn submit_progress(&self) -> Vec<SubmitProgress> {
+        let submits = &self.state.submits;
+        let mut shown: BTreeSet<&SubmitName> = BTreeSet::new();
+        let mut next = TaskId(0);
+        for _ in 0..RUNS_SEARCHED_MAX {
+            let open = self.state.open.range(next..).next();
+            let run = open.and_then(|(task, _)| submits.runs_in((task, TaskId(u64::MAX))).next());
+            let Some((name, run)) = run.filter(|_| shown.len() < OPEN_SHOWN_MAX) else {
+                break;
+            };
+            let (first, last) = run.range();
+            shown.extend(self.state.open.range(first..=last).next().map(|_| name));
+            next = TaskId(last.0.saturating_add(1));
+        }
+        let mut latest: BTreeSet<&SubmitName> = BTreeSet::new();
+        for (name, _) in submits.runs.values().rev().take(RUNS_SEARCHED_MAX) {
+            latest.extend((latest.len() < LATEST_SHOWN_MAX).then_some(name));
+        }
+        let mut shown: Vec<SubmitProgress> = shown
+            .union(&latest)
+            .map(|name| self.progress_of(name))
+            .collect();
+        shown.sort_by_key(|submit| submit.ranges.first().copied());
+        shown
+    }
+
+    fn progress_of(&self, name: &SubmitName) -> SubmitProgress {
+        let (state, submit) = (&self.state, &self.state.submits.submits[name]);
+        let runs = submit
+            .runs
+            .iter()
+            .map(|first| state.submits.runs[first].1.range());
+        let mut progress = SubmitProgress {
+            person: name.1.clone().or_else(|| self.owner()).unwrap_or_default(),
+            at_ms: submit.at_ms,
+            ..SubmitProgress::default()
+        };
+        for (first, last) in TaskSet::from_iter(runs).ranges() {
+            let open = state.open.count(first..=last) as u64;
+            let ended = state.count_unsuccessful((first, last));
+            progress.open += open;
+            progress.done += (last.0 - first.0 + 1).saturating_sub(open + ended.ended());
+            progress.failed += ended.failed;
+            progress.cancelled += ended.cancelled;
+            progress.retried += state.failed.retried_in(first, last).count() as u64;
+            match progress.ranges.get_mut(RANGES_SHOWN_MAX - 1) {
+                Some(rest) => rest.1 = last,
+                None => progress.ranges.push((first, last)),
+            }
+        }
+        progress
     }
 
     /// Says which submit a task belongs to.
@@ -304,3 +358,11 @@ impl Submits {
 const SUBMIT_BYTES: usize = 256;
 /// The memory of a run.
 const RUN_BYTES: usize = 128;
+/// Submits with open tasks in an overview.
+const OPEN_SHOWN_MAX: usize = 30;
+/// Latest submits in an overview, ended or not.
+const LATEST_SHOWN_MAX: usize = 5;
+/// Runs that are looked at to find either.
+const RUNS_SEARCHED_MAX: usize = 1_000;
+/// Ranges of a submit in an overview.
+const RANGES_SHOWN_MAX: usize = 256;

@@ -6,17 +6,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use muster_proto::load_history::LoadSample;
 use muster_proto::machine::Output;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task::{Argv, InputFile, Template};
 use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::tasks_of;
-use muster_proto::wire::PoolSummary;
+use muster_proto::wire::{Frame, PoolSummary};
 use muster_proto::{LinkId, Lsn, Peer, TaskId};
 
 use crate::leases::{LiveTask, TaskStage};
 use crate::state::OpenTask;
-use crate::{DurableState, Effect, Master, MasterEvent};
+use crate::{DurableState, Effect, LogQuestion, Master, MasterEvent};
 
 /// A request of a master to its event log.
 #[derive(Debug)]
@@ -35,6 +36,15 @@ pub enum LogRequest {
         open: Vec<TaskRecord>,
         /// Failed and undelivered tasks in that range, for the case that the log lacks them.
         ended: Vec<TaskRecord>,
+    },
+    /// Answer the question of a view.
+    Answer {
+        /// The user who asks.
+        link: LinkId,
+        /// The number of the question.
+        ask: u64,
+        /// The question.
+        question: LogQuestion,
     },
 }
 
@@ -68,6 +78,8 @@ pub enum LogEvent {
     },
     /// The pools may have changed; these are all of them.
     Pools(Vec<PoolSummary>),
+    /// A span of the project's load has ended.
+    Sampled(LoadSample),
     /// Tasks have their outcomes.
     Ended(Vec<EndedTask>),
     /// Failed tasks run again under these numbers.
@@ -88,13 +100,13 @@ pub enum LogEvent {
     },
 }
 
-/// The answer to [`LogRequest::List`].
+/// The reply of the event log to a user.
 #[derive(Debug)]
-pub struct ListedTasks {
+pub struct LogReply {
     /// The user who asked.
     pub link: LinkId,
-    /// A line of JSON for each task, in order.
-    pub lines: Vec<String>,
+    /// The frame to send.
+    pub frame: Frame,
 }
 
 /// A task with its outcome.
@@ -209,7 +221,7 @@ impl DurableState {
     }
 
     /// Returns the record of a task that is undelivered, or else has failed.
-    fn ended_record(&self, task: TaskId) -> TaskRecord {
+    pub(crate) fn ended_record(&self, task: TaskId) -> TaskRecord {
         let kept = self.failed.get(task);
         let argv = kept.map(|kept| self.argv(kept)).unwrap_or_default();
         let mut record = match self.undelivered.get(&task) {
@@ -260,7 +272,7 @@ impl Master {
         }));
     }
 
-    fn open_record(&self, task: TaskId, open: &OpenTask) -> TaskRecord {
+    pub(crate) fn open_record(&self, task: TaskId, open: &OpenTask) -> TaskRecord {
         let shared = self.state.templates.get(&open.template);
         let category = shared.map(|shared| shared.template.category.clone());
         let record = TaskRecord {
@@ -269,6 +281,7 @@ impl Master {
             has_checkpoints: shared
                 .is_some_and(|it| it.template.checkpoint && it.template.batch_job.is_none()),
             submitter: self.state.submitters.of(task).map(str::to_owned),
+            open_phase: Some(self.open_phase(task)),
             ..TaskRecord::waiting(task, &self.state.argv(open))
         };
         let live = self.live_tasks.get(&task);

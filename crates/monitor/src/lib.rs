@@ -1,7 +1,14 @@
 //! Shows a running project: in a browser ([`web`]) or in a terminal ([`top`]).
 //!
-//! Both poll the master through `muster-client`. The pages, figures and metrics that they show are
-//! computed by `muster_report::live`, without IO.
+//! Both ask the master through a [`ProjectFollower`], and only while they are looked at. The pages,
+//! figures and metrics that they show are computed by `muster_report::live`, without IO.
 
+mod catalog_follower;
+mod poll;
+mod project_follower;
+mod task_search;
 pub mod top;
 pub mod web;
+
+pub use catalog_follower::CatalogFollower;
+pub use project_follower::ProjectFollower;

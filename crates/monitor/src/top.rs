@@ -1,33 +1,41 @@
 //! Shows a running project in a terminal of 80 columns, as `top` shows a host.
 
 mod player;
+mod screen;
 mod view;
 
+use std::cell::RefCell;
 use std::io;
 use std::path::Path;
+use std::pin::pin;
 use std::time::Duration;
 
-use muster_client::{Client, FileError};
+use muster_client::{Client, ClientError, FileError};
 use muster_node::runtime::SystemError;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::phase::Phase;
 use muster_proto::task_record::{TaskRecord, TaskState};
-use muster_proto::wire::ExplainSubject;
 use muster_report::live::LiveProject;
-use muster_transport::clock::Clock;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
+use crate::ProjectFollower;
+use crate::project_follower::UPDATE_INTERVAL;
+use crate::task_search::describe_task;
 use player::Player;
 use view::{Page, View};
 
-/// Shows the project `name` until the user leaves.
+/// Shows a project until the user leaves.
 ///
 /// # Errors
 /// The terminal cannot be used.
-pub async fn show_project(client: &Client, name: String) -> Result<(), SystemError> {
-    with_terminal(async |terminal| show(terminal, client, name).await).await
+pub async fn show_project(follower: &ProjectFollower) -> Result<(), SystemError> {
+    tokio::select! {
+        shown = with_terminal(async |terminal| show(terminal, follower).await) => shown,
+        never = follower.run() => match never {},
+    }
 }
 
 /// Replays the event log of the project `name` until the user leaves.
@@ -51,73 +59,100 @@ async fn with_terminal(
 
 async fn show(
     terminal: &mut ratatui::DefaultTerminal,
-    client: &Client,
-    name: String,
+    follower: &ProjectFollower,
 ) -> io::Result<()> {
     let mut keys = read_keys();
-    let clock = Clock::start();
-    let mut view = View::new(LiveProject {
-        name,
-        ..LiveProject::default()
-    });
+    let view = RefCell::new(View::new(LiveProject::default()));
+    view.borrow_mut()
+        .project
+        .name
+        .clone_from(&follower.project().name);
+    let mut pause = Duration::ZERO;
     loop {
-        let next_status = sleep(view.project.status_interval());
-        match timeout(STATUS_TIMEOUT, client.status()).await {
-            Ok(Ok(status)) => view.project.add(clock.now().0 as f64 / 1e6, status),
-            Ok(Err(error)) => view.project.trouble = Some(error.to_string()),
-            Err(_) => view.project.trouble = Some("no answer within some seconds".to_owned()),
-        }
-        if view.page == Page::Failed {
-            view.failed = failed_tasks(client).await;
-        }
-        tokio::pin!(next_status);
-        loop {
-            terminal.draw(|frame| view.draw(frame))?;
-            tokio::select! {
-                () = &mut next_status => break,
-                key = keys.recv() => {
-                    let Some(key) = key else { return Ok(()) };
-                    if view.is_end(key) {
-                        return Ok(());
-                    }
-                    let page = view.page;
-                    view.press(key);
-                    if let Some(task) = view.wanted_task.take() {
-                        view.explained = client.explain(ExplainSubject::Task(task)).await.unwrap_or_default();
-                    } else if view.page != page {
-                        // Its contents are asked for at once.
-                        break;
-                    }
-                }
+        // Keys are handled while the master is asked.
+        let paused = sleep(pause);
+        let mut update = pin!(async {
+            paused.await;
+            update(&view, follower).await
+        });
+        pause = loop {
+            terminal.draw(|frame| view.borrow_mut().draw(frame))?;
+            let key = tokio::select! {
+                pause = &mut update => break pause,
+                key = keys.recv() => key,
+            };
+            let mut view = view.borrow_mut();
+            let page = view.page;
+            match key {
+                Some(key) if !view.is_end(key) => view.press(key),
+                Some(_) | None => return Ok(()),
             }
-        }
+            if view.page != page {
+                break Duration::ZERO;
+            }
+        };
     }
 }
 
-/// Returns the latest tasks that have failed, as many as a screen shows.
-async fn failed_tasks(client: &Client) -> Vec<TaskRecord> {
-    let mut failed = Vec::new();
-    let numbering = client.numbering().await.unwrap_or_default();
-    let mut last = numbering.last_task().map_or(1, |task| task.0);
-    for _ in 0..LISTS_MAX {
-        let first = last.saturating_sub(TASKS_PER_LIST).max(1);
-        let Ok(Some(records)) = client.list_tasks(TaskId(first), TaskId(last)).await else {
-            break;
-        };
-        let found = records
-            .into_iter()
-            .rev()
-            .filter(|record| record.state == TaskState::Failed);
-        failed.extend(found);
-        last = numbering
-            .last_up_to(TaskId(first - 1))
-            .map_or(0, |task| task.0);
-        if last == 0 || failed.len() >= FAILED_MAX {
-            break;
+/// Asks for what the present page shows. Returns the time until the next update.
+async fn update(view: &RefCell<View>, follower: &ProjectFollower) -> Duration {
+    let page = view.borrow().page;
+    if page == Page::Site {
+        follower.refresh_status().await;
+    } else {
+        follower.refresh().await;
+    }
+    view.borrow_mut().project.clone_from(&follower.project());
+    match page {
+        Page::Workers | Page::Worker => {
+            if let Some(workers) = follower.ask(async |client| client.workers().await).await {
+                view.borrow_mut().workers = workers;
+            }
+        }
+        Page::Failed => {
+            if let Some(failed) = follower.ask(failed_tasks).await {
+                view.borrow_mut().failed = failed;
+            }
+        }
+        Page::Task(task) => {
+            if let Some(details) = follower
+                .ask(async |client| describe_task(client, task).await)
+                .await
+            {
+                view.borrow_mut().task = details;
+            }
+        }
+        Page::Overview | Page::Links | Page::Site | Page::Log | Page::Help => {
+            return UPDATE_INTERVAL;
         }
     }
+    follower.workers_interval()
+}
+
+/// Returns the latest tasks that have failed, as many as a screen shows.
+async fn failed_tasks(client: &Client) -> Result<Vec<TaskRecord>, ClientError> {
+    let (numbering, mut failed) = (client.numbering().await?, Vec::new());
+    let mut last = numbering.last_task();
+    for _ in 0..LISTS_MAX {
+        let Some(end) = last.filter(|_| failed.len() < FAILED_MAX) else {
+            break;
+        };
+        let first = TaskId(end.0.saturating_sub(TASKS_PER_LIST).max(1));
+        let records = client.list_phase((first, end), Phase::Failed).await?;
+        let records = records.into_iter().flatten().rev();
+        failed.extend(records.filter(|record| record.state == TaskState::Failed));
+        last = numbering.last_up_to(TaskId(first.0 - 1));
+    }
+    if failed.is_empty() {
+        // None of the latest tasks has failed.
+        let records = client
+            .list_phase((TaskId(1), TaskId(u64::MAX)), Phase::Failed)
+            .await?;
+        let records = records.into_iter().flatten().rev();
+        failed.extend(records.filter(|record| record.state == TaskState::Failed));
+    }
     failed.truncate(FAILED_MAX);
-    failed
+    Ok(failed)
 }
 
 /// Reads keys on a thread of its own, because reading blocks. Ctrl-C closes the channel.
@@ -148,7 +183,6 @@ fn read_keys() -> mpsc::Receiver<KeyCode> {
     keys
 }
 
-const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const KEYS_WAITING_MAX: usize = 16;
 /// Failed tasks that are shown.
 const FAILED_MAX: usize = 100;

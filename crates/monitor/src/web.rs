@@ -1,8 +1,10 @@
-//! The HTTP server for the pages and metrics of a running project.
+//! The HTTP server for the pages and metrics of a running project, and of its federation.
 
 mod access;
 mod body;
 mod server;
+mod views;
 
 pub use access::{Access, Refusal, parse_token};
 pub use server::Server;
+pub use views::Views;

@@ -21,7 +21,7 @@ pub use after::AfterArgs;
 pub use catalog::{CatalogAddressArgs, CatalogClientArgs, CatalogReadArgs, NoCatalog};
 pub use counted::counted_resources;
 pub use daemon::{DaemonArgs, DiscoveryArgs, LinkArgs, NoParent, exit_with_parent};
-pub use event_source::{EventSource, LAST_RUN, read_history};
+pub use event_source::{EventSource, LAST_RUN, LogPlace, NoEvents, read_history};
 pub use journal_dir::journal_dir;
 pub use keys::KeysArgs;
 pub use manager::ManagerListenArgs;

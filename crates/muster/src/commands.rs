@@ -43,3 +43,4 @@ pub mod wavefront;
 pub mod web;
 pub mod work_queue;
 pub mod worker;
+pub mod workers;

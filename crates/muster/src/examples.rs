@@ -56,6 +56,10 @@ events
     muster events --follow
     muster events last
     muster events first | grep task_ended
+workers
+    muster workers
+    muster workers --project first --site campus
+    muster workers --pool gpu --json
 top
     muster top
     muster top --project first

@@ -36,7 +36,7 @@ use commands::{
     allpairs, bench, cancel, catalog, completions, data, demo, drain, events, exec, explain,
     foreman, join, journal, key, links, local_cluster, logs, makeflow, master, net, pool, projects,
     report, retry, run, sand, service, shell, sim, site, sites, status, submit, top, usage, wait,
-    wavefront, web, work_queue, worker,
+    wavefront, web, work_queue, worker, workers,
 };
 use logging::LogFormat;
 
@@ -62,6 +62,7 @@ enum Command {
     Web(web::WebArgs),
     Usage(usage::UsageArgs),
     Top(top::TopArgs),
+    Workers(workers::WorkersArgs),
     Cancel(cancel::CancelArgs),
     Explain(explain::ExplainArgs),
     Logs(logs::LogsArgs),
@@ -136,6 +137,7 @@ impl Command {
             Command::Web(args) => web::web(args),
             Command::Usage(args) => usage::usage(args),
             Command::Top(args) => top::top(args),
+            Command::Workers(args) => workers::workers(args),
             Command::Cancel(args) => cancel::cancel(args),
             Command::Explain(args) => explain::explain(args),
             Command::Logs(args) => logs::logs(args),
@@ -197,6 +199,7 @@ impl Command {
             | Command::Web(_)
             | Command::Usage(_)
             | Command::Top(_)
+            | Command::Workers(_)
             | Command::Cancel(_)
             | Command::Explain(_)
             | Command::Logs(_)

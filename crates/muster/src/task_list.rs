@@ -2,14 +2,17 @@
 
 use std::io::{self, Write};
 
+use muster_client::task_places::TaskPlaces;
 use muster_client::{Client, TaskRange, to_ranges};
-use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::numbering::Numbering;
+use muster_proto::phase::Phase;
 use muster_proto::task::Argv;
 use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::{Span, TaskId};
 use muster_report::csv;
 use muster_report::escape::escape_control;
+use muster_report::live::tables::place_of;
 use muster_report::outcome::describe_failure;
 use serde_json::json;
 
@@ -37,23 +40,26 @@ pub struct TaskFilter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Property {
     State(TaskState),
+    Phase(Phase),
     Category(String),
 }
 
 impl Property {
-    /// Parses `failed`, `state=failed` or `@name`.
+    /// Parses `failed`, `state=failed`, `queued`, `phase=running` or `@name`.
     fn parse(text: &str) -> Option<Property> {
         if let Some(category) = text.strip_prefix('@').filter(|name| !name.is_empty()) {
             return Some(Property::Category(category.to_owned()));
         }
         let name = text.strip_prefix("state=").unwrap_or(text);
-        let state = TaskState::named(name);
-        state.map(Property::State)
+        let phase = Phase::named(text.strip_prefix("phase=").unwrap_or(name));
+        let state = TaskState::named(name).map(Property::State);
+        state.or(phase.map(Property::Phase))
     }
 
     fn holds(&self, record: &TaskRecord) -> bool {
         match self {
             Property::State(state) => record.state == *state,
+            Property::Phase(phase) => record.phase() == *phase,
             Property::Category(name) => record.category == *name,
         }
     }
@@ -87,14 +93,14 @@ impl TaskFilter {
 
     /// Returns whether tasks are selected by their state, not by their numbers.
     pub fn is_by_state(&self) -> bool {
-        matches!(self.property, Some(Property::State(_)))
+        matches!(self.property, Some(Property::State(_) | Property::Phase(_)))
     }
 
     /// Returns the category by which tasks are selected.
     pub fn category(&self) -> Option<&str> {
         match &self.property {
             Some(Property::Category(name)) => Some(name),
-            Some(Property::State(_)) | None => None,
+            Some(Property::State(_) | Property::Phase(_)) | None => None,
         }
     }
 
@@ -132,14 +138,34 @@ impl TaskFilter {
     pub async fn for_each(
         &self,
         client: &Client,
+        visit: impl FnMut(&TaskRecord) -> Result<(), CommandError>,
+    ) -> Result<(), CommandError> {
+        let places = if matches!(self.property, Some(Property::Phase(_))) {
+            ask_places(client).await?
+        } else {
+            TaskPlaces::default()
+        };
+        self.for_each_at(client, &places, visit).await
+    }
+
+    /// Does the same with what workers have said of their tasks.
+    async fn for_each_at(
+        &self,
+        client: &Client,
+        places: &TaskPlaces,
         mut visit: impl FnMut(&TaskRecord) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
         self.check_last(client).await?;
         for (first, last) in &self.ranges {
             let mut next = Some(*first);
             while let Some(first) = next.filter(|first| first <= last) {
-                let page = client.list_tasks(first, *last).await?;
-                let page = page.ok_or(NoTaskList)?;
+                let page = if let Some(Property::Phase(phase)) = self.property {
+                    client.list_phase((first, *last), phase).await?
+                } else {
+                    client.list_tasks(first, *last).await?
+                };
+                let mut page = page.ok_or(NotListed("tasks"))?;
+                page.iter_mut().for_each(|record| places.complete(record));
                 next = page.last().map(|record| TaskId(record.task.0 + 1));
                 let is_wanted = |record: &&TaskRecord| {
                     let property = self.property.as_ref();
@@ -170,18 +196,30 @@ impl TaskFilter {
     }
 }
 
+/// Asks the workers for their tasks, and warns if some have not answered.
+async fn ask_places(client: &Client) -> Result<TaskPlaces, CommandError> {
+    let places = TaskPlaces::ask(client).await?;
+    for note in places.notes() {
+        eprintln!(
+            " warning: the phases of some tasks are unknown: {}",
+            escape_control(note)
+        );
+    }
+    Ok(places)
+}
+
 /// Whether the task of `record` runs this command. Of a long one, the record has the beginning.
 pub fn is_same_command(record: &TaskRecord, command: &[String]) -> bool {
     let argv = Argv::new(command);
     argv.is_ok_and(|argv| TaskRecord::waiting(record.task, &argv).command == record.command)
 }
 
-/// The master is of an earlier release, which lists no tasks.
+/// The master is of an earlier release, which does not list these.
 #[derive(Debug, thiserror::Error)]
-#[error("the master is of an earlier release, which lists no tasks: restart it with this one")]
-pub struct NoTaskList;
+#[error("the master is of an earlier release, which lists no {0}: restart it with this one")]
+pub struct NotListed(pub &'static str);
 
-impl Diagnostic for NoTaskList {
+impl Diagnostic for NotListed {
     fn code(&self) -> &'static str {
         "MU0303"
     }
@@ -218,7 +256,9 @@ pub fn print_tasks(
                 ListFormat::Json => format!("{}\n", to_json(record)),
             })
         };
-        filter.for_each(client, print).await
+        filter
+            .for_each_at(client, &ask_places(client).await?, print)
+            .await
     })?;
     match out.flush() {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(stdout_error(error).into()),
@@ -234,27 +274,23 @@ fn cause(record: &TaskRecord) -> String {
         .map_or_else(String::new, describe_failure)
 }
 
-fn host(record: &TaskRecord) -> String {
-    match (record.site.as_str(), record.host.as_str()) {
-        ("", host) => host.to_owned(),
-        (site, "") => site.to_owned(),
-        (site, host) => format!("{site}/{host}"),
-    }
-}
-
 fn table_line(record: &TaskRecord) -> String {
     let exit = record.exit_code();
     let seconds = match record.state {
-        TaskState::Waiting | TaskState::Running => String::new(),
-        TaskState::Done | TaskState::Failed | TaskState::Cancelled => {
+        TaskState::Waiting | TaskState::Running if record.wall == Span::ZERO => String::new(),
+        TaskState::Waiting
+        | TaskState::Running
+        | TaskState::Done
+        | TaskState::Failed
+        | TaskState::Cancelled => {
             format!("{:.1}", record.wall.as_secs_f64())
         }
     };
     let cells = [
         &record.task.0.to_string(),
-        record.state.as_str(),
+        record.phase().as_str(),
         &exit.map_or_else(String::new, |code| code.to_string()),
-        &escape_control(&host(record)),
+        &escape_control(&place_of(record)),
         &seconds,
     ];
     let mut command = escape_control(&shell_quote(&record.command));
@@ -277,6 +313,7 @@ pub fn to_json(record: &TaskRecord) -> serde_json::Value {
         "schema": "muster.task/1",
         "task": record.task.0,
         "state": record.state,
+        "phase": record.phase(),
         "exit_code": record.exit_code(),
         "cause": cause(record),
         "site": record.site,
@@ -318,12 +355,13 @@ fn csv_cells(record: &TaskRecord) -> Vec<String> {
         csv::text_cell(record.category.clone()),
         seconds(record.submitted_ms),
         retried_as.unwrap_or_default(),
+        record.phase().as_str().to_owned(),
     ]
 }
 
-const TABLE_HEADER: [&str; 5] = ["task", "state", "exit", "host", "seconds"];
+const TABLE_HEADER: [&str; 5] = ["task", "phase", "exit", "host", "seconds"];
 
-const CSV_HEADER: [&str; 13] = [
+const CSV_HEADER: [&str; 14] = [
     "task",
     "state",
     "exit_code",
@@ -337,4 +375,5 @@ const CSV_HEADER: [&str; 13] = [
     "category",
     "submitted",
     "retried_as",
+    "phase",
 ];

@@ -63,6 +63,21 @@ pub fn job_scratch() -> Option<PathBuf> {
     })
 }
 
+/// Returns the number of the batch job of this process, as its batch system shows it.
+pub fn job_number() -> Option<String> {
+    if let Some(path) = variable("_CONDOR_JOB_AD") {
+        let ad = std::fs::read_to_string(path).ok()?;
+        let field = |name| ad.lines().find_map(|line| line.strip_prefix(name));
+        return Some(format!(
+            "{}.{}",
+            field("ClusterId = ")?,
+            field("ProcId = ")?
+        ));
+    }
+    let number = JOB_NUMBERS.into_iter().find_map(variable);
+    number.filter(|_| is_batch_job(&variable))
+}
+
 /// The variables with the number of a batch job.
 const JOB_NUMBERS: [&str; 4] = ["SLURM_JOB_ID", "JOB_ID", "PBS_JOBID", "LSB_JOBID"];
 

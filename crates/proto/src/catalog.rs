@@ -139,9 +139,9 @@ pub struct Project {
     pub addresses: Vec<String>,
     /// The number of times that the master has started on its journal; an older process has a smaller epoch.
     pub epoch: Epoch,
-    /// Waiting tasks.
+    /// Open tasks that do not run.
     pub waiting: u64,
-    /// Leased tasks.
+    /// Running tasks; of an earlier release, leased ones.
     pub running: u64,
     /// Tasks with an outcome.
     pub done: u64,
@@ -540,6 +540,19 @@ pub struct ReplicaStatus {
     pub outgoing: Vec<NodeId>,
     /// The learners: members without a vote.
     pub learners: Vec<NodeId>,
+}
+
+impl ReplicaStatus {
+    /// Returns the replica's role in the Raft group.
+    pub fn raft_role(&self) -> &'static str {
+        if self.leader == Some(self.node) {
+            "leader"
+        } else if self.voters.contains(&self.node) {
+            "voter"
+        } else {
+            "learner"
+        }
+    }
 }
 
 /// A change of membership.

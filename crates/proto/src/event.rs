@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::TaskId;
+use crate::load_history::LoadSample;
 use crate::task_record::TaskRecord;
 use crate::wire::PoolSize;
 
@@ -47,6 +48,7 @@ pub enum Event {
         tasks: Vec<(TaskId, TaskId)>,
         retried_ms: Option<u64>,
     },
+    LoadSampled(LoadSample),
     /// Of a later release.
     #[serde(other)]
     Other,
@@ -68,6 +70,7 @@ impl Event {
             | Event::SlotsChanged { at_ms, .. }
             | Event::PoolChanged { at_ms, .. } => *at_ms,
             Event::TaskEnded(record) => record.ended_ms,
+            Event::LoadSampled(sample) => Some(sample.at_ms),
             Event::Other => None,
         }
     }

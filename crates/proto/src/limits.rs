@@ -202,6 +202,16 @@ pub const FORWARDED_REQUESTS_MAX: usize = 1_024;
 pub const OUTPUT_CHUNK_BYTES_MAX: usize = 64 << 10;
 /// Pools in one status or summary.
 pub const POOLS_MAX: usize = 256;
+/// Sites in the activity of a foreman, and in a status.
+pub const SITES_LISTED_MAX: usize = 256;
+/// Paused pools that the activity of a site names.
+pub const PAUSED_POOLS_MAX: usize = 8;
+/// Tasks in the activity of a worker: all that may run, and as many that are staged.
+pub const ACTIVE_TASKS_MAX: usize = 2 * RUNS_MAX;
+/// The time from a change at a worker or site until its parent is told. Changes within it share a frame.
+pub const ACTIVITY_DELAY: Span = Span::millis(200);
+/// Bytes after which a page of workers ends: few enough to cross a wide-area link within [`FAN_OUT_TIMEOUT`].
+pub const WORKER_PAGE_BYTES_MAX: usize = 128 << 10;
 /// Files of a cache that a status lists one by one.
 pub const BUSIEST_MAX: usize = 8;
 /// Notes of one foreman that are handed on to those above: what keeps it from working, not its log.

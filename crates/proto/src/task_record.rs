@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::TaskId;
 use crate::os_text;
 use crate::outcome::{Failure, Outcome, OutcomeKind};
+use crate::phase::Phase;
 use crate::task::Argv;
 use crate::time::Span;
 
@@ -84,6 +85,9 @@ pub struct TaskRecord {
     /// The invited person who has submitted it, while it is open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitter: Option<String>,
+    /// Its phase while it is open, as far as that is known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub open_phase: Option<Phase>,
 }
 
 /// The state of a task.
@@ -160,6 +164,7 @@ impl TaskRecord {
             is_partial: false,
             has_checkpoints: false,
             submitter: None,
+            open_phase: None,
         }
     }
 
@@ -197,6 +202,33 @@ impl TaskRecord {
         record
     }
 
+    /// Returns its phase.
+    pub fn phase(&self) -> Phase {
+        match self.state {
+            TaskState::Waiting => self.open_phase.unwrap_or(Phase::Queued),
+            TaskState::Running => self.open_phase.unwrap_or(Phase::Running),
+            TaskState::Done => Phase::Done,
+            TaskState::Failed => Phase::Failed,
+            TaskState::Cancelled => Phase::Cancelled,
+        }
+    }
+
+    /// Returns the last line of its standard error that is not blank.
+    pub fn last_error_line(&self) -> &str {
+        let last = self.stderr.lines().rfind(|line| !line.trim().is_empty());
+        last.unwrap_or_default()
+    }
+
+    /// Returns a text that is equal for tasks that have failed with the same message. Numbers in it
+    /// do not count, except for the exit code and the signal.
+    pub fn failure_pattern(&self) -> String {
+        let mut cause = format!("{:?}", self.failure);
+        if !matches!(self.failure, Some(Failure::Exit(_) | Failure::Signal(_))) {
+            cause = without_numbers(&cause);
+        }
+        cause + &without_numbers(self.last_error_line())
+    }
+
     /// Its exit code, if it has run to its end.
     pub fn exit_code(&self) -> Option<i32> {
         match (self.state, &self.failure) {
@@ -205,6 +237,19 @@ impl TaskRecord {
             (_, _) => None,
         }
     }
+}
+
+/// Returns the beginning of a message, with `#` for each number.
+pub fn without_numbers(line: &str) -> String {
+    let mut text = String::new();
+    for letter in line.chars().take(PATTERN_LETTERS_MAX) {
+        if !letter.is_ascii_digit() {
+            text.push(letter);
+        } else if !text.ends_with('#') {
+            text.push('#');
+        }
+    }
+    text
 }
 
 fn is_zero(bytes: &u64) -> bool {
@@ -227,6 +272,8 @@ fn begin_of(argv: &Argv) -> Vec<String> {
     words.collect()
 }
 
+/// Letters of a message by which failures are compared.
+const PATTERN_LETTERS_MAX: usize = 200;
 /// Bytes of a command line after which no word is added.
 const COMMAND_BYTES_MAX: usize = 1 << 10;
 /// Bytes of standard error that are kept.

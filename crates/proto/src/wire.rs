@@ -8,6 +8,7 @@
 //! are left over, a sequence beyond `limits::BATCH_MAX` or a text beyond its limit are all a [`WireError`], and no
 //! input makes it panic or allocate more than a small multiple of the payload.
 
+mod activity;
 pub(crate) mod bounded_decoder;
 mod bounds;
 pub mod bulk;
@@ -17,6 +18,7 @@ pub mod copies;
 mod demand;
 mod drains;
 mod frames;
+mod inspect;
 mod interruptions;
 mod live_output;
 mod pools;
@@ -26,7 +28,9 @@ mod status;
 mod submits;
 mod take_over;
 mod task_states;
+mod workers;
 
+pub use activity::{ActiveTask, Activity, ActivitySummary, Load, SiteActivity, WorkerActivity};
 pub use catalog::{
     CatalogCancel, CatalogOperation, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
 };
@@ -38,6 +42,10 @@ pub use frames::{
     ExplainReply, ExplainSubject, Frame, FrameKind, HeldAttempt, Hello, Inventory, MasterProcess,
     Offer, Outcomes, Recall, Reports, RetainFiles, Retention, RetireTemplates, Retried, RetryTasks,
     Started, Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Watch,
+};
+pub use inspect::{
+    Answer, EventLines, Inspect, InspectReply, LogPosition, Overview, Question, SubmitProgress,
+    WaitingQueue,
 };
 pub use interruptions::{Speculate, Vacate};
 pub use live_output::{
@@ -56,6 +64,7 @@ pub use task_states::{
     ChangedOutputs, DescribeQueue, KnownState, QueryStates, QueueInfo, QueueSize, StateRange,
     TaskStates,
 };
+pub use workers::{WorkerInfo, WorkerKey, WorkerPage, WorkerTask};
 
 use crate::peer::Role;
 
@@ -118,7 +127,7 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::Speculate
         | FrameKind::Recall => parent,
         FrameKind::Offer | FrameKind::Reports | FrameKind::Inventory | FrameKind::Started => child,
-        FrameKind::RaiseEpoch => child,
+        FrameKind::RaiseEpoch | FrameKind::Activity => child,
         FrameKind::DescribeQueue
         | FrameKind::QueryStates
         | FrameKind::QuerySubmit
@@ -142,14 +151,14 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::CancelWaiting => matches!(role, Role::User | Role::Submitter),
         FrameKind::FindData => role.may_submit() || parent,
         FrameKind::FoundData => parent,
-        FrameKind::Explain | FrameKind::Status | FrameKind::ReadOutput => {
+        FrameKind::Explain | FrameKind::Inspect | FrameKind::Status | FrameKind::ReadOutput => {
             role.is_person() || parent
         }
         FrameKind::Drains => role == Role::User || parent,
         FrameKind::Submitted | FrameKind::Outcomes | FrameKind::Cancelled | FrameKind::Retried => {
             role == Role::Master
         }
-        FrameKind::ExplainReply | FrameKind::Demand => parent,
+        FrameKind::ExplainReply | FrameKind::InspectReply | FrameKind::Demand => parent,
         FrameKind::StatusReply | FrameKind::ReadOutputReply => parent || child,
         FrameKind::CatalogResponse | FrameKind::ReplicaHello | FrameKind::RaftMessage => {
             role == Role::Catalog

@@ -69,6 +69,17 @@ pub fn seconds(seconds: f64) -> String {
     format!("{} {unit}", three_digits(amount))
 }
 
+/// Formats an estimate of seconds in whole units.
+pub fn about(seconds: f64) -> String {
+    let (amount, unit) = match seconds {
+        ..100.0 => (seconds, "s"),
+        size if size < 2.0 * HOUR_S => (seconds / 60.0, "min"),
+        size if size < 2.0 * DAY_S => (seconds / HOUR_S, "h"),
+        _ => (seconds / DAY_S, "d"),
+    };
+    format!("about {} {unit}", count(amount.round().max(1.0) as u64))
+}
+
 /// Formats a number with three significant digits.
 fn three_digits(number: f64) -> String {
     let decimals = match number.abs() {

@@ -16,9 +16,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::io::{self, BufRead};
 
+use muster_proto::load_history::LoadHistory;
 use muster_proto::task_record::{TaskRecord, TaskState};
 
-use crate::outcome::describe_failure;
 pub use buckets::{Buckets, Slots};
 pub use muster_proto::event::Event;
 pub use pools::{PoolSizes, pool_label};
@@ -48,6 +48,8 @@ pub struct History {
     pub core_s: f64,
     /// What happened when.
     pub buckets: Buckets,
+    /// The samples of the load. Logs of earlier releases have none.
+    pub load: LoadHistory,
     /// Slots that came and left.
     pub slots: Slots,
     /// The workers of each pool over time.
@@ -57,7 +59,7 @@ pub struct History {
     /// The work of each category.
     pub categories: BTreeMap<String, Work>,
     /// Equal failures, by what they have in common.
-    pub failures: BTreeMap<(String, String), FailureGroup>,
+    pub failures: BTreeMap<String, FailureGroup>,
     /// The tasks that ran longest, the shortest of them first.
     slowest: BinaryHeap<Reverse<(u64, u64, String)>>,
     /// Lines that were no events.
@@ -167,6 +169,11 @@ impl History {
             Event::TasksStarted {
                 at_ms: Some(at_ms), ..
             } => self.buckets.begin(*at_ms),
+            Event::LoadSampled(sample) => {
+                self.buckets.begin(sample.begin_ms());
+                self.buckets.begin(sample.at_ms);
+                self.load.add(sample.clone());
+            }
             Event::SlotsChanged { .. }
             | Event::PoolChanged { .. }
             | Event::TasksStarted { .. }
@@ -221,12 +228,7 @@ impl History {
     }
 
     fn add_failure(&mut self, record: &TaskRecord) {
-        let cause = record
-            .failure
-            .as_ref()
-            .map_or_else(String::new, describe_failure);
-        let last = record.stderr.lines().rfind(|line| !line.trim().is_empty());
-        let key = (cause, without_digits(last.unwrap_or_default()));
+        let key = record.failure_pattern();
         if let Some(known) = self.failures.get_mut(&key) {
             known.count += 1;
         } else if self.failures.len() < GROUPS_MAX {
@@ -246,6 +248,17 @@ impl History {
             what: what.clone(),
         });
         tasks.collect()
+    }
+
+    /// Says how many ended tasks the log has dropped, if any.
+    pub fn note_on_dropped(&self) -> Option<String> {
+        let all = self.load.samples().last()?.phases.ended();
+        let dropped = all
+            .checked_sub(self.ended())
+            .filter(|dropped| *dropped > 0)?;
+        Some(format!(
+            "The event log has dropped {dropped} earlier tasks: the curves include them, the counts and tables do not."
+        ))
     }
 
     /// The number of tasks that have ended.
@@ -298,19 +311,6 @@ fn bounded<V: Default>(map: &mut BTreeMap<String, V>, key: String, most: usize) 
     map.entry(key).or_default()
 }
 
-/// Makes equal what tells one task's message from that of the next.
-fn without_digits(line: &str) -> String {
-    let mut text = String::new();
-    for letter in line.chars().take(LINE_MAX) {
-        match letter.is_ascii_digit() {
-            true if text.ends_with('#') => {}
-            true => text.push('#'),
-            false => text.push(letter),
-        }
-    }
-    text
-}
-
 /// The name of what is counted together.
 const OTHERS: &str = "(others)";
 /// Sites, categories and kinds of failure that are told apart.
@@ -321,5 +321,3 @@ const CAUSES_MAX: usize = 50;
 const HOSTS_MAX: usize = 20_000;
 /// Tasks that are listed as the slowest.
 const SLOWEST_MAX: usize = 15;
-/// Letters of a message by which failures are compared.
-const LINE_MAX: usize = 200;

@@ -1,97 +1,153 @@
-//! A running project: its status over the last minutes, as pages and as metrics.
+//! A running project and its federation, as pages, tables and metrics.
 
+pub mod federation;
 pub mod metrics;
 pub mod pages;
 pub mod replay;
+pub mod stream;
 pub mod tables;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use muster_proto::wire::StatusReply;
+use muster_proto::TaskId;
+use muster_proto::load_history::{LoadHistory, LoadSample};
+use muster_proto::phase::PhaseCounts;
+use muster_proto::task_record::{TaskRecord, without_numbers};
+use muster_proto::wire::{Overview, SiteActivity, StatusReply, SubmitProgress};
 
-use crate::amounts::{number, seconds};
+use crate::amounts::{about, count, number};
 
-/// The latest status of a master, and counts of those before.
+/// What a view knows of a project.
 #[derive(Clone, Debug, Default)]
 pub struct LiveProject {
     /// The project.
     pub name: String,
-    /// The latest status.
+    /// The latest overview. All counts come from it.
+    pub overview: Overview,
+    /// The latest full status, which is asked for less often.
     pub status: StatusReply,
-    /// The counts, the oldest first.
-    pub samples: VecDeque<Sample>,
+    /// The master's history, continued by the overviews.
+    pub history: LoadHistory,
+    /// The size and the first task of the largest groups of failures.
+    pub failures: Vec<(u64, TaskRecord)>,
+    /// What each submit of the overview runs, by its first task.
+    pub commands: BTreeMap<TaskId, String>,
     /// Why the master does not answer, if it does not.
     pub trouble: Option<String>,
-}
-
-/// The counts of a status.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Sample {
-    /// Seconds since the first one.
-    pub at_s: f64,
-    /// Tasks that ended.
-    pub ended: u64,
-    /// Tasks that children hold, as far as they have slots.
-    pub running: u64,
-    /// Tasks that wait, at the master or below.
-    pub waiting: u64,
-    /// Slots of all children.
-    pub slots: u64,
+    /// The notes of the full status that an overview lacks.
+    site_notes: Vec<String>,
 }
 
 impl LiveProject {
-    /// Adds a status that came at this time.
-    pub fn add(&mut self, at_s: f64, status: StatusReply) {
-        let slots = status.links.iter().filter(|link| link.is_below);
-        let ahead = slots
-            .clone()
-            .map(|link| u64::from(link.leased.saturating_sub(link.slots)));
-        let ahead = ahead.sum::<u64>().min(status.tasks.leased);
-        self.samples.push_back(Sample {
-            at_s,
-            ended: status.tasks.accounted,
-            running: status.tasks.leased - ahead,
-            waiting: status.tasks.waiting + ahead,
-            slots: slots.map(|link| u64::from(link.slots)).sum(),
+    /// Adds a status that stands for an overview too, with its time in milliseconds.
+    pub fn add(&mut self, at_ms: u64, status: StatusReply) {
+        self.set_overview(Overview {
+            at_ms,
+            status: status.clone(),
+            ..Overview::default()
         });
-        if self.samples.len() > SAMPLES_MAX {
-            // Twice the time, half as dense.
-            let mut number = 0;
-            self.samples.retain(|_| {
-                number += 1;
-                number % 2 == 1
-            });
+        self.set_status(status);
+    }
+
+    /// Replaces the overview, and continues the history with it.
+    pub fn set_overview(&mut self, overview: Overview) {
+        (self.overview, self.trouble) = (overview, None);
+        let (at_ms, phases) = (self.overview.at_ms, self.phases());
+        let last = self.history.samples().last();
+        if phases.running == 0 && last.is_some_and(|last| last.phases == phases) {
+            return;
         }
+        let busy = last.filter(|last| last.phases.running > 0);
+        let span_ms = busy.map_or(0, |last| at_ms.saturating_sub(last.at_ms).min(SPAN_MAX_MS));
+        let mut sample = LoadSample {
+            at_ms,
+            span_ms,
+            phases,
+            ..LoadSample::default()
+        };
+        for site in self.sites() {
+            sample.add_run_time(&site.site, site.load().running.saturating_mul(span_ms));
+        }
+        if self.sites().is_empty() {
+            sample.add_run_time("all sites", phases.running.saturating_mul(span_ms));
+        }
+        self.history.add(sample);
+    }
+
+    /// Replaces the full status.
+    pub fn set_status(&mut self, status: StatusReply) {
+        let own = self.overview.status.notes.iter();
+        let own: BTreeSet<String> = own.map(|note| without_numbers(note)).collect();
+        let further = status
+            .notes
+            .iter()
+            .filter(|note| !own.contains(&without_numbers(note)));
+        self.site_notes = further.cloned().collect();
         self.status = status;
-        self.trouble = None;
     }
 
-    /// The latest counts.
-    pub fn latest(&self) -> Sample {
-        self.samples.back().copied().unwrap_or_default()
+    /// Returns the tasks by phase.
+    pub fn phases(&self) -> PhaseCounts {
+        self.overview.status.phases()
     }
 
-    /// The time from one request for the status to the next. A request makes every link send a packet, so large projects get fewer.
+    /// Returns the sites that serve the project.
+    pub fn sites(&self) -> &[SiteActivity] {
+        self.overview
+            .status
+            .activity
+            .as_ref()
+            .map_or(&[], |it| &it.sites)
+    }
+
+    /// Returns the notes of the master and of its sites that say what is wrong or in the way.
+    pub fn warnings(&self) -> impl Iterator<Item = &str> {
+        self.notes().filter(|note| !is_share_note(note))
+    }
+
+    /// Returns the notes that state what a project uses of a site, and what it is due.
+    pub fn share_notes(&self) -> impl Iterator<Item = &str> {
+        self.notes().filter(|note| is_share_note(note))
+    }
+
+    fn notes(&self) -> impl Iterator<Item = &str> {
+        let own = &self.overview.status.notes;
+        let further = self.site_notes.iter().filter(|note| !own.contains(note));
+        let is_estimate = self.phases().running > 0 && self.overview.status.is_estimate();
+        let notes = own.iter().chain(further).map(String::as_str);
+        notes.chain(is_estimate.then_some(ESTIMATE_NOTE))
+    }
+
+    /// Returns the time between two requests for the full status. Such a request makes each link of
+    /// each site send a packet, so the time grows with the square of their number.
     pub fn status_interval(&self) -> Duration {
         let below = self.status.sites.iter().map(|site| site.below);
         let links = below.fold(self.status.links.len() as u64, u64::saturating_add);
-        Duration::from_millis(
-            links
-                .saturating_mul(INTERVAL_PER_LINK_MS)
-                .clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS),
-        )
+        let ms = links.saturating_mul(links) / LINKS_SQUARED_PER_MS;
+        Duration::from_millis(ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS))
     }
 
-    /// Tasks that end in a second, over the last minute.
+    /// Returns the tasks that end in a second: over the last minute, or over as much longer as it
+    /// took ten tasks to end. None while no task is open.
     pub fn rate(&self) -> Option<f64> {
-        let last = self.samples.back()?;
-        let mut recent = self.samples.iter();
-        let first = recent.find(|sample| last.at_s - sample.at_s <= RATE_S)?;
-        let seconds = last.at_s - first.at_s;
-        (seconds > 0.0).then(|| last.ended.saturating_sub(first.ended) as f64 / seconds)
+        let (now_ms, phases) = (self.overview.at_ms, self.phases());
+        let mut first = None;
+        for sample in self.history.samples().iter().rev() {
+            if sample.phases.open() == 0 {
+                break;
+            }
+            let age_ms = now_ms.saturating_sub(sample.at_ms);
+            let ended = phases.ended().saturating_sub(sample.phases.ended());
+            first = Some((age_ms, ended));
+            if age_ms >= RATE_MS && ended >= RATE_TASKS {
+                break;
+            }
+        }
+        let (age_ms, ended) = first.filter(|(age_ms, _)| *age_ms > 0)?;
+        Some(ended as f64 * 1e3 / age_ms as f64)
     }
 
     /// Says the rate and the expected end.
@@ -99,25 +155,55 @@ impl LiveProject {
         let rate = self.rate().map_or_else(|| "-".to_owned(), number);
         let end = self
             .expected_s()
-            .map(|left| format!(", done in {}", seconds(left)));
+            .map(|left| format!(", done in {}", about(left)));
         format!("{rate} tasks a second{}", end.unwrap_or_default())
     }
 
-    /// Seconds until all tasks have ended, if they go on ending as in the last minute.
+    /// Returns the seconds until all tasks have ended, at the present rate.
     pub fn expected_s(&self) -> Option<f64> {
-        let left = self.status.tasks.waiting + self.status.tasks.leased;
-        match self.rate()? {
-            rate if left > 0 && rate > 0.0 => Some(left as f64 / rate),
-            _no_end => None,
+        let rate = self.rate().filter(|rate| *rate > 0.0)?;
+        Some(self.phases().open() as f64 / rate)
+    }
+
+    /// Returns the seconds until a submit has ended: at the present rate if it has all open tasks,
+    /// and otherwise at its own mean rate.
+    pub fn expected_s_of(&self, submit: &SubmitProgress) -> Option<f64> {
+        if submit.open > 0 && submit.open == self.phases().open() {
+            return self.expected_s();
         }
+        let ended = submit.done.saturating_add(submit.failed);
+        let age_s = self.overview.at_ms.saturating_sub(submit.at_ms) as f64 / 1e3;
+        (submit.open > 0 && ended > 0).then(|| submit.open as f64 * age_s / ended as f64)
     }
 }
 
+/// Says how many tasks are in each phase.
+pub fn describe_phases(phases: &PhaseCounts) -> String {
+    let shown = phases.shown().map(|(phase, tasks)| (phase.label(), tasks));
+    let forgotten = (phases.forgotten > 0).then_some((FORGOTTEN, phases.forgotten));
+    let parts = shown
+        .chain(forgotten)
+        .map(|(label, tasks)| format!("{} {label}", count(tasks)));
+    parts.collect::<Vec<_>>().join(", ")
+}
+
+/// Whether a note states the share of a project at a site, which is no warning.
+fn is_share_note(note: &str) -> bool {
+    note.contains(" of what is used here, and is due ")
+}
+
+/// The note for a count of running tasks that is not exact.
+pub const ESTIMATE_NOTE: &str =
+    "running tasks are estimated from slots where a process is of an earlier release";
+/// The name of ended tasks whose end is not known.
+const FORGOTTEN: &str = "ended with an unknown result";
 /// A silent peer is noticed by the third request, which is within two seconds.
 const INTERVAL_MIN_MS: u64 = 400;
-const INTERVAL_PER_LINK_MS: u64 = 2;
-const INTERVAL_MAX_MS: u64 = 10_000;
-/// Samples that are kept: as many as a figure can show.
-const SAMPLES_MAX: usize = 600;
-/// The time over which the rate is measured.
-const RATE_S: f64 = 60.0;
+/// 500 links get a request every 50 s.
+const LINKS_SQUARED_PER_MS: u64 = 5;
+const INTERVAL_MAX_MS: u64 = 120_000;
+/// The longest time that one overview stands for: twice the interval of a master's samples.
+const SPAN_MAX_MS: u64 = 120_000;
+/// The least time and the least tasks over which the rate is measured.
+const RATE_MS: u64 = 60_000;
+const RATE_TASKS: u64 = 10;

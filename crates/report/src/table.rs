@@ -1,5 +1,6 @@
 //! Tables with a caption, for pages and terminals.
 
+use std::collections::BTreeMap;
 use std::iter;
 
 use crate::csv;
@@ -15,6 +16,8 @@ pub struct Table {
     pub columns: Vec<String>,
     /// The rows, with a cell for each column.
     pub rows: Vec<Vec<String>>,
+    /// The addresses to which cells link on a page, by row and column.
+    pub links: BTreeMap<(usize, usize), String>,
 }
 
 impl Table {
@@ -26,13 +29,18 @@ impl Table {
         Table {
             caption: caption.into(),
             columns: columns.into_iter().map(Into::into).collect(),
-            rows: Vec::new(),
+            ..Table::default()
         }
     }
 
     /// Adds a row.
     pub fn push<S: Into<String>>(&mut self, cells: impl IntoIterator<Item = S>) {
         self.rows.push(cells.into_iter().map(Into::into).collect());
+    }
+
+    /// Makes a cell a link on a page.
+    pub fn link(&mut self, cell: (usize, usize), address: String) {
+        self.links.insert(cell, address);
     }
 
     /// What a column has.
@@ -65,13 +73,17 @@ impl Table {
                 None => cell.text(name),
             }
         }));
-        let rows = self.rows.iter().map(|cells| {
-            let cells = cells.iter().enumerate().map(|(column, cell)| match column {
-                0 => tag("th").with("scope", "row").text(cell),
-                _ => match classes.get(column).copied().flatten() {
-                    Some(class) => tag("td").with("class", class).text(cell),
-                    None => tag("td").text(cell),
-                },
+        let rows = self.rows.iter().enumerate().map(|(row, cells)| {
+            let cells = cells.iter().enumerate().map(|(column, cell)| {
+                let element = match (column, classes.get(column).copied().flatten()) {
+                    (0, _) => tag("th").with("scope", "row"),
+                    (_, Some(class)) => tag("td").with("class", class),
+                    (_, None) => tag("td"),
+                };
+                match self.links.get(&(row, column)) {
+                    Some(address) => element.holding([tag("a").with("href", address).text(cell)]),
+                    None => element.text(cell),
+                }
             });
             tag("tr").holding(cells)
         });
@@ -93,11 +105,22 @@ impl Table {
         csv::file(rows.map(|row| row.iter().cloned().map(csv::text_cell).collect()))
     }
 
-    /// Returns the table for a terminal. Text is aligned left, numbers right.
+    /// Returns the table for a terminal, indented below its caption.
     pub fn plain(&self) -> String {
+        let lines = self.align(|kind| kind == ColumnKind::Words);
+        let indented = lines.lines().map(|line| format!("  {line}\n"));
+        format!("{}\n{}", self.caption, indented.collect::<String>())
+    }
+
+    /// Returns the columns for a terminal. Text is aligned left, numbers right.
+    pub fn columns_plain(&self) -> String {
+        self.align(|kind| kind != ColumnKind::Numbers)
+    }
+
+    fn align(&self, is_left: fn(ColumnKind) -> bool) -> String {
         let alignment: Vec<Align> = (0..self.columns.len())
             .map(|column| {
-                if column == 0 || self.kind(column) == ColumnKind::Words {
+                if column == 0 || is_left(self.kind(column)) {
                     Align::Left
                 } else {
                     Align::Right
@@ -105,9 +128,7 @@ impl Table {
             })
             .collect();
         let rows: Vec<&Vec<String>> = iter::once(&self.columns).chain(&self.rows).collect();
-        let lines = align_columns(&rows, &alignment);
-        let indented = lines.lines().map(|line| format!("  {line}\n"));
-        format!("{}\n{}", self.caption, indented.collect::<String>())
+        align_columns(&rows, &alignment)
     }
 }
 

@@ -18,9 +18,11 @@
 //! | spread a large file among workers | `broadcast_tree` | [`BroadcastTrees`] |
 //! | answer users' questions about the sites below | `user_queries`, `status` | [`UserQueries`] |
 //! | divide waiting tasks among the pools of sites | `demand_shares` | [`DemandShares`] |
+//! | know what children run | `activity_table`, `debounce` | [`ActivityTable`], [`Debounce`] |
 //! | count workers by site and pool | `pool_table` | [`PoolTable`] |
 //! | maps for consecutive and for few keys | `seq_map`, `small_map` | [`SeqMap`], [`SmallMap`] |
 
+mod activity_table;
 mod admission;
 mod arriving;
 mod assignment;
@@ -28,6 +30,7 @@ mod attempt_counts;
 mod broadcast_tree;
 pub mod cache;
 mod child_registry;
+mod debounce;
 mod demand_shares;
 mod fan_out;
 mod forwarded_requests;
@@ -48,6 +51,7 @@ mod status;
 mod user_queries;
 mod worker_samples;
 
+pub use activity_table::ActivityTable;
 pub use admission::Admission;
 pub use arriving::{ArrivingResult, ResultFetchEnd, ResultFetches};
 pub use assignment::Assignment;
@@ -55,6 +59,7 @@ pub use attempt_counts::AttemptCounts;
 pub use broadcast_tree::BroadcastTrees;
 pub use cache::{Cache, FetchCompletion, InputState};
 pub use child_registry::{ChildRegistry, ExpiredChild};
+pub use debounce::Debounce;
 pub use demand_shares::DemandShares;
 pub use inventory::{AwaitedInventories, send_inventory, send_results};
 pub use journal_position::JournalPosition;
@@ -66,7 +71,8 @@ pub use recall_timer::RecallTimer;
 pub use run_clock::RunClock;
 pub use scheduler::{
     ChildId, ChildKind, ClassId, ClassSpec, Counts, LimitGroup, Placement, PlacementProgress,
-    Quarantine, QuarantineCause, QueueEnd, Scheduler, Stragglers, TaskInputs, WaitReason,
+    Quarantine, QuarantineCause, QueueEnd, QueuedTasks, Scheduler, Stragglers, TaskInputs,
+    WaitReason,
 };
 pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;

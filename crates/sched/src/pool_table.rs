@@ -179,6 +179,7 @@ mod tests {
         table.set_reported(
             LinkId(4),
             Pools {
+                paused: Vec::new(),
                 pools,
                 notes: Vec::new(),
             },

@@ -51,7 +51,7 @@ mod task_table;
 
 pub use child::{ChildId, ChildKind};
 pub use class::{ClassId, ClassSpec, LimitGroup};
-pub use explain::WaitReason;
+pub use explain::{QueuedTasks, WaitReason};
 pub use placement::{Placement, PlacementProgress, TaskInputs};
 pub use quarantine::{Quarantine, QuarantineCause};
 pub use stragglers::Stragglers;

@@ -2,14 +2,21 @@
 
 use muster_proto::limits::NOTES_PER_SITE_MAX;
 use muster_proto::wire::LinkStatus;
-use muster_proto::{Peer, Time};
+use muster_proto::{Peer, Role, Time};
 
 use crate::{ChildRegistry, Scheduler};
 
 impl ChildRegistry {
-    /// Describes the links of the connected children.
-    pub fn link_statuses(&self, sched: &Scheduler) -> impl Iterator<Item = LinkStatus> {
-        self.connected().map(|(child, _, peer)| LinkStatus {
+    /// Describes the links of the connected children whose role `is_listed`.
+    pub fn link_statuses(
+        &self,
+        sched: &Scheduler,
+        is_listed: fn(Role) -> bool,
+    ) -> impl Iterator<Item = LinkStatus> {
+        let listed = self
+            .connected()
+            .filter(move |(.., peer)| is_listed(peer.role));
+        listed.map(|(child, _, peer)| LinkStatus {
             is_below: true,
             slots: sched.slot_count(child),
             leased: sched.lease_count(child),

@@ -1,13 +1,15 @@
-//! Users' questions that a master or foreman passes to the foremen below it: status, files, and live output of tasks.
+//! Users' questions that a master or foreman passes to the foremen below it: status, workers, files, and live output of tasks.
 //!
 //! A user asks a master, the master its foremen, and these theirs. Foremen that do not reply in time are left out of the
 //! answer and named in it: a view of most sites now is worth more than a view of all sites later.
 
+use std::collections::BTreeSet;
+
 use muster_proto::limits::{NOTES_MAX, NOTES_PER_SITE_MAX};
 use muster_proto::machine::{Deadline, Output};
 use muster_proto::wire::{
-    Explain, ExplainReply, ExplainSubject, Frame, OutputChunk, OutputUnavailable, ReadOutput,
-    ReadOutputReply, SiteStatus, Status, StatusReply,
+    Answer, Explain, ExplainReply, ExplainSubject, Frame, Inspect, InspectReply, OutputChunk,
+    OutputUnavailable, ReadOutput, ReadOutputReply, SiteStatus, Status, StatusReply, WorkerPage,
 };
 use muster_proto::{Digest, LinkId, Span, Time};
 
@@ -24,6 +26,8 @@ const NAMED_MAX: usize = 4;
 pub struct UserQueries {
     status: FanOut<StatusRow>,
     files: FanOut<String>,
+    /// The first row has the number of the question.
+    workers: FanOut<(u64, WorkerPage)>,
     output_reads: ForwardedRequests,
 }
 
@@ -86,6 +90,35 @@ impl UserQueries {
                 .into_iter()
                 .map(|link| send_now(link, Explain { subject })),
         );
+    }
+
+    /// Passes a question about workers on to `foremen`, for the user at `link`; `own` are those here.
+    pub fn ask_workers<E, C>(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        (inspect, own): (Inspect, WorkerPage),
+        foremen: BTreeSet<LinkId>,
+        out: &mut Vec<Output<E, C>>,
+    ) {
+        let asked = self
+            .workers
+            .open(now, link, vec![(inspect.ask, own)], foremen);
+        out.extend(
+            asked
+                .into_iter()
+                .map(|link| send_now(link, inspect.clone())),
+        );
+    }
+
+    /// Adds a foreman's reply about its workers.
+    pub fn add_workers(&mut self, link: LinkId, reply: InspectReply) {
+        let page = if let Answer::Workers(page) = reply.answer {
+            Some((reply.ask, *page))
+        } else {
+            None
+        };
+        self.workers.add_reply(link, page);
     }
 
     /// Adds a foreman's reply about its status.
@@ -153,6 +186,7 @@ impl UserQueries {
     pub fn disconnect(&mut self, link: LinkId) {
         self.status.disconnect(link);
         self.files.disconnect(link);
+        self.workers.disconnect(link);
         self.output_reads.disconnect(link);
     }
 
@@ -174,6 +208,18 @@ impl UserQueries {
             let reply = ExplainReply::cut(replies.rows, missing);
             answers.push((replies.requester, UserAnswer::Complete(reply.into())));
         }
+        for replies in self.workers.take_finished(now) {
+            let missing = WorkerPage {
+                notes: Vec::from_iter(note_missing(&replies, children)),
+                ..WorkerPage::default()
+            };
+            let ask = replies.rows.first().map_or(0, |(ask, _)| *ask);
+            let pages = replies.rows.into_iter().map(|(_, page)| page);
+            let page = WorkerPage::merge([missing].into_iter().chain(pages).collect());
+            let answer = Answer::Workers(Box::new(page));
+            let reply = InspectReply { ask, answer };
+            answers.push((replies.requester, UserAnswer::Complete(reply.into())));
+        }
         for requester in self.output_reads.take_failed() {
             let (link, frame) = output_reply(requester, Err(OutputUnavailable::Waiting));
             answers.push((link, UserAnswer::Complete(frame)));
@@ -183,7 +229,11 @@ impl UserQueries {
 
     /// Returns the time at which a question is to be answered.
     pub fn deadline(&self) -> Option<Deadline> {
-        let deadlines = [self.status.deadline(), self.files.deadline()];
+        let deadlines = [
+            self.status.deadline(),
+            self.files.deadline(),
+            self.workers.deadline(),
+        ];
         deadlines.into_iter().flatten().min()
     }
 }

@@ -75,6 +75,11 @@ impl Devices {
         }
     }
 
+    /// Returns the number of GPUs of which runs occupy at least a share.
+    pub fn used_gpus(&self) -> u32 {
+        self.gpu_use.len() as u32
+    }
+
     /// Whether a run occupies anything.
     pub fn has_grant(&self, run: RunId) -> bool {
         self.grants.contains_key(&run)

@@ -15,6 +15,7 @@
 //! Processes, sandboxes and files are the business of the driver's task runner. It carries out [`RunnerCommand`]s and answers
 //! with [`RunnerEvent`]s.
 
+mod activity;
 mod attempts;
 mod checkpoints;
 mod devices;
@@ -106,6 +107,8 @@ pub struct Worker {
     direct: replaced_project::DirectMasters,
     /// How it protects keys, if it serves a site.
     protection: ProtectionCounts,
+    /// `None` where no view reads it, as in simulations.
+    activity: Option<Box<activity::ActivityReports>>,
     /// Delays messages to the parent while there is other work, so that they leave together.
     linger: Linger,
     /// Whether a report of this turn must not be delayed, because tasks wait for it.
@@ -144,6 +147,7 @@ impl Worker {
             is_draining: false,
             direct: replaced_project::DirectMasters::default(),
             protection: Vec::new(),
+            activity: None,
             linger: Linger::default(),
             has_urgent_report: false,
             needs_tick: false,
@@ -206,6 +210,7 @@ impl Worker {
             };
             self.outbox.flush(gates, out);
         }
+        self.report_activity_if_due(now, out);
         out.extend(self.cache.evict().into_iter().map(forget));
     }
 
@@ -219,6 +224,16 @@ impl Worker {
                 code: CloseCode::WrongRole,
             });
         }
+        self.handle_parent_frame(now, link, frame, out);
+    }
+
+    fn handle_parent_frame(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        frame: Frame,
+        out: &mut Vec<Effect>,
+    ) {
         match frame {
             Frame::Assign(assign) => self.accept_assignment(now, link, assign, out),
             Frame::CopyStarted(copy) => self.note_copy(now, link, copy, out),
@@ -240,6 +255,9 @@ impl Worker {
             | Frame::MasterProcess(_)
             | Frame::ProjectInfo(_)
             | Frame::Follow(_)
+            | Frame::Activity(_)
+            | Frame::Inspect(_)
+            | Frame::InspectReply(_)
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)
@@ -472,7 +490,8 @@ impl Machine for Worker {
             at: self.paused_until,
             why: "a full disk may have room again",
         });
-        let deadlines = [tick.or(self.linger.deadline()), pause];
+        let activity = self.activity.as_ref().and_then(|it| it.debounce.deadline());
+        let deadlines = [tick.or(self.linger.deadline()), pause, activity];
         deadlines.into_iter().flatten().min()
     }
 

@@ -34,6 +34,7 @@ impl Worker {
             let span = ends.since(now);
             out.push(send_now(link, TimeLeft { span }));
         }
+        self.report_activity(now, out);
         self.send_offer(link, out);
         send_results(link, &self.results, Gate::Now, out);
         let held = self.attempts.iter().map(|(key, attempt)| HeldAttempt {

@@ -85,6 +85,14 @@ impl SlotQueues {
             .count()
     }
 
+    /// Returns the tasks that occupy a slot, with the beginnings and the resources of their runs.
+    pub fn running(&self) -> impl Iterator<Item = (TaskKey, Time, Resources)> {
+        self.runs.values().filter_map(|run| match run.state {
+            RunState::Running { since, .. } => Some((run.task?, since, run.resources)),
+            RunState::Queued { .. } | RunState::Recalled { .. } => None,
+        })
+    }
+
     /// Whether a run has its slot to itself until it ends: no run is queued behind it, and none will be.
     pub fn is_exclusive(&self, now: Time, run: RunId) -> bool {
         match self.runs.get(run).map(|run| &run.state) {

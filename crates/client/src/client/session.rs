@@ -10,9 +10,10 @@ use muster_proto::limits::OUTCOMES_OUT_MAX;
 use muster_proto::task::FileRef;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
-    CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow, FoundData, Frame,
-    Outcomes, OutputChunk, OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange,
-    Status, StatusReply, SubmitRecord, SubmitRefusal, Submitted, VERSIONS,
+    Answer, CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow,
+    ExplainSubject, FoundData, Frame, InspectReply, Outcomes, OutputChunk, OutputUnavailable,
+    Pools, QueueInfo, ReadOutputReply, StateRange, Status, StatusReply, SubmitRecord,
+    SubmitRefusal, Submitted, VERSIONS,
 };
 use muster_proto::{Role, TaskId};
 use quinn::SendStream;
@@ -59,10 +60,12 @@ pub(super) enum ReplySender {
     States(oneshot::Sender<Option<Vec<StateRange>>>),
     /// A submit; none if the master does not know it.
     Submit(oneshot::Sender<Option<SubmitRecord>>),
+    /// To the question of a view with this number.
+    Inspected(u64, oneshot::Sender<Answer>),
     /// To a status request.
     Status(oneshot::Sender<StatusReply>),
-    /// To a request for a task's history.
-    Explained(oneshot::Sender<Vec<String>>),
+    /// To a request for a history or a list.
+    Explained(ExplainSubject, oneshot::Sender<Vec<String>>),
     /// To the request for a file at a site with this number.
     Data(u64, oneshot::Sender<Result<FileRef, DataUnavailable>>),
     /// To the read of live output with this number.
@@ -298,6 +301,11 @@ impl Session {
             SessionRequest::Frame(_, ReplySender::Submit(sender)) if !self.has_incarnations() => {
                 sender.send(None).ok();
             }
+            SessionRequest::Frame(_, ReplySender::Inspected(_, sender))
+                if self.version <= LAST_VERSION =>
+            {
+                sender.send(Answer::Unavailable).ok();
+            }
             SessionRequest::Frame(frame, reply) => {
                 let start = bytes.len();
                 frame.encode_for(self.version, bytes);
@@ -385,6 +393,34 @@ impl Session {
         }
     }
 
+    fn answer_status(&mut self, status: StatusReply) {
+        let is_status = |reply: &ReplySender| matches!(reply, ReplySender::Status(_));
+        if let Some(ReplySender::Status(sender)) = self.take_reply(is_status) {
+            sender.send(status).ok();
+        }
+    }
+
+    /// Passes on a history or a list. These replies have no number, and a history may overtake a
+    /// list, so they are told apart by their lines: a list has only JSON objects.
+    fn answer_explain(&mut self, lines: Vec<String>) {
+        let is_list = lines.first().is_none_or(|line| line.starts_with('{'));
+        let is_same = |reply: &ReplySender| matches!(reply, ReplySender::Explained(subject, _) if matches!(subject, ExplainSubject::Tasks(..)) == is_list);
+        // A master of wire version 1 answers a request for a list with a history.
+        let is_any = |reply: &ReplySender| matches!(reply, ReplySender::Explained(..));
+        if let Some(ReplySender::Explained(_, sender)) =
+            self.take_reply(is_same).or_else(|| self.take_reply(is_any))
+        {
+            sender.send(lines).ok();
+        }
+    }
+
+    fn answer_question(&mut self, reply: InspectReply) {
+        let is_asked = |waiting: &ReplySender| matches!(waiting, ReplySender::Inspected(ask, _) if *ask == reply.ask);
+        if let Some(ReplySender::Inspected(_, sender)) = self.take_reply(is_asked) {
+            sender.send(reply.answer).ok();
+        }
+    }
+
     fn answer_data(&mut self, reply: &FoundData) {
         let is_data = |waiting: &ReplySender| matches!(waiting, ReplySender::Data(ask, _) if *ask == reply.ask);
         if let Some(ReplySender::Data(_, sender)) = self.take_reply(is_data) {
@@ -403,19 +439,10 @@ impl Session {
             Frame::Retried(retried) => self.answer_retry(retried.tasks),
             Frame::Drains(drains) => self.answer_drain(drains.windows),
             Frame::Demand(demand) => self.answer_demand(demand),
-            Frame::StatusReply(status) => {
-                let is_status = |reply: &ReplySender| matches!(reply, ReplySender::Status(_));
-                if let Some(ReplySender::Status(sender)) = self.take_reply(is_status) {
-                    sender.send(status).ok();
-                }
-            }
-            Frame::ExplainReply(explained) => {
-                let is_explain = |reply: &ReplySender| matches!(reply, ReplySender::Explained(_));
-                if let Some(ReplySender::Explained(sender)) = self.take_reply(is_explain) {
-                    sender.send(explained.lines).ok();
-                }
-            }
+            Frame::StatusReply(status) => self.answer_status(status),
+            Frame::ExplainReply(explained) => self.answer_explain(explained.lines),
             Frame::ReadOutputReply(read) => self.answer_read(read),
+            Frame::InspectReply(reply) => self.answer_question(reply),
             Frame::FoundData(found) => self.answer_data(&found),
             Frame::Outcomes(outcomes) => return self.forward_outcomes(outcomes, bytes),
             Frame::Hello(_)
@@ -442,6 +469,8 @@ impl Session {
             | Frame::MasterProcess(_)
             | Frame::ProjectInfo(_)
             | Frame::Follow(_)
+            | Frame::Activity(_)
+            | Frame::Inspect(_)
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)

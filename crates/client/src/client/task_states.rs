@@ -178,8 +178,11 @@ impl Client {
                 let (sender, reply) = oneshot::channel();
                 let subject = ExplainSubject::Task(*task);
                 let frame = Explain { subject }.into();
-                self.send_request(SessionRequest::Frame(frame, ReplySender::Explained(sender)))
-                    .await?;
+                self.send_request(SessionRequest::Frame(
+                    frame,
+                    ReplySender::Explained(subject, sender),
+                ))
+                .await?;
                 replies.push((*task, reply));
             }
             for (task, reply) in replies {

@@ -111,7 +111,7 @@ impl Harness {
         harness
     }
 
-    pub fn input(&mut self, input: Input<muster_master::ListedTasks>) {
+    pub fn input(&mut self, input: Input<muster_master::LogReply>) {
         let mut out = Vec::new();
         self.master.handle(self.now, input, &mut out);
         self.perform(out);

@@ -14,7 +14,7 @@ use ratatui::crossterm::event::KeyCode;
 use tokio::time::timeout;
 
 use super::read_keys;
-use super::view::View;
+use super::view::{Page, View};
 
 /// An event log, and the time that it covers.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ impl Player {
                 {
                     replay.add(event);
                 }
-                view.project.add(at_ms as f64 / 1e3, replay.status());
+                view.project.add(at_ms, replay.status());
                 view.failed = replay.failed.iter().cloned().collect();
             }
             let [at, length] = [at_ms, self.length_ms].map(|ms| seconds(ms as f64 / 1e3));
@@ -76,8 +76,8 @@ impl Player {
                 Ok(Some(KeyCode::Char('-'))) => speed = speed.div_ceil(2),
                 Ok(Some(key)) => view.press(key),
             }
-            if let Some(task) = view.wanted_task.take() {
-                view.explained = self.history_of(task)?;
+            if let (Page::Task(task), []) = (view.page, &view.task.history[..]) {
+                view.task.history = self.history_of(task)?;
             }
         }
     }
@@ -101,6 +101,7 @@ impl Player {
                 | Event::SlotsChanged { .. }
                 | Event::PoolChanged { .. }
                 | Event::TasksRetried { .. }
+                | Event::LoadSampled(_)
                 | Event::Other => None,
             };
             Some(format!("after {after}: {}", what?))

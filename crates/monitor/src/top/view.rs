@@ -1,86 +1,90 @@
-//! What `muster top` shows, and what keys do.
+//! The state of `muster top`, and what keys do.
 
 use std::cmp::Reverse;
 
-use muster_proto::TaskId;
 use muster_proto::task_record::TaskRecord;
-use muster_proto::wire::LinkStatus;
-use muster_report::amounts::{bytes, count};
-use muster_report::escape::escape_control;
-use muster_report::live::{LiveProject, tables};
-use muster_report::outcome::describe_failure;
-use ratatui::Frame;
+use muster_proto::wire::{LinkStatus, WorkerInfo, WorkerKey, WorkerPage, WorkerTask};
+use muster_proto::{Span, TaskId};
+use muster_report::live::LiveProject;
+use muster_report::live::tables::{place_of, worker_matches};
 use ratatui::crossterm::event::KeyCode;
-use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::style::{Modifier, Style};
-use ratatui::text::{Line, Text};
-use ratatui::widgets::{Paragraph, Row, Sparkline, Table, TableState, Wrap};
+use ratatui::widgets::TableState;
+
+use crate::task_search::TaskDetails;
 
 /// The state of the screen.
 #[derive(Debug)]
-pub struct View {
-    /// The project.
+pub(super) struct View {
     pub project: LiveProject,
     /// What is shown below the counts.
     pub page: Page,
-    /// The latest failed tasks, if they are shown.
+    /// The workers at all sites; none if the master or the log does not list them.
+    pub workers: Option<WorkerPage>,
+    /// The latest failed tasks.
     pub failed: Vec<TaskRecord>,
-    /// The history of the chosen task.
-    pub explained: Vec<String>,
-    /// The task whose history is to be asked for.
-    pub wanted_task: Option<TaskId>,
+    /// The chosen task.
+    pub task: TaskDetails,
     sort: Sort,
     /// Rows that do not contain this text are left out.
-    filter: String,
+    pub filter: String,
     /// Whether keys are letters of the filter.
     pub is_typing: bool,
     /// The keys that the last line names.
     pub keys: &'static str,
-    /// The site that was chosen last.
-    site: String,
-    row: TableState,
+    /// The site and the worker that were chosen last.
+    pub chosen: WorkerKey,
+    pub row: TableState,
+    /// The pages that Esc returns to, with their chosen rows.
+    earlier: Vec<(Page, Option<usize>)>,
 }
 
 /// What is shown below the counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Page {
-    /// Workers and sites.
+pub(super) enum Page {
+    /// Submits, why tasks wait, and sites.
+    Overview,
+    /// The workers at all sites.
+    Workers,
+    /// The tasks of one of them.
+    Worker,
+    /// The workers and foremen that are linked to the master.
     Links,
     /// The pools and foremen of one site.
     Site,
     /// Tasks that have failed.
     Failed,
-    /// The history of one of them.
-    Task,
-    /// The last lines that one of them wrote.
+    /// The history and the output of a task.
+    Task(TaskId),
+    /// The last lines that a failed task wrote.
     Log,
     /// The keys.
     Help,
 }
 
-/// The order of workers and sites.
+/// The order of workers and links.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sort {
-    Slots,
+    Size,
     Used,
     Name,
 }
 
 impl View {
-    /// Shows the workers and sites of a project.
+    /// Shows the overview of a project.
     pub fn new(project: LiveProject) -> View {
         View {
             project,
-            page: Page::Links,
+            page: Page::Overview,
+            workers: None,
             failed: Vec::new(),
-            explained: Vec::new(),
-            wanted_task: None,
-            sort: Sort::Slots,
+            task: TaskDetails::default(),
+            sort: Sort::Size,
             filter: String::new(),
             is_typing: false,
-            keys: "q leave  w workers  Enter site  f failed tasks  s sort  / filter  ? keys",
-            site: String::new(),
+            keys: "q leave  o overview  w workers  f failed  Enter details  / filter  ? keys",
+            chosen: WorkerKey::default(),
             row: TableState::default().with_selected(0),
+            earlier: Vec::new(),
         }
     }
 
@@ -91,16 +95,17 @@ impl View {
 
     /// Leaves the filter or a page for the one before; returns whether there was one.
     fn go_back(&mut self) -> bool {
-        if !self.filter.is_empty() {
+        if let Some((page, row)) = self.earlier.pop() {
+            self.page = page;
+            self.row.select(row);
+        } else if !self.filter.is_empty() {
             self.filter.clear();
-            return true;
+        } else if self.page != Page::Overview {
+            self.switch_to(Page::Overview);
+        } else {
+            return false;
         }
-        let before = self.page;
-        self.page = match before {
-            Page::Task | Page::Log => Page::Failed,
-            Page::Links | Page::Site | Page::Failed | Page::Help => Page::Links,
-        };
-        before != self.page
+        true
     }
 
     /// Handles a key.
@@ -109,22 +114,23 @@ impl View {
             return self.type_filter(key);
         }
         let is = |letters: &str| matches!(key, KeyCode::Char(letter) if letters.contains(letter));
-        if is("s") {
+        if let Some((_, page)) = PAGE_KEYS.iter().find(|(letters, _)| is(letters)) {
+            self.switch_to(*page);
+        } else if is("s") {
             self.sort = match self.sort {
-                Sort::Slots => Sort::Used,
+                Sort::Size => Sort::Used,
                 Sort::Used => Sort::Name,
-                Sort::Name => Sort::Slots,
+                Sort::Name => Sort::Size,
             };
-        } else if is("f") {
-            self.page = Page::Failed;
-        } else if is("w") {
-            self.page = Page::Links;
         } else if is("l") && self.page == Page::Failed {
-            self.page = Page::Log;
+            let record = self
+                .failed_tasks()
+                .nth(self.row.selected().unwrap_or(0))
+                .cloned();
+            self.task.record = record;
+            self.open(Page::Log);
         } else if is("/") {
             self.is_typing = true;
-        } else if is("?h") {
-            self.page = Page::Help;
         } else if key == KeyCode::Down || is("j") {
             self.row.select_next();
         } else if key == KeyCode::Up || is("k") {
@@ -133,16 +139,44 @@ impl View {
             self.row.scroll_down_by(PAGE_ROWS);
         } else if key == KeyCode::PageUp {
             self.row.scroll_up_by(PAGE_ROWS);
-        } else if key == KeyCode::Enter && self.page == Page::Links {
-            if let Some(link) = self.links().get(self.row.selected().unwrap_or(0)) {
-                (self.site, self.page) = (link.peer.site.clone(), Page::Site);
-            }
-        } else if key == KeyCode::Enter && self.page == Page::Failed {
-            self.wanted_task = self.chosen_task().map(|record| record.task);
-            if self.wanted_task.is_some() {
-                self.page = Page::Task;
-            }
+        } else if key == KeyCode::Enter
+            && let Some(page) = self.choose_row()
+        {
+            self.task = TaskDetails::default();
+            self.open(page);
         }
+    }
+
+    /// Notes what the chosen row names, and returns its page.
+    fn choose_row(&mut self) -> Option<Page> {
+        let row = self.row.selected().unwrap_or(0);
+        Some(match self.page {
+            Page::Overview if !self.project.sites().is_empty() => {
+                self.chosen.site = self.project.sites().get(row)?.site.clone();
+                Page::Site
+            }
+            Page::Workers if self.workers.is_some() => {
+                self.chosen = self.workers().get(row)?.key.clone();
+                Page::Worker
+            }
+            Page::Overview | Page::Workers | Page::Links => {
+                self.chosen.site = self.links().get(row)?.peer.site.clone();
+                Page::Site
+            }
+            Page::Worker => Page::Task(self.worker_tasks().get(row)?.task),
+            Page::Failed => Page::Task(self.failed_tasks().nth(row)?.task),
+            Page::Site | Page::Task(_) | Page::Log | Page::Help => return None,
+        })
+    }
+
+    fn open(&mut self, page: Page) {
+        self.earlier.push((self.page, self.row.selected()));
+        (self.page, self.row) = (page, TableState::default().with_selected(0));
+    }
+
+    fn switch_to(&mut self, page: Page) {
+        self.open(page);
+        self.earlier.clear();
     }
 
     fn type_filter(&mut self, key: KeyCode) {
@@ -156,245 +190,72 @@ impl View {
     }
 
     /// The failed tasks that pass the filter.
-    fn failed_tasks(&self) -> impl Iterator<Item = &TaskRecord> {
+    pub fn failed_tasks(&self) -> impl Iterator<Item = &TaskRecord> {
         let passes = |record: &&TaskRecord| place_of(record).contains(&self.filter);
         self.failed.iter().filter(passes)
     }
 
-    fn chosen_task(&self) -> Option<&TaskRecord> {
-        self.failed_tasks().nth(self.row.selected()?)
-    }
-
-    /// Draws the screen.
-    pub fn draw(&mut self, frame: &mut Frame<'_>) {
-        let counts = self.counts();
-        let height = counts.lines.len().try_into().unwrap_or(u16::MAX);
-        let rows = [
-            Constraint::Length(height),
-            Constraint::Length(3),
-            Constraint::Min(3),
-            Constraint::Length(1),
-        ];
-        let [head, trend, body, foot] = Layout::vertical(rows).areas(frame.area());
-        frame.render_widget(Paragraph::new(counts), head);
-        let running: Vec<u64> = self
-            .project
-            .samples
-            .iter()
-            .map(|sample| sample.running)
-            .collect();
-        let skipped = running.len().saturating_sub(trend.width.into());
-        frame.render_widget(Sparkline::default().data(&running[skipped..]), trend);
-        match self.page {
-            Page::Links => self.draw_links(frame, body),
-            Page::Site => {
-                let tables = tables::site(&self.project.status, &self.site);
-                let text: String = tables.iter().map(|table| table.plain()).collect();
-                let rows = text.lines().map(|line| Row::new([escape_control(line)]));
-                self.draw_table(
-                    frame,
-                    body,
-                    Table::new(rows, [Constraint::Fill(1)]),
-                    ["site"],
-                );
-            }
-            Page::Failed => self.draw_failed(frame, body),
-            Page::Task => draw_lines(frame, body, &self.explained),
-            Page::Log => draw_lines(frame, body, &self.last_lines()),
-            Page::Help => draw_lines(frame, body, &HELP.map(str::to_owned)),
-        }
-        let foot_text = match self.is_typing || !self.filter.is_empty() {
-            true => format!("only what contains: {}", escape_control(&self.filter)),
-            false => self.keys.to_owned(),
-        };
-        frame.render_widget(
-            Paragraph::new(foot_text).style(Style::new().add_modifier(Modifier::REVERSED)),
-            foot,
-        );
-    }
-
-    /// The end of what the chosen task wrote.
-    fn last_lines(&self) -> Vec<String> {
-        let Some(task) = self.chosen_task() else {
-            return Vec::new();
-        };
-        let mut lines = vec![format!("t{} wrote at last:", task.task.0)];
-        lines.extend(task.stderr.lines().map(str::to_owned));
-        lines
-    }
-
-    fn counts(&self) -> Text<'static> {
-        let LiveProject {
-            name,
-            status,
-            trouble,
-            ..
-        } = &self.project;
-        let tasks = &status.tasks;
-        let first = match trouble {
-            Some(trouble) => format!(
-                "{}: no answer: {}",
-                escape_control(name),
-                escape_control(trouble)
-            ),
-            None => format!("{}: {}", escape_control(name), self.project.progress()),
-        };
-        let second = format!(
-            "{} waiting, {} running, {} ended, {} failed",
-            count(self.project.latest().waiting),
-            count(self.project.latest().running),
-            count(tasks.accounted),
-            count(status.failed)
-        );
-        let lost: Vec<String> = status
-            .losses
-            .iter()
-            .filter(|(_, lost)| *lost > 0)
-            .map(|(cause, lost)| format!("{lost} {cause}"))
-            .collect();
-        let third = match lost.is_empty() {
-            true => String::new(),
-            false => format!("attempts lost and repeated: {}", lost.join(", ")),
-        };
-        let bold = Style::new().add_modifier(Modifier::BOLD);
-        let notes = status.notes.iter().take(NOTES_SHOWN);
-        let mut lines = vec![Line::styled(first, bold), Line::raw(second)];
-        lines.extend(notes.map(|note| Line::styled(escape_control(note), bold)));
-        lines.extend([Line::raw(third), Line::raw("running tasks:")]);
-        Text::from(lines)
-    }
-
-    /// The workers and sites that pass the filter, in the chosen order.
-    fn links(&self) -> Vec<&LinkStatus> {
-        let mut links: Vec<&LinkStatus> = self
-            .project
-            .status
-            .links
-            .iter()
-            .filter(|link| link.is_below && name_of(link).contains(&self.filter))
-            .collect();
+    /// The workers that pass the filter, in the chosen order.
+    pub fn workers(&self) -> Vec<&WorkerInfo> {
+        let all = self.workers.iter().flat_map(|page| &page.workers);
+        let mut workers: Vec<&WorkerInfo> =
+            all.filter(|it| worker_matches(it, &self.filter)).collect();
         match self.sort {
-            Sort::Slots => links.sort_by_key(|link| (Reverse(link.slots), &link.peer)),
+            Sort::Size => workers.sort_by_key(|worker| Reverse(worker.shape.cores_milli)),
+            Sort::Used => workers.sort_by_key(|worker| Reverse(worker.used.cores_milli)),
+            Sort::Name => {}
+        }
+        workers
+    }
+
+    /// The chosen worker, while it is connected.
+    pub fn worker(&self) -> Option<&WorkerInfo> {
+        let workers = &self.workers.as_ref()?.workers;
+        workers.iter().find(|worker| worker.key == self.chosen)
+    }
+
+    /// Its tasks, those that have run longest first.
+    pub fn worker_tasks(&self) -> Vec<WorkerTask> {
+        let mut tasks = self
+            .worker()
+            .map(|worker| worker.tasks.clone())
+            .unwrap_or_default();
+        tasks.sort_by_key(|task| (Reverse(task.run_time.unwrap_or(Span::ZERO)), task.task));
+        tasks
+    }
+
+    /// The links of the master that pass the filter, in the chosen order.
+    pub fn links(&self) -> Vec<&LinkStatus> {
+        let passes = |link: &&LinkStatus| link.is_below && name_of(link).contains(&self.filter);
+        let mut links: Vec<&LinkStatus> = self.project.status.links.iter().filter(passes).collect();
+        match self.sort {
+            Sort::Size => links.sort_by_key(|link| (Reverse(link.slots), &link.peer)),
             Sort::Used => links.sort_by_key(|link| (Reverse(link.leased), &link.peer)),
             Sort::Name => links.sort_by_key(|link| &link.peer),
         }
         links
     }
-
-    fn draw_links(&mut self, frame: &mut Frame<'_>, area: Rect) {
-        let rows = self.links().into_iter().map(|link| {
-            Row::new([
-                escape_control(&name_of(link)),
-                link.peer.role.to_string(),
-                count(link.slots.into()),
-                count(link.leased.into()),
-                bytes(link.sent_bytes as f64),
-                bytes(link.received_bytes as f64),
-                format!("{:.1} ms", link.rtt_us as f64 / 1e3),
-            ])
-        });
-        let widths = [
-            Constraint::Min(20),
-            Constraint::Length(8),
-            Constraint::Length(7),
-            Constraint::Length(7),
-            Constraint::Length(9),
-            Constraint::Length(9),
-            Constraint::Length(9),
-        ];
-        let head = [
-            "site/name",
-            "role",
-            "slots",
-            "held",
-            "sent",
-            "received",
-            "delay",
-        ];
-        self.draw_table(frame, area, Table::new(rows, widths), head);
-    }
-
-    fn draw_failed(&mut self, frame: &mut Frame<'_>, area: Rect) {
-        let rows: Vec<Row<'static>> = self
-            .failed_tasks()
-            .map(|record| {
-                let why = record
-                    .failure
-                    .as_ref()
-                    .map_or_else(String::new, describe_failure);
-                let last = record.stderr.lines().next_back().unwrap_or_default();
-                Row::new([
-                    record.task.0.to_string(),
-                    escape_control(&place_of(record)),
-                    escape_control(&why),
-                    escape_control(last),
-                ])
-            })
-            .collect();
-        let widths = [
-            Constraint::Length(8),
-            Constraint::Length(18),
-            Constraint::Length(24),
-            Constraint::Min(20),
-        ];
-        self.draw_table(
-            frame,
-            area,
-            Table::new(rows, widths),
-            ["task", "where", "why", "last line"],
-        );
-    }
-
-    fn draw_table<const N: usize>(
-        &mut self,
-        frame: &mut Frame<'_>,
-        area: Rect,
-        table: Table<'_>,
-        head: [&'static str; N],
-    ) {
-        let head = Row::new(head).style(Style::new().add_modifier(Modifier::UNDERLINED));
-        let chosen = Style::new().add_modifier(Modifier::REVERSED);
-        let table = table.header(head).row_highlight_style(chosen);
-        frame.render_stateful_widget(table, area, &mut self.row);
-    }
 }
 
-fn name_of(link: &LinkStatus) -> String {
+pub(super) fn name_of(link: &LinkStatus) -> String {
     format!("{}/{}", link.peer.site, link.peer.name)
 }
 
-fn place_of(task: &TaskRecord) -> String {
-    format!("{}/{}", task.site, task.host)
-}
-
-fn draw_lines(frame: &mut Frame<'_>, area: Rect, lines: &[String]) {
-    let lines: Vec<Line<'_>> = lines
-        .iter()
-        .map(|line| Line::raw(escape_control(line)))
-        .collect();
-    frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }), area);
-}
-
-const HELP: [&str; 9] = [
-    "w          workers and sites",
-    "f          the latest failed tasks",
-    "Enter      the pools of the chosen site, or the history of the chosen task",
-    "l          what the chosen task wrote at last",
-    "/          show only sites and hosts whose names contain a text; Esc shows all again",
-    "s          sort workers by slots, by what is used, or by name",
-    "Up, Down   choose; also k and j, PageUp and PageDown",
-    "Esc        back",
-    "q, Ctrl-C  leave",
+/// The letters that show a page.
+const PAGE_KEYS: [(&str, Page); 5] = [
+    ("o", Page::Overview),
+    ("w", Page::Workers),
+    ("c", Page::Links),
+    ("f", Page::Failed),
+    ("?h", Page::Help),
 ];
-/// The notes of a master for which there is room.
-const NOTES_SHOWN: usize = 4;
 /// Rows that a page key moves by.
 const PAGE_ROWS: u16 = 10;
 
 #[cfg(test)]
 mod tests {
     use muster_proto::wire::StatusReply;
-    use muster_proto::{Peer, Role};
+    use muster_proto::{Peer, Resources, Role};
     use ratatui::Terminal;
     use ratatui::backend::TestBackend;
 
@@ -428,10 +289,10 @@ mod tests {
         };
         (status.tasks.waiting, status.failed) = (12, 3);
         let mut view = View::new(LiveProject::default());
-        view.project.add(0.0, status);
+        view.project.add(0, status);
         let shown = screen(&mut view);
         assert!(
-            shown.contains("12 waiting") && shown.contains("3 failed") && shown.contains("5.00 MB"),
+            shown.contains("10 queued") && shown.contains("3 failed") && shown.contains("5.00 MB"),
             "{shown}"
         );
         assert!(shown.contains("campus/c: no answer for 2 s"));
@@ -454,5 +315,40 @@ mod tests {
         );
         assert!(!view.is_end(KeyCode::Esc), "all are shown again");
         assert!(view.is_end(KeyCode::Esc));
+    }
+
+    #[test]
+    fn enter_leads_from_a_worker_behind_a_foreman_to_its_longest_task_and_esc_back() {
+        let task = |task, seconds| WorkerTask {
+            task: TaskId(task),
+            run_time: Some(Span::secs(seconds)),
+        };
+        let worker = WorkerInfo {
+            key: WorkerKey {
+                site: "campus".to_owned(),
+                name: "muster-gpu-00beef-1".to_owned(),
+                foreman: "head".to_owned(),
+            },
+            batch_job: "4711".to_owned(),
+            shape: Resources::cores(8),
+            used: Resources::cores(5),
+            time_left: Some(Span::secs(600)),
+            tasks: vec![task(7, 2), task(9, 40)],
+            ..WorkerInfo::default()
+        };
+        let mut view = View::new(LiveProject::default());
+        view.workers = Some(WorkerPage::of([worker]));
+
+        view.press(KeyCode::Char('w'));
+        let shown = screen(&mut view);
+        for words in ["campus/muster-gpu-00beef-1", "4711", "5 of 8", "10.0 min"] {
+            assert!(shown.contains(words), "{words} in {shown}");
+        }
+        view.press(KeyCode::Enter);
+        assert!(screen(&mut view).contains("40.0 s"));
+        view.press(KeyCode::Enter);
+        assert_eq!(view.page, Page::Task(TaskId(9)));
+        assert!(!view.is_end(KeyCode::Esc) && !view.is_end(KeyCode::Esc));
+        assert_eq!(view.page, Page::Workers);
     }
 }

@@ -1,23 +1,63 @@
 // Brings the latest contents of a page, while it is visible.
 "use strict";
-const live = ["/", "/sites", "/files"];
 const main = document.querySelector("main");
+// The markup that each part of the page came from.
+const sources = new WeakMap([...main.children].map((part) => [part, part.outerHTML]));
+const lost = Object.assign(document.createElement("p"), {
+  className: "alert",
+  role: "alert",
+  textContent: "muster web does not answer. This page is no longer up to date.",
+});
 let source = null;
 
+// Replaces a part, and keeps what the reader has opened, scrolled and focused in it.
+function replace(old, fresh) {
+  const pairs = (selector) => {
+    const others = fresh.querySelectorAll(selector);
+    return [...old.querySelectorAll(selector)].slice(0, others.length).map((it, n) => [it, others[n]]);
+  };
+  const focused = pairs("a, summary, [tabindex]").find(([it]) => it === document.activeElement);
+  const scrolled = pairs("[tabindex]").map(([it, other]) => [other, it.scrollLeft]);
+  for (const [it, other] of pairs("details")) other.open = it.open;
+  old.replaceWith(fresh);
+  for (const [element, left] of scrolled) element.scrollLeft = left;
+  focused?.[1].focus({ preventScroll: true });
+}
+
 function update(event) {
-  // Not while the reader marks a text or uses the keyboard in it.
-  if (String(document.getSelection()) !== "" || main.contains(document.activeElement)) return;
-  main.innerHTML = event.data;
+  const template = document.createElement("template");
+  template.innerHTML = event.data;
+  const parts = [...template.content.children];
+  const shown = [...main.children];
+  const selection = document.getSelection();
+  parts.forEach((fresh, n) => {
+    const old = shown[n];
+    sources.set(fresh, fresh.outerHTML);
+    if (old === undefined) return main.append(fresh);
+    const isSelected = !selection.isCollapsed && selection.containsNode(old, true);
+    if (!isSelected && sources.get(old) !== sources.get(fresh)) replace(old, fresh);
+  });
+  for (const old of shown.slice(parts.length)) old.remove();
+}
+
+function setStale(isStale) {
+  document.body.classList.toggle("stale", isStale);
+  if (isStale) document.querySelector("header").append(lost);
+  else lost.remove();
 }
 
 function follow() {
-  if (source !== null) source.close();
+  source?.close();
   source = null;
-  if (!document.hidden && live.includes(location.pathname)) {
-    source = new EventSource("/live?page=" + location.pathname.slice(1));
-    source.onmessage = update;
-  }
+  if (document.hidden) return;
+  source = new EventSource("/live?page=" + encodeURIComponent(location.pathname.slice(1) + location.search));
+  source.onmessage = update;
+  source.onopen = () => setStale(false);
+  source.onerror = () => setStale(true);
 }
 
 document.addEventListener("visibilitychange", follow);
 follow();
+// A narrow screen shows the latest part of the history first.
+const chart = document.querySelector("#live-title")?.closest(".drawing");
+if (chart) chart.scrollLeft = chart.scrollWidth;

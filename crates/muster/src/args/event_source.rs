@@ -1,15 +1,17 @@
 //! Options that name the event log of a project or run.
 
 use std::fs::File;
-use std::io::BufReader;
+use std::io::{BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use muster_client::find_master::state_dir_here;
-use muster_client::{FileError, dirs};
+use muster_client::{Client, FileError, dirs};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_proto::wire::LogPosition;
 use muster_report::history::History;
+use tempfile::NamedTempFile;
 
 use super::MasterAddressArgs;
 use crate::task_list::TaskFilter;
@@ -39,20 +41,24 @@ impl EventSource {
         }
     }
 
-    /// Returns the name of the project or run, and its event log if that is on this host.
+    /// Returns the name of the project or run, and where its events are.
+    ///
+    /// A file on this host may be a stale copy, so a master that an address or a catalog names is
+    /// asked first.
     ///
     /// # Errors
     /// Nothing was named, and this host has several projects.
-    fn find(&self) -> Result<(String, Option<PathBuf>), CommandError> {
+    pub fn find(&self) -> Result<(String, LogPlace), CommandError> {
         let state = dirs::state()?;
-        let last = || ("last run".to_owned(), Some(state.join(LAST_RUN)));
+        let last = || ("last run".to_owned(), LogPlace::File(state.join(LAST_RUN)));
+        let mut master = self.master.clone();
         let name = match self.of.as_deref() {
             Some("last") => return Ok(last()),
             Some(path) if Path::new(path).exists() => {
-                return Ok((path.to_owned(), Some(log_in(Path::new(path)))));
+                return Ok((path.to_owned(), LogPlace::File(log_in(Path::new(path)))));
             }
-            Some(project) => project.to_owned(),
-            None => match self.master.name() {
+            Some(project) => master.project.insert(project.to_owned()).clone(),
+            None => match master.name() {
                 Ok(name) => name,
                 Err(_) if state.join(LAST_RUN).exists() => return Ok(last()),
                 Err(error) => return Err(error),
@@ -60,42 +66,112 @@ impl EventSource {
         };
         let usual = || state.join("masters").join(&name);
         let log = log_in(&state_dir_here(&name).unwrap_or_else(usual));
-        Ok((name, Some(log).filter(|log| log.is_file())))
+        let has_catalog = master
+            .catalog
+            .replicas_or_joined(master.keys.as_deref())
+            .is_some();
+        if !log.is_file() {
+            return Ok((name, LogPlace::Master(master)));
+        }
+        if master.master.is_some() || has_catalog {
+            let serves = async |client: &Client| Ok(client.keeps_submits());
+            match master.with_client(serves) {
+                Ok(true) => return Ok((name, LogPlace::Master(master))),
+                Ok(false) => {}
+                Err(_) => {
+                    eprintln!(" the master does not answer; this is the event log on this host")
+                }
+            }
+        }
+        Ok((name, LogPlace::File(log)))
     }
 
-    /// Returns the event log.
+    /// Returns the event log, or a copy of it if it is on another host.
     ///
     /// # Errors
-    /// It is at another host, or not known.
-    pub fn log(&self) -> Result<PathBuf, CommandError> {
-        let (name, path) = self.find()?;
-        Ok(path.ok_or(NoEvents { name })?)
+    /// It is not known, or its master cannot be reached or does not send it.
+    pub fn log(&self) -> Result<LogFile, CommandError> {
+        match self.find()? {
+            (_, LogPlace::File(path)) => Ok(LogFile::Own(path)),
+            (name, LogPlace::Master(master)) => {
+                let copy = master.with_client(download)?;
+                Ok(LogFile::Copy(copy.ok_or(NoEvents { name })?))
+            }
+        }
     }
 
-    /// Reads the history of the project. Without its log, asks the master for its tasks.
+    /// Reads the history of the project. A master that sends no events is asked for its tasks.
     ///
     /// # Errors
     /// There is neither a log nor a master.
     pub fn history(&self) -> Result<(String, History), CommandError> {
-        let (name, path) = self.find()?;
-        if let Some(path) = path {
-            return Ok((name, read_history(&path)?));
-        }
-        let master = MasterAddressArgs {
-            project: Some(name.clone()),
-            ..self.master.clone()
+        let (name, master) = match self.find()? {
+            (name, LogPlace::File(path)) => return Ok((name, read_history(&path)?)),
+            (name, LogPlace::Master(master)) => (name, master),
         };
-        let mut history = History::default();
-        master.with_client(async |client| {
+        let history = master.with_client(async |client| {
+            if let Some(copy) = download(client).await? {
+                return Ok(read_history(copy.path())?);
+            }
+            let mut history = History::default();
             history.submitted = client.status().await?.tasks.submitted;
             let all = TaskFilter::of(vec![(TaskId(1), TaskId(u64::MAX))]);
             let add = |record: &_| {
                 history.add_ended(record);
                 Ok(())
             };
-            all.for_each(client, add).await
+            all.for_each(client, add).await?;
+            Ok(history)
         })?;
         Ok((name, history))
+    }
+}
+
+/// Where an event log is.
+#[derive(Debug)]
+pub enum LogPlace {
+    /// In this file.
+    File(PathBuf),
+    /// At this master.
+    Master(MasterAddressArgs),
+}
+
+/// A file with an event log.
+#[derive(Debug)]
+pub enum LogFile {
+    /// The log itself.
+    Own(PathBuf),
+    /// A copy, which is deleted with this value.
+    Copy(NamedTempFile),
+}
+
+impl LogFile {
+    /// Returns its path.
+    pub fn path(&self) -> &Path {
+        match self {
+            LogFile::Own(path) => path,
+            LogFile::Copy(file) => file.path(),
+        }
+    }
+}
+
+/// Copies the event log of a master as it is now; none if the master sends none.
+async fn download(client: &Client) -> Result<Option<NamedTempFile>, CommandError> {
+    let failed = |source| FileError::new(std::env::temp_dir(), source);
+    let mut copy = NamedTempFile::new().map_err(failed)?;
+    let mut position = LogPosition::default();
+    loop {
+        let Some(lines) = client.events(position).await? else {
+            return Ok(None);
+        };
+        if lines.is_restart {
+            copy = NamedTempFile::new().map_err(failed)?;
+        }
+        copy.write_all(lines.text.as_bytes()).map_err(failed)?;
+        if lines.is_last {
+            return Ok(Some(copy));
+        }
+        position = lines.end;
     }
 }
 
@@ -117,11 +193,14 @@ fn log_in(path: &Path) -> PathBuf {
         .unwrap_or_else(|| path.to_owned())
 }
 
-/// The log is at the host of the master.
+/// The master sends no events.
 #[derive(Debug, thiserror::Error)]
-#[error("the events of {name} are at the host of its master: run this command there")]
-struct NoEvents {
-    name: String,
+#[error(
+    "the master of {name} sends no events: it keeps none, or is of an earlier release; run this command on its host"
+)]
+pub struct NoEvents {
+    /// The project.
+    pub name: String,
 }
 
 impl Diagnostic for NoEvents {

@@ -7,11 +7,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::FileError;
+use muster_client::find_master::CONNECT_TIMEOUT;
+use muster_client::{Client, FileError};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::wire::LogPosition;
 use tokio::time::sleep;
 
-use crate::args::EventSource;
+use crate::args::{EventSource, LogPlace, NoEvents, RECONNECT_TIMEOUT};
 use crate::output::stdout_error;
 use crate::runtime::runtime;
 
@@ -30,8 +32,57 @@ pub struct EventsArgs {
 
 /// Prints events.
 pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
-    let path = args.source.log()?;
-    let file = File::open(&path).map_err(|source| FileError::new(&path, source))?;
+    match args.source.find()? {
+        (_, LogPlace::File(path)) => print_file(args, &path),
+        (name, LogPlace::Master(master)) => runtime()?.block_on(async {
+            let timeout = if args.follow {
+                RECONNECT_TIMEOUT
+            } else {
+                CONNECT_TIMEOUT
+            };
+            let client = master.connect(timeout).await?;
+            let printed = print_served(args, &client, name).await;
+            client.close().await;
+            printed
+        }),
+    }
+}
+
+/// Prints the events that a master sends.
+async fn print_served(
+    args: &EventsArgs,
+    client: &Client,
+    name: String,
+) -> Result<ExitCode, CommandError> {
+    let mut position = LogPosition::default();
+    loop {
+        let Some(lines) = client.events(position).await? else {
+            return Err(NoEvents { name }.into());
+        };
+        if lines.is_restart {
+            eprintln!(
+                " warning: the log no longer has the last event that was printed; it is printed from its beginning"
+            );
+        }
+        let mut out = io::stdout();
+        if let Some(exit) = ended_by(
+            out.write_all(lines.text.as_bytes())
+                .and_then(|()| out.flush()),
+        )? {
+            return Ok(exit);
+        }
+        position = lines.end;
+        if lines.is_last {
+            if !args.follow {
+                return Ok(ExitCode::Success);
+            }
+            sleep(FOLLOW_INTERVAL).await;
+        }
+    }
+}
+
+fn print_file(args: &EventsArgs, path: &Path) -> Result<ExitCode, CommandError> {
+    let file = File::open(path).map_err(|source| FileError::new(path, source))?;
     let mut reader = BufReader::new(file);
     let mut out = BufWriter::new(io::stdout().lock());
     let (mut line, mut last_line) = (Vec::new(), Vec::new());
@@ -39,7 +90,7 @@ pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
     let mut is_replaced = false;
     loop {
         let read = reader.read_until(b'\n', &mut line);
-        let read = read.map_err(|source| FileError::new(&path, source))?;
+        let read = read.map_err(|source| FileError::new(path, source))?;
         if line.ends_with(b"\n") {
             let written = out.write_all(&line);
             last_line = std::mem::take(&mut line);
@@ -55,8 +106,8 @@ pub fn events(args: &EventsArgs) -> Result<ExitCode, CommandError> {
             }
             // The old file is read to its end once more before the new one.
             if is_replaced {
-                reader = open_after(&path, &last_line)
-                    .map_err(|source| FileError::new(&path, source))?;
+                reader =
+                    open_after(path, &last_line).map_err(|source| FileError::new(path, source))?;
                 line.clear();
             }
             runtime.block_on(async { sleep(FOLLOW_INTERVAL).await });

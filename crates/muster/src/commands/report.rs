@@ -49,6 +49,9 @@ pub struct TimelineArgs {
 /// Writes a report.
 pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
     let (name, history) = args.source.history()?;
+    if let Some(note) = history.note_on_dropped() {
+        eprintln!(" {note}");
+    }
     let prediction = args.predicted.as_deref().map(predict).transpose()?;
     let prediction = prediction.as_ref();
     let tables = [
@@ -88,9 +91,9 @@ pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
 /// Writes a timeline.
 pub fn timeline(args: &TimelineArgs) -> Result<ExitCode, CommandError> {
     let mut timeline = Timeline::default();
-    let path = args.source.log()?;
-    let failed = |source| FileError::new(&path, source);
-    let file = fs::File::open(&path).map_err(failed)?;
+    let log = args.source.log()?;
+    let failed = |source| FileError::new(log.path(), source);
+    let file = fs::File::open(log.path()).map_err(failed)?;
     for line in BufReader::new(file).lines() {
         timeline.add_line(&line.map_err(failed)?);
     }

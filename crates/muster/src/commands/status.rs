@@ -8,9 +8,9 @@ use muster_client::running_runs::running_runs;
 use muster_client::status_json;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::{LinkStatus, SiteStatus, StatusReply};
-use muster_report::amounts::binary_bytes;
+use muster_report::amounts::bytes;
 use muster_report::escape::escape_control;
-use muster_report::live::LiveProject;
+use muster_report::live::{ESTIMATE_NOTE, LiveProject, describe_phases, tables};
 use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
 use muster_transport::clock::Clock;
@@ -25,7 +25,7 @@ use crate::task_list::{ListFormat, print_tasks};
 pub struct StatusArgs {
     #[command(flatten)]
     master: MasterAddressArgs,
-    /// List tasks instead: all, some such as 1-10 or last, or those that are waiting, running, done, failed or cancelled
+    /// List tasks instead: all, some such as 1-10 or last, those that are waiting, running, done, failed or cancelled, or those in a phase such as phase=running
     #[arg(long, value_name = "TASKS", num_args = 0..=1, default_missing_value = "all")]
     tasks: Option<String>,
     /// Print the status again every two seconds, until interrupted
@@ -55,7 +55,7 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     master.with_client(async |client| {
         let (clock, mut live) = (Clock::start(), LiveProject::default());
         loop {
-            live.add(clock.now().0 as f64 / 1e6, client.status().await?);
+            live.add(clock.now().0 / 1_000, client.status().await?);
             let mut text = format(&live.status);
             if !args.json && live.rate().is_some() {
                 text += &format!("rate   {}\n", live.progress());
@@ -105,24 +105,26 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 fn status_table(project: &str, status: &StatusReply) -> String {
     let tasks = &status.tasks;
     let mut text = format!(
-        "{}  epoch {}  {} MiB\n",
+        "{}  epoch {}  {}\n",
         escape_control(project),
         status.epoch,
-        status.rss_bytes >> 20
+        bytes(status.rss_bytes as f64)
     );
+    let phases = status.phases();
+    text += &format!("tasks  {}\n", describe_phases(&phases));
     text += &format!(
-        "tasks  {} submitted, {} waiting, {} under way, {} ended ({} delivered), {} attempts\n",
-        tasks.submitted,
-        tasks.waiting,
-        tasks.leased,
-        tasks.accounted,
-        tasks.delivered,
-        tasks.attempts
+        "total  {} submitted, {} ended ({} delivered), {} attempts\n",
+        tasks.submitted, tasks.accounted, tasks.delivered, tasks.attempts
     );
     if status.failed > 0 {
         let failed = status.failed;
+        let which = if failed == phases.failed {
+            ""
+        } else {
+            " that can run again"
+        };
         text += &format!(
-            "failed {failed}; muster status --tasks failed lists them, muster retry submits them again\n"
+            "failed {failed}{which}; muster status --tasks failed lists them, muster retry submits them again\n"
         );
     }
     for (cause, count) in status.losses.iter().filter(|(_, count)| *count > 0) {
@@ -136,6 +138,12 @@ fn status_table(project: &str, status: &StatusReply) -> String {
     }
     for note in &status.notes {
         text += &format!("note   {}\n", escape_control(note));
+    }
+    if phases.running > 0 && status.is_estimate() {
+        text += &format!("note   {ESTIMATE_NOTE}\n");
+    }
+    if let Some(activity) = status.activity.as_ref().filter(|it| !it.sites.is_empty()) {
+        text += &tables::sites(&activity.sites).columns_plain();
     }
     text + &link_table(&status.links) + &site_table(&status.sites)
 }
@@ -152,7 +160,7 @@ fn link_table(links: &[LinkStatus]) -> String {
         &"leased",
         &"sent",
         &"received",
-        &"rtt",
+        &"round trip",
     ]);
     for link in links {
         table.row([
@@ -160,8 +168,8 @@ fn link_table(links: &[LinkStatus]) -> String {
             &link.peer.role,
             &link.slots,
             &link.leased,
-            &binary_bytes(link.sent_bytes),
-            &binary_bytes(link.received_bytes),
+            &bytes(link.sent_bytes as f64),
+            &bytes(link.received_bytes as f64),
             &format!("{:.1} ms", link.rtt_us as f64 / 1e3),
         ]);
     }
@@ -177,7 +185,7 @@ fn site_table(sites: &[SiteStatus]) -> String {
     alignment[0] = Left;
     let mut table = TextTable::new(alignment);
     table.row([
-        &"site", &"workers", &"slots", &"leased", &"files", &"cached", &"hits", &"fetched",
+        &"foreman", &"links", &"slots", &"leased", &"files", &"cached", &"hits", &"fetched",
         &"evicted", &"spoiled",
     ]);
     for site in sites {
@@ -190,9 +198,9 @@ fn site_table(sites: &[SiteStatus]) -> String {
             &site.slots,
             &site.leased,
             &cache.files,
-            &binary_bytes(cache.bytes),
+            &bytes(cache.bytes as f64),
             &hits,
-            &binary_bytes(cache.fetched_bytes),
+            &bytes(cache.fetched_bytes as f64),
             &cache.evicted,
             &cache.spoiled,
         ]);

@@ -1,10 +1,12 @@
 //! `muster top`: shows a running project in the terminal.
 
 use clap::Args;
+use muster_client::find_master::CONNECT_TIMEOUT;
+use muster_monitor::ProjectFollower;
 use muster_monitor::top::{replay, show_project};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
-use crate::args::{EventSource, MasterAddressArgs, RECONNECT_TIMEOUT};
+use crate::args::{EventSource, MasterAddressArgs};
 use crate::runtime::runtime;
 
 /// Show a running project in the terminal: its tasks, workers and sites, and what failed
@@ -21,15 +23,16 @@ pub struct TopArgs {
 pub fn top(args: &TopArgs) -> Result<ExitCode, CommandError> {
     if let Some(name) = &args.replay {
         let log = EventSource::named(name.clone(), args.master.clone()).log()?;
-        runtime()?.block_on(replay(&log, name))?;
+        runtime()?.block_on(replay(log.path(), name))?;
         return Ok(ExitCode::Success);
     }
     let master = args.master.with_runs();
     let name = master.name()?;
     runtime()?.block_on(async {
-        let client = master.connect(RECONNECT_TIMEOUT).await?;
-        let shown = show_project(&client, name).await;
-        client.close().await;
+        let client = master.connect(CONNECT_TIMEOUT).await?;
+        let follower = ProjectFollower::new(name, master.location(), Some(client));
+        let shown = show_project(&follower).await;
+        follower.close().await;
         shown?;
         Ok(ExitCode::Success)
     })

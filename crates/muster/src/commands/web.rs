@@ -1,21 +1,24 @@
 //! `muster web`: pages about a running project, for a browser, and its metrics.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 
 use clap::Args;
-use muster_client::FileError;
-use muster_monitor::web::{Access, Server, parse_token};
+use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
+use muster_client::{FileError, user_credentials};
+use muster_monitor::web::{Access, Server, Views, parse_token};
+use muster_monitor::{CatalogFollower, ProjectFollower};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use tokio::net::TcpListener;
 use tokio::task::LocalSet;
 
-use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, exit_with_parent};
+use crate::args::{MasterAddressArgs, exit_with_parent};
 use crate::output::print;
 use crate::runtime::{Interrupt, runtime};
 
-/// Show a running project in the browser: its workers, sites, tasks and files, and why tasks wait or failed
+/// Show a project and its federation in the browser: progress, workers, sites, and why tasks wait or failed
 ///
-/// The link that is printed has a token, which the browser keeps as a cookie. The pages are for reading only. /metrics is for Prometheus, with
+/// With a catalog, the pages of all its projects are served, and no project needs to be named. The link that is printed has a token, which the browser keeps as a cookie. The pages are for reading only. /metrics is for Prometheus, with
 /// the token as a bearer token.
 #[derive(Args, Debug)]
 pub struct WebArgs {
@@ -38,21 +41,52 @@ pub fn web(args: &WebArgs) -> Result<ExitCode, CommandError> {
         exit_with_parent(args.with_parent)?;
     }
     let master = args.master.with_runs();
-    let project = master.name()?;
+    let replicas = master.catalog.replicas_or_joined(master.keys.as_deref());
+    let project = match master.name() {
+        Ok(name) => Some(name),
+        Err(_) if master.project.is_none() && replicas.is_some() => None,
+        Err(error) => return Err(error),
+    };
     let runtime = runtime()?;
     LocalSet::new().block_on(&runtime, async {
         let mut interrupt = Interrupt::listen()?;
         let failed = |source| FileError::new(args.listen.to_string(), source);
         let listener = TcpListener::bind(args.listen).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        let client = master.connect(RECONNECT_TIMEOUT).await?;
-        let access = Access::new(&project, address, args.token.clone())?;
+        let name = project.as_deref().unwrap_or("federation");
+        let access = Access::new(name, address, args.token.clone())?;
+        let views = open_views(&master, project, replicas).await?;
         print(&format!("{}\n", access.link()))?;
-        let server = Server::new(project, client, access);
+        let server = Server::new(views, access);
         tokio::select! {
             () = server.serve(listener) => {}
             () = interrupt.received() => {}
         }
         Ok(ExitCode::Success)
     })
+}
+
+/// Connects to the master of `project`, and prepares to ask the catalog at `replicas`.
+async fn open_views(
+    master: &MasterAddressArgs,
+    project: Option<String>,
+    replicas: Option<Vec<String>>,
+) -> Result<Views, CommandError> {
+    let mut home = None;
+    if let Some(name) = project {
+        let client = master.connect(CONNECT_TIMEOUT).await?;
+        home = Some(ProjectFollower::new(name, master.location(), Some(client)));
+    }
+    let Some(replicas) = replicas else {
+        return Ok(Views::new(home, None));
+    };
+    let credentials = Arc::new(user_credentials(master.keys.clone())?);
+    let location = MasterLocation {
+        address: None,
+        catalog: Some(replicas.clone()),
+        includes_runs: false,
+        ..master.location()
+    };
+    let catalog = CatalogFollower::new(replicas, credentials);
+    Ok(Views::new(home, Some((catalog, location))))
 }

@@ -3,7 +3,7 @@
 //!
 //! A line has the number of the journal's record that it belongs to. After a crash, what follows the last line is logged
 //! again from the journal. So the file is synchronised only before a compaction of the journal drops records. Beyond a size or an
-//! age, lines are dropped.
+//! age, lines are dropped. The samples of the load stay, downsampled, until they reach that age.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -11,23 +11,24 @@ use std::io::{self, BufRead, BufReader, BufWriter, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{self, Receiver, Sender};
-use std::thread::{self, JoinHandle};
 
-use muster_master::{LISTED_MAX, ListedTasks, LogEntry, LogEvent, LogRequest};
+use muster_master::{LISTED_MAX, LogEntry, LogEvent};
 use muster_proto::event::Event;
-use muster_proto::limits::BODY_BYTES_MAX;
-use muster_proto::task_record::TaskRecord;
+use muster_proto::load_history::{LoadHistory, LoadSample};
+use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::wire::{PoolSize, PoolSummary};
 use muster_proto::{Lsn, TaskId};
 use muster_transport::clock::wall_ms;
 use serde::{Deserialize, Serialize};
 
-use crate::driver::LocalEffects;
-
 mod index;
+mod read_lines;
+mod requests;
+mod summary;
 
 use index::Index;
+pub(super) use requests::EventLogHandle;
+use summary::Summary;
 
 /// A line of the log. Readers skip events that they do not know.
 #[derive(Debug, Serialize)]
@@ -43,6 +44,7 @@ struct IndexedLine {
     event: String,
     lsn: u64,
     task: Option<TaskId>,
+    state: Option<TaskState>,
     ended_ms: Option<u64>,
     first: Option<TaskId>,
     count: Option<u64>,
@@ -72,6 +74,7 @@ pub(super) struct EventLog {
     /// The length at which the older half is dropped: `bytes_max`, or more after the disk had no room for the copy.
     drop_at: u64,
     index: Index,
+    summary: Summary,
     /// Lines that could not be written yet.
     unwritten: Vec<u8>,
     /// The journal's record of the last line.
@@ -95,6 +98,7 @@ impl EventLog {
             bytes_max,
             drop_at: bytes_max,
             index: Index::default(),
+            summary: Summary::default(),
             unwritten: Vec::new(),
             logged: Lsn(0),
             logged_tasks: BTreeSet::new(),
@@ -117,7 +121,7 @@ impl EventLog {
 
     /// Reads which tasks the file has, and cuts an incomplete last line. Returns the time of the first line.
     fn read_index(&mut self) -> io::Result<Option<u64>> {
-        (self.bytes, self.index) = (0, Index::default());
+        (self.bytes, self.index, self.summary) = (0, Index::default(), Summary::default());
         let mut first = None;
         let mut reader = BufReader::new(File::open(&self.path)?);
         let mut line = Vec::new();
@@ -132,7 +136,11 @@ impl EventLog {
                 (TASK_ENDED, Some(task), ..) => {
                     self.index.add_ended(task, &(start..self.bytes));
                     self.logged_tasks.insert(task);
+                    if found.state == Some(TaskState::Failed) {
+                        self.summary.add_line(&line);
+                    }
                 }
+                (LOAD_SAMPLED, ..) => self.summary.add_line(&line),
                 (TASKS_SUBMITTED, _, Some(first), Some(count)) => {
                     self.index.add_submit(first, count, found.submitted_ms);
                 }
@@ -178,6 +186,7 @@ impl EventLog {
                 self.append(lsn, &event);
             }
             LogEvent::Pools(pools) => self.append_pools(lsn, pools, now_ms),
+            LogEvent::Sampled(sample) => self.append_sample(lsn, sample),
             LogEvent::Ended(tasks) => {
                 for ended in tasks {
                     let task = ended.outcome.task;
@@ -185,6 +194,7 @@ impl EventLog {
                         continue;
                     }
                     let record = ended.record(now_ms);
+                    self.summary.add_ended(&record);
                     let line = self.append(lsn, &Event::TaskEnded(Box::new(record)));
                     self.index.add_ended(task, &line);
                 }
@@ -220,6 +230,16 @@ impl EventLog {
             }
         }
         self.write()
+    }
+
+    /// Adds a sample, by the same clock as the other lines.
+    fn append_sample(&mut self, lsn: u64, sample: &LoadSample) {
+        let sample = LoadSample {
+            at_ms: wall_ms(),
+            ..sample.clone()
+        };
+        self.summary.history.add(sample.clone());
+        self.append(lsn, &Event::LoadSampled(sample));
     }
 
     /// Adds a line for each pool whose size has changed.
@@ -283,11 +303,22 @@ impl EventLog {
         let mut new = BufWriter::new(File::create(&new_path)?);
         let mut reader = BufReader::new(File::open(&self.path)?);
         let (mut line, mut offset) = (Vec::new(), 0);
+        let (mut dropped, oldest) = (LoadHistory::default(), wall_ms().saturating_sub(AGE_MAX_MS));
         while reader.read_until(b'\n', &mut line)? > 0 {
-            let at_ms = parse(&line).and_then(|found| found.at_ms());
+            let found = parse(&line);
+            let at_ms = found.as_ref().and_then(IndexedLine::at_ms);
             let is_last = offset + line.len() as u64 == self.bytes;
             if is_last || !is_old(offset, at_ms) {
+                for sample in std::mem::take(&mut dropped).samples() {
+                    let event = &Event::LoadSampled(sample.clone());
+                    new.write_all(to_line(&Line { event, lsn: 0 }).as_bytes())?;
+                }
                 new.write_all(&line)?;
+            } else if found.is_some_and(|found| found.event == LOAD_SAMPLED)
+                && let Ok(Event::LoadSampled(sample)) = serde_json::from_slice(&line)
+                && sample.at_ms >= oldest
+            {
+                dropped.add(sample);
             }
             offset += line.len() as u64;
             line.clear();
@@ -339,95 +370,6 @@ fn to_line(value: &impl Serialize) -> String {
     }
 }
 
-/// Hands requests to the thread that has the log.
-#[derive(Debug)]
-pub(super) struct EventLogHandle {
-    /// Without a bound: tasks end no faster than the journal, on the same disk, takes their outcomes.
-    requests: Sender<LogRequest>,
-}
-
-impl EventLogHandle {
-    /// Starts the thread. It ends when the handle is dropped and all is written.
-    pub(super) fn start(
-        log: Option<EventLog>,
-        listed: tokio::sync::mpsc::Sender<ListedTasks>,
-    ) -> io::Result<(EventLogHandle, JoinHandle<()>)> {
-        let (requests, receiver) = mpsc::channel();
-        let thread = thread::Builder::new().name("event log".to_owned());
-        let thread = thread.spawn(move || run(log, &receiver, &listed))?;
-        Ok((EventLogHandle { requests }, thread))
-    }
-}
-
-impl LocalEffects<LogRequest> for EventLogHandle {
-    fn perform(&mut self, request: LogRequest) {
-        // The thread ends only after this handle.
-        self.requests.send(request).ok();
-    }
-}
-
-fn run(
-    mut log: Option<EventLog>,
-    requests: &Receiver<LogRequest>,
-    listed: &tokio::sync::mpsc::Sender<ListedTasks>,
-) {
-    let mut is_failing = false;
-    for request in requests {
-        let result = match request {
-            LogRequest::Add(ended) => match &mut log {
-                Some(log) => log.add(&ended),
-                None => Ok(()),
-            },
-            LogRequest::List {
-                link,
-                first,
-                last,
-                open,
-                ended: from_state,
-            } => {
-                let found = log.as_ref().map(|log| log.find(first, last)).transpose();
-                let (mut ended, result) = match found {
-                    Ok(ended) => (ended.unwrap_or_default(), Ok(())),
-                    Err(error) => (BTreeMap::new(), Err(error)),
-                };
-                for record in from_state {
-                    ended.entry(record.task).or_insert(record);
-                }
-                let open = open.into_iter().map(|record| match &log {
-                    Some(log) => log.index.complete(record),
-                    None => record,
-                });
-                let lines = merge(ended, open);
-                // Fails when the master has ended.
-                listed.blocking_send(ListedTasks { link, lines }).ok();
-                result
-            }
-        };
-        if let Err(error) = &result
-            && !is_failing
-        {
-            tracing::warn!(%error, "the event log cannot be used; lists of tasks are incomplete");
-        }
-        is_failing = result.is_err();
-    }
-}
-
-/// Returns the first tasks of both, as many as a frame has room for.
-fn merge(
-    mut tasks: BTreeMap<TaskId, TaskRecord>,
-    open: impl Iterator<Item = TaskRecord>,
-) -> Vec<String> {
-    tasks.extend(open.map(|record| (record.task, record)));
-    let mut room = BODY_BYTES_MAX;
-    let lines = tasks.into_values().take(LISTED_MAX);
-    let lines = lines.map(|record| to_line(&record).trim_end().to_owned());
-    let lines = lines.take_while(|line| {
-        room = room.saturating_sub(line.len() + 8);
-        room > 0
-    });
-    lines.collect()
-}
-
 /// The first control character that JSON does not escape. The others take two bytes, which are greater.
 const DELETE: u8 = 0x7f;
 /// The name of the file in a master's state directory.
@@ -438,6 +380,8 @@ const TASK_ENDED: &str = "task_ended";
 const TASKS_SUBMITTED: &str = "tasks_submitted";
 /// The event of failed tasks that run again.
 const TASKS_RETRIED: &str = "tasks_retried";
+/// The event of a sample of the load.
+const LOAD_SAMPLED: &str = "load_sampled";
 /// The size of the log beyond which its older half is dropped.
 pub(super) const BYTES_MAX: u64 = 64 << 20;
 /// Bytes that wait for a full disk. Beyond them, they are dropped.
@@ -453,6 +397,7 @@ mod tests {
     use muster_proto::Resources;
     use muster_proto::outcome::{Outcome, OutcomeKind};
     use muster_proto::task::{Argv, Command, Policy, Template};
+    use muster_proto::wire::LogPosition;
 
     use super::*;
 
@@ -495,7 +440,7 @@ mod tests {
     fn found(log: &EventLog) -> Vec<u64> {
         let records = log.find(TaskId(1), TaskId(u64::MAX)).expect("lines");
         assert!(records.iter().all(|(task, record)| record.task == *task));
-        let lines = merge(records.clone(), std::iter::empty());
+        let lines = requests::to_lines(records.values().cloned());
         assert!(lines.iter().all(|line| !line.contains(char::is_control)));
         records.into_keys().map(|task| task.0).collect()
     }
@@ -551,6 +496,34 @@ mod tests {
         assert!(records.values().all(is_timed), "{records:?}");
         let retried = records.values().filter_map(|record| record.retried_as);
         assert_eq!(retried.collect::<Vec<_>>(), [TaskId(8)]);
+    }
+
+    #[test]
+    fn samples_outlive_the_older_half_and_a_reader_goes_on_behind_its_line() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut log = EventLog::open(dir.path(), 20_000).expect("a log");
+        let mut sample = LoadSample::default();
+        sample.add_run_time("campus", 700);
+        log.append_sample(1, &sample);
+        let (mut read, mut position) = (String::new(), LogPosition::default());
+        log.add(&ended(1, 1..2)).expect("a disk");
+        let early = log.read_lines(position).expect("a file").end;
+
+        for task in 2..=400 {
+            log.add(&ended(task, task..task + 1)).expect("a disk");
+            let lines = log.read_lines(position).expect("a file");
+            assert!(!lines.is_restart);
+            read += &lines.text;
+            position = lines.end;
+        }
+
+        assert_eq!(read.lines().count(), 401);
+        assert!(found(&log)[0] > 200);
+        assert!(log.read_lines(early).expect("a file").is_restart);
+        let reopened = EventLog::open(dir.path(), 20_000).expect("a log");
+        let samples = reopened.summary.history.samples();
+        assert_eq!(samples.len(), 1);
+        assert_eq!(samples[0].run_ms["campus"], 700);
     }
 
     #[test]

@@ -171,6 +171,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     };
     let foreman = Foreman::new(clock.now(), config, files, spool.events)
         .with_pool_table()
+        .with_activity(credentials.peer().clone())
         .with_site(options.site.clone())
         .with_site_grace(options.site_grace.clone());
     runtime()?.block_on(async {

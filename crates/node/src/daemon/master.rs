@@ -377,6 +377,7 @@ fn configure(master: Master, clock: Clock, options: &MasterOptions, owner: Strin
     master
         .with_project(options.project.clone(), owner)
         .with_pool_table()
+        .with_activity()
         .with_site_grace(clock.now(), options.site_grace.clone())
         .with_output_cache(options.output_cache_bytes)
         .with_resources(options.resources.clone())

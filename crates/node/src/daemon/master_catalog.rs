@@ -146,11 +146,12 @@ fn describe(master: &Master, addresses: &[String]) -> Value {
     let counts = master.counts();
     let to_u32 = |count: u64| u32::try_from(count).unwrap_or(u32::MAX);
     let (open, slots) = (counts.waiting + counts.leased, master.slots());
+    let running = master.running_count();
     Value::Project(Project {
         addresses: addresses.to_vec(),
         epoch: master.epoch(),
-        waiting: counts.waiting,
-        running: counts.leased,
+        waiting: open - running,
+        running,
         done: counts.accounted,
         slots: to_u32(slots),
         wanted: to_u32(open.saturating_sub(slots)),

@@ -301,6 +301,7 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
     };
     let worker = Worker::new(config, files)
         .with_resources(options.counted.clone())
+        .with_activity(crate::host::job_number().as_deref())
         .with_protection(options.protection.as_ref().map(|it| it.access.protection));
     let base_env = BaseEnv::new(&options.site, options.env_source);
     let fork_server = start_fork_server(options)?;

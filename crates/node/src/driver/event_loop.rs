@@ -476,10 +476,12 @@ where
     }
 
     fn send(&mut self, link: LinkId, mut frame: Frame, gate: Gate) {
-        if !self.links.contains(link) {
+        // A parent of an earlier release has no frame for the activity, and needs none.
+        let is_unknown = matches!(frame, Frame::Activity(_)) && self.links.is_earlier_release(link);
+        if !self.links.contains(link) || is_unknown {
             return;
         }
-        if let Frame::StatusReply(reply) = &mut frame {
+        if let Some(reply) = status::status_in(&mut frame) {
             status::add_certificates(reply, &self.credentials);
             status::fill_status(
                 reply,

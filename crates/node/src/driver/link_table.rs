@@ -103,6 +103,12 @@ impl LinkTable {
         self.queue(id, |outbox| outbox.push_encoded(bytes))
     }
 
+    /// Whether the peer of a link speaks wire version 8 or an earlier one.
+    pub(super) fn is_earlier_release(&self, id: LinkId) -> bool {
+        let entry = self.links.get(&id);
+        entry.is_some_and(|entry| entry.outbox.version() <= LAST_VERSION)
+    }
+
     /// Encodes `frame` for the peer of a link; nothing if the link is gone.
     pub(super) fn encode(&self, id: LinkId, frame: &Frame) -> Vec<u8> {
         let mut bytes = Vec::new();

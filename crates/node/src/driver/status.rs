@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use muster_proto::wire::{ExplainReply, LinkStatus, StatusReply};
+use muster_proto::wire::{Answer, ExplainReply, Frame, LinkStatus, StatusReply};
 use muster_proto::{Span, Time};
 
 use super::link_table::LinkTable;
@@ -10,6 +10,19 @@ use muster_transfer::ConnectionPool;
 use muster_transport::clock::wall_ms;
 use muster_transport::endpoint::{Carrier, Link};
 use muster_transport::identity::Credentials;
+
+/// Returns the status that a frame has.
+pub(super) fn status_in(frame: &mut Frame) -> Option<&mut StatusReply> {
+    if let Frame::StatusReply(reply) = frame {
+        Some(reply)
+    } else if let Frame::InspectReply(reply) = frame
+        && let Answer::Overview(overview) = &mut reply.answer
+    {
+        Some(&mut overview.status)
+    } else {
+        None
+    }
+}
 
 /// Adds memory, traffic, and the journal's error, which the state machine does not know.
 pub(super) fn fill_status(

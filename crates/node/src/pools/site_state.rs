@@ -97,9 +97,14 @@ impl SiteState {
                 ..PoolSummary::default()
             }
         });
+        let paused = (self.pools.iter()).filter(|(_, (it, _))| it.desired == Desired::Paused);
         Pools {
             pools: pools.collect(),
             notes: self.notes(now, site),
+            paused: paused
+                .map(|(name, _)| name.clone())
+                .take(POOLS_MAX)
+                .collect(),
         }
     }
 

@@ -157,8 +157,12 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
     } else if kind == FrameKind::Demand {
         decode_demand(schema, payload)
     } else if kind == FrameKind::Pools {
-        let (pools, notes) = (read(payload)?, Vec::new());
-        Ok(crate::wire::Pools { pools, notes }.into())
+        let pools = read(payload)?;
+        Ok(crate::wire::Pools {
+            pools,
+            ..Default::default()
+        }
+        .into())
     } else if kind == FrameKind::StatusReply {
         decode_status(schema, payload)
     } else {

@@ -16,8 +16,8 @@ use crate::protection::Protection;
 use crate::submit::{OutputDir, Rows};
 use crate::task::{BATCH_JOB_BYTES_MAX, InPlace, InputFile, OutputFile, TaskBody, Template};
 use crate::wire::frames::{Assign, ExplainSubject, Frame, Hello, Offer, Submit};
-use crate::wire::pools;
 use crate::wire::status::StatusReply;
+use crate::wire::{activity, pools};
 
 /// Something a peer sent that has limits.
 pub(super) trait Bounded {
@@ -54,6 +54,9 @@ impl Bounded for Frame {
             Frame::RetryTasks(frame) => all(&frame.tasks),
             Frame::Retried(frame) => all(&frame.tasks),
             Frame::ProjectInfo(frame) => frame.is_within(),
+            Frame::Activity(frame) => frame.is_within(),
+            Frame::InspectReply(frame) => frame.answer.within(),
+            Frame::Inspect(frame) => frame.question.within(),
             Frame::Drains(frame) => frame.is_within(),
             Frame::FindData(frame) => is_name(&frame.site),
             Frame::Pools(frame) => frame.is_within(),
@@ -68,9 +71,7 @@ impl Bounded for Frame {
                 let mut lines = frame.lines.iter();
                 all(&frame.lines) && lines.all(|line| is_line(line, TEXT_BYTES_MAX))
             }
-            Frame::Explain(explain) => {
-                !matches!(explain.subject, ExplainSubject::Tasks(first, last) if first > last)
-            }
+            Frame::Explain(explain) => explain.subject.within(),
             Frame::ReadOutputReply(reply) => match &reply.seen {
                 Ok(chunk) => chunk.bytes.len() <= OUTPUT_CHUNK_BYTES_MAX,
                 Err(_) => true,
@@ -125,6 +126,10 @@ impl Bounded for StatusReply {
         // A foreman may serve more links than a batch has elements; the frame's length bounds them.
         links
             && pools::are_within(&self.pools)
+            && self
+                .activity
+                .iter()
+                .all(|it| activity::are_within(&it.sites))
             && self.owner.as_deref().is_none_or(is_name)
             && self
                 .standby
@@ -132,6 +137,12 @@ impl Bounded for StatusReply {
                 .is_none_or(|standby| is_name(&standby.host))
             && caches.all(|cache| cache.busiest.len() <= BUSIEST_MAX)
             && texts.into_iter().all(|text| is_line(text, TEXT_BYTES_MAX))
+    }
+}
+
+impl Bounded for ExplainSubject {
+    fn within(&self) -> bool {
+        !matches!(self, ExplainSubject::Tasks(first, last) if first > last)
     }
 }
 

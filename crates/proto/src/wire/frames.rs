@@ -15,11 +15,13 @@ use crate::submit::Rows;
 use crate::tagged::{self, DecodeError};
 use crate::task::{Basis, TaskBody, Template};
 use crate::time::Span;
+use crate::wire::activity::Activity;
 use crate::wire::catalog::{
     CatalogCancel, CatalogRequest, CatalogResponse, RaftMessage, ReplicaHello,
 };
 use crate::wire::demand::{Demand, PoolCapacity};
 use crate::wire::drains::Drains;
+use crate::wire::inspect::{Inspect, InspectReply};
 use crate::wire::interruptions::{Speculate, Vacate};
 use crate::wire::live_output::{Follow, ReadOutput, ReadOutputReply};
 use crate::wire::pools::Pools;
@@ -140,6 +142,8 @@ frames! {
     Speculate = 22,
     /// The project of a master. Since version 9.
     ProjectInfo = 23,
+    /// What a child does at present. Since version 9.
+    Activity = 24,
     /// New tasks from a user.
     Submit = 32,
     /// The reply to [`Frame::Submit`]: the tasks are durable, or refused.
@@ -194,6 +198,10 @@ frames! {
     SubmitInfo = 57,
     /// Requests an outcome without taking it. Since version 9.
     Follow = 58,
+    /// A question of a view. Since version 9.
+    Inspect = 59,
+    /// The reply to [`Frame::Inspect`].
+    InspectReply = 60,
     /// A client wants something of the catalog.
     CatalogRequest = 64,
     /// Cancels a request to the catalog.

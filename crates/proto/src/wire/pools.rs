@@ -17,12 +17,14 @@ pub struct Pools {
     pub pools: Vec<PoolSummary>,
     /// Why they start no workers; at most [`POOL_NOTES_MAX`].
     pub notes: Vec<PoolNote>,
+    /// The names of the paused pools of a process that starts jobs.
+    pub paused: Vec<String>,
 }
 
 tagged_fields!(Pools {
     fixed: [pools],
     required: [],
-    ignorable: [notes],
+    ignorable: [notes, paused],
 });
 
 /// The reason why pools start no workers.
@@ -60,6 +62,8 @@ impl Pools {
                 && note.tasks.iter().all(WaitingTasks::is_within)
         };
         are_within(&self.pools)
+            && self.paused.len() <= POOLS_MAX
+            && self.paused.iter().all(|pool| is_name(pool))
             && self.notes.len() <= POOL_NOTES_MAX
             && self.notes.iter().all(is_within)
     }

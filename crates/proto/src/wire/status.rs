@@ -7,9 +7,11 @@ use crate::digest::Digest;
 use crate::ids::MasterId;
 use crate::limits::BODY_BYTES_MAX;
 use crate::peer::Peer;
+use crate::phase::PhaseCounts;
 use crate::protection::Protection;
 use crate::tagged_fields;
 use crate::time::Span;
+use crate::wire::activity::{ActivitySummary, Load};
 use crate::wire::pools::PoolSummary;
 
 /// Requests the status.
@@ -40,7 +42,7 @@ pub struct StatusReply {
     /// A master's id, which its tasks have in `MUSTER_MASTER`.
     pub master: MasterId,
     /// The workers by site and pool, those of foremen included.
-    pub pools: Vec<PoolSummary>,
+    pub pools: ThinVec<PoolSummary>,
     /// The owner of a master's project.
     pub owner: Option<Box<str>>,
     /// The time until the first certificate of this process, of its host or of a site below expires.
@@ -51,6 +53,8 @@ pub struct StatusReply {
     pub pool_notes: ThinVec<String>,
     /// A master's standby, if it has had one since its start; filled in by its driver.
     pub standby: Option<Box<StandbyStatus>>,
+    /// The tasks by phase and the sites that have them; none from an earlier release.
+    pub activity: Option<Box<ActivitySummary>>,
 }
 
 tagged_fields!(StatusReply {
@@ -58,10 +62,41 @@ tagged_fields!(StatusReply {
         epoch, rss_bytes, tasks, losses, links, notes, cache, sites, failed, master, pools
     ],
     required: [],
-    ignorable: [owner, certificates_left, protection, pool_notes, standby],
+    ignorable: [
+        owner,
+        certificates_left,
+        protection,
+        pool_notes,
+        standby,
+        activity
+    ],
 });
 
 impl StatusReply {
+    /// Returns the tasks by phase. Those of an earlier release are estimated from its slots.
+    pub fn phases(&self) -> PhaseCounts {
+        if let Some(activity) = &self.activity {
+            return activity.phases;
+        }
+        let (tasks, below) = (&self.tasks, self.links.iter().filter(|link| link.is_below));
+        let running = below.map(|link| u64::from(link.leased.min(link.slots)));
+        let load = Load {
+            running: running.sum(),
+            ..Load::default()
+        };
+        PhaseCounts {
+            failed: self.failed,
+            forgotten: tasks.accounted.saturating_sub(self.failed),
+            ..load.to_phases(tasks.waiting.saturating_add(tasks.leased), 0)
+        }
+    }
+
+    /// Whether some running tasks are estimated, because a process is of an earlier release.
+    pub fn is_estimate(&self) -> bool {
+        let activity = self.activity.as_ref();
+        activity.is_none_or(|it| it.sites.iter().any(|site| site.is_estimate))
+    }
+
     /// Returns the status of the site of the foreman that sent this.
     #[must_use]
     pub fn site(&self, peer: Peer) -> SiteStatus {
@@ -93,6 +128,10 @@ impl StatusReply {
             .pool_notes
             .iter()
             .map(|note| 2 * note.len() + 8)
+            .sum::<usize>();
+        let sites = self.activity.iter().flat_map(|it| &it.sites);
+        bytes += sites
+            .map(|site| 256 + 66 * site.paused_pools.len())
             .sum::<usize>();
         let mut weigh = |site: &SiteStatus| {
             bytes += site.peer.site.len() + site.peer.name.len() + 192;

@@ -230,7 +230,7 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
     );
     for (kind, schema) in [
         (0, 1),
-        (24, 1),
+        (25, 1),
         (31, 1),
         (63, 1),
         (u16::MAX, 1),

@@ -94,7 +94,7 @@ pub fn seventh_samples() -> Vec<Frame> {
 /// Frames with what schema 8 has added.
 pub fn eighth_samples() -> Vec<Frame> {
     let mut status = StatusReply::default();
-    (status.failed, status.pools) = (3, pools().pools);
+    (status.failed, status.pools) = (3, pools().pools.into());
     vec![status.into()]
 }
 
@@ -116,6 +116,7 @@ pub fn pools() -> Pools {
         },
     };
     Pools {
+        paused: Vec::new(),
         pools: vec![pool],
         notes: Vec::new(),
     }

@@ -12,6 +12,7 @@ mod json;
 mod later_samples;
 mod samples;
 mod status_samples;
+mod view_samples;
 mod weight;
 
 #[global_allocator]

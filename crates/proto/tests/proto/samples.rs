@@ -127,6 +127,9 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         | FrameKind::ProjectInfo
         | FrameKind::Follow
         | FrameKind::TaskStates => crate::later_samples::about_identity(kind),
+        FrameKind::Activity | FrameKind::Inspect | FrameKind::InspectReply => {
+            crate::view_samples::of(kind)
+        }
         FrameKind::Drains => drains(),
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
         FrameKind::TimeLeft => time_left(),
@@ -136,10 +139,7 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::FindData | FrameKind::FoundData => about_data(kind),
         FrameKind::Retried => vec![retried()],
         FrameKind::Inventory => vec![inventory(), empty_inventory()],
-        FrameKind::RetireTemplates => vec![Frame::from(RetireTemplates {
-            master: MASTER,
-            templates: vec![TemplateId(1), TemplateId(300)],
-        })],
+        FrameKind::RetireTemplates => vec![retire_templates()],
         FrameKind::RetainFiles => vec![Frame::from(RetainFiles {
             master: MASTER,
             files: vec![(digest(7), Retention::Kept), (digest(8), Retention::Freed)],
@@ -148,9 +148,7 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::Submitted => submitted(),
         FrameKind::Watch => vec![Frame::from(Watch { ranges: ranges() })],
         FrameKind::Outcomes => vec![outcomes()],
-        FrameKind::Delivered => vec![Frame::from(Delivered {
-            tasks: vec![TaskId(1), TaskId(u64::MAX)],
-        })],
+        FrameKind::Delivered => vec![delivered()],
         FrameKind::CancelTasks => vec![Frame::from(CancelTasks { ranges: ranges() })],
         FrameKind::Cancelled => vec![Frame::from(Cancelled { count: 70_000 })],
         FrameKind::Status => vec![Frame::from(Status {})],
@@ -784,5 +782,17 @@ fn peeked() -> Vec<Frame> {
 fn explained() -> Frame {
     Frame::from(ExplainReply {
         lines: vec!["submitted".to_owned(), "t7 waits: größe".to_owned()],
+    })
+}
+
+fn delivered() -> Frame {
+    let tasks = vec![TaskId(1), TaskId(u64::MAX)];
+    Delivered { tasks }.into()
+}
+
+fn retire_templates() -> Frame {
+    Frame::from(RetireTemplates {
+        master: MASTER,
+        templates: vec![TemplateId(1), TemplateId(300)],
     })
 }

@@ -50,6 +50,8 @@ pub enum PanelStyle {
     Lines,
     /// Dashed lines with a marker at each point.
     LinesAndMarkers,
+    /// Dashed lines of numbers of tasks. A series with the name of a phase has its colour.
+    Phases,
 }
 
 /// A named series of points.
@@ -169,6 +171,7 @@ impl Panels {
             style: match style {
                 PanelStyle::StackedAreas => SeriesStyle::Area(n),
                 PanelStyle::Lines | PanelStyle::LinesAndMarkers => SeriesStyle::Line(n),
+                PanelStyle::Phases => SeriesStyle::of_phase(&series.name),
             },
         });
         entries.collect()
@@ -188,7 +191,7 @@ impl Panel {
                 }
                 sums.into_iter().fold(0.0, f64::max)
             }
-            PanelStyle::Lines | PanelStyle::LinesAndMarkers => {
+            PanelStyle::Lines | PanelStyle::LinesAndMarkers | PanelStyle::Phases => {
                 let all = self.series.iter().flat_map(values);
                 all.fold(0.0, f64::max)
             }
@@ -212,16 +215,18 @@ impl Panel {
     fn draw(&self, id: &str, axes: &Axes, first: usize) -> Markup {
         match self.style {
             PanelStyle::StackedAreas => self.areas(id, axes, first),
+            PanelStyle::Phases => all(self.series.iter().map(|series| {
+                let places = series.points.iter().map(|at| axes.at(*at));
+                SeriesStyle::of_phase(&series.name).line(style::path(places))
+            })),
             PanelStyle::Lines | PanelStyle::LinesAndMarkers => {
                 all(self.series.iter().enumerate().map(|(n, series)| {
                     let places: Vec<_> = series.points.iter().map(|at| axes.at(*at)).collect();
                     let line =
                         SeriesStyle::Line(first + n).line(style::path(places.iter().copied()));
-                    let marked = match self.style {
-                        PanelStyle::LinesAndMarkers => places,
-                        PanelStyle::Lines | PanelStyle::StackedAreas => Vec::new(),
-                    };
-                    let marks = marked.into_iter().map(|at| style::marker(first + n, at));
+                    let is_marked = self.style == PanelStyle::LinesAndMarkers;
+                    let marked = places.into_iter().filter(|_| is_marked);
+                    let marks = marked.map(|at| style::marker(first + n, at));
                     all([line].into_iter().chain(marks))
                 }))
             }

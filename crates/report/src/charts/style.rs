@@ -142,9 +142,20 @@ pub enum SeriesStyle {
     StrongLine(usize),
     /// The thin line of all series that are not distinguished.
     FaintLine,
+    /// A line with the colour of this CSS class, and the dashes of series `n`.
+    ColoredLine(&'static str, usize),
 }
 
 impl SeriesStyle {
+    /// Returns the line of the tasks that are `done` or `failed`, or else of the open ones.
+    pub fn of_phase(name: &str) -> SeriesStyle {
+        match name {
+            "done" => SeriesStyle::ColoredLine("done", 0),
+            "failed" => SeriesStyle::ColoredLine("failed", 2),
+            _ => SeriesStyle::ColoredLine("open", 1),
+        }
+    }
+
     /// Draws a line of this style along `path`.
     pub fn line(self, path: String) -> Markup {
         let line = match self {
@@ -152,6 +163,7 @@ impl SeriesStyle {
                 dashed(format!("line {}", color_class(n)), n)
             }
             SeriesStyle::StrongLine(n) => dashed(format!("line strong {}", color_class(n)), n),
+            SeriesStyle::ColoredLine(class, n) => dashed(format!("line {class}"), n),
             SeriesStyle::FaintLine => tag("path").with("class", "line faint"),
         };
         line.with("d", path).empty()
@@ -168,9 +180,10 @@ impl SeriesStyle {
                 ];
                 hatched_area(figure, n, path(corners) + "Z")
             }
-            SeriesStyle::Line(_) | SeriesStyle::StrongLine(_) | SeriesStyle::FaintLine => {
-                self.line(path([(x, y), (x + SAMPLE_WIDTH_PX, y)]))
-            }
+            SeriesStyle::Line(_)
+            | SeriesStyle::StrongLine(_)
+            | SeriesStyle::FaintLine
+            | SeriesStyle::ColoredLine(..) => self.line(path([(x, y), (x + SAMPLE_WIDTH_PX, y)])),
         }
     }
 }

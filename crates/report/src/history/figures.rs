@@ -11,6 +11,7 @@ use crate::amounts;
 use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
 use crate::charts::percentiles::{PercentileChart, Row};
 use crate::charts::{EventMark, letter};
+use crate::live::stream::Steps;
 
 /// Draws workers by pool, running tasks, and the tasks that are done, over time. A prediction begins at the first submit.
 pub fn over_time(history: &History, prediction: Option<&RunReport>) -> Panels {
@@ -22,13 +23,12 @@ pub fn over_time(history: &History, prediction: Option<&RunReport>) -> Panels {
     let steps = (0..)
         .map(|number| f64::from(number) * span)
         .zip(&buckets.spans);
-    let running = steps
-        .clone()
-        .map(|(at, bucket)| (at, bucket.running_ms as f64 / buckets.span_ms.max(1) as f64));
-    let done = steps.clone().scan(0, |done, (at, bucket)| {
-        *done += bucket.done;
-        Some((at + span, *done as f64))
-    });
+    let running = (0..)
+        .map(|number| f64::from(number) * span)
+        .zip(running(history));
+    let done = (1..)
+        .map(|number| f64::from(number) * span)
+        .zip(done(history));
     let first_submit = steps
         .clone()
         .find(|(_, bucket)| bucket.submitted > 0)
@@ -82,6 +82,70 @@ pub fn over_time(history: &History, prediction: Option<&RunReport>) -> Panels {
         events,
     }
 }
+
+/// Returns the mean number of running tasks in each bucket. The ends of tasks give it exactly, but
+/// lack the runs that go on, were lost, or were dropped from the log. The samples have those.
+fn running(history: &History) -> Vec<f64> {
+    let (buckets, samples) = (&history.buckets, history.load.samples());
+    let steps = bucket_steps(history);
+    let sampled = steps.all_running(samples);
+    let last = samples
+        .last()
+        .filter(|_| history.ended() < history.submitted);
+    let of_bucket = |(number, sampled): (usize, f64)| {
+        let end_ms = steps.begin_ms + (number as u64 + 1) * steps.step_ms;
+        let since_last = last
+            .filter(|last| last.at_ms < end_ms)
+            .map(|last| last.phases.running as f64);
+        let ended_ms = buckets
+            .spans
+            .get(number)
+            .map_or(0, |bucket| bucket.running_ms);
+        (ended_ms as f64 / steps.step_ms as f64).max(since_last.unwrap_or(sampled))
+    };
+    sampled.into_iter().enumerate().map(of_bucket).collect()
+}
+
+/// Returns the tasks that are done at the end of each bucket, those that the log has dropped included.
+fn done(history: &History) -> Vec<f64> {
+    let (steps, mut done) = (bucket_steps(history), 0);
+    let mut samples = history.load.samples().iter().peekable();
+    let of_bucket = |number: usize| {
+        done += history
+            .buckets
+            .spans
+            .get(number)
+            .map_or(0, |bucket| bucket.done);
+        let end_ms = steps.begin_ms + (number as u64 + 1) * steps.step_ms;
+        while let Some(sample) = samples.next_if(|sample| sample.at_ms < end_ms) {
+            done = done.max(sample.phases.done);
+        }
+        done as f64
+    };
+    (0..steps.count).map(of_bucket).collect()
+}
+
+fn bucket_steps(history: &History) -> Steps {
+    let buckets = &history.buckets;
+    let step_ms = buckets.span_ms.max(1);
+    let sampled = history
+        .load
+        .samples()
+        .last()
+        .map(|last| last.at_ms.saturating_sub(buckets.begin_ms) / step_ms);
+    let count = buckets
+        .spans
+        .len()
+        .max(sampled.unwrap_or(0).min(SAMPLED_STEPS_MAX) as usize);
+    Steps {
+        begin_ms: buckets.begin_ms,
+        step_ms,
+        count,
+    }
+}
+
+/// More steps than there are buckets.
+const SAMPLED_STEPS_MAX: u64 = 1_000;
 
 /// Draws the workers of each pool; the slots of each site if one has named no pools, as earlier releases do not.
 fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> {

@@ -22,6 +22,11 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&RunReport
             count(history.done)
         ),
     };
+    let lead = lead
+        + &history
+            .note_on_dropped()
+            .map(|note| format!(" {note}"))
+            .unwrap_or_default();
     let headline = |what: &str, number: String| Headline {
         what: what.to_owned(),
         number,

@@ -7,6 +7,7 @@ use muster_sim::run::RunReport;
 use super::{History, Work};
 use crate::amounts::{self, count, number, percent, seconds, share};
 use crate::csv;
+use crate::outcome::describe_failure;
 use crate::table::Table;
 
 /// The figures of the whole project, beside those of a prediction.
@@ -185,16 +186,19 @@ pub fn failures(history: &History) -> Table {
     );
     let mut groups: Vec<_> = history.failures.iter().collect();
     groups.sort_by_key(|(_, group)| std::cmp::Reverse(group.count));
-    for ((cause, _), group) in groups {
+    for (_, group) in groups {
         let first = &group.first;
-        let last = first.stderr.lines().rfind(|line| !line.trim().is_empty());
         table.push([
-            cause.clone(),
+            first
+                .failure
+                .as_ref()
+                .map(describe_failure)
+                .unwrap_or_default(),
             count(group.count),
             first.task.0.to_string(),
             format!("{}/{}", first.site, first.host),
             cut(&first.command.join(" ")),
-            cut(last.unwrap_or_default()),
+            cut(first.last_error_line()),
         ]);
     }
     table

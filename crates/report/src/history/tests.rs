@@ -44,7 +44,7 @@ fn a_log_is_folded_into_counts_times_and_groups() {
     let times = &history.sites["a"].run_times;
     assert_eq!((times.mean(), times.percentile(0.5)), (10.0, 10.0));
     let groups: Vec<_> = history.failures.keys().collect();
-    assert_eq!(groups[0].1, "no file #");
+    assert!(groups[0].ends_with("no file #"), "{groups:?}");
 }
 
 #[test]

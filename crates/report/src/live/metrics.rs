@@ -5,7 +5,10 @@ use std::fmt::Write as _;
 
 use muster_proto::certificates::life_cycle::WARNING_MS;
 use muster_proto::outcome::Loss;
-use muster_proto::wire::{LinkStatus, StatusReply};
+use muster_proto::phase::Phase;
+use muster_proto::wire::{LinkStatus, SiteActivity, StatusReply};
+
+use super::LiveProject;
 
 /// The format of the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,24 +73,57 @@ impl Writer {
     }
 }
 
-/// Returns the metrics of a master.
-pub fn metrics(project: &str, status: &StatusReply, format: MetricsFormat) -> String {
+/// Returns the metrics of a project. While its master does not answer, there is only `muster_up`.
+pub fn metrics(live: &LiveProject, format: MetricsFormat) -> String {
     let mut writer = Writer {
         text: String::new(),
         format,
     };
-    let project = ("project", project);
-    let tasks = &status.tasks;
+    let project = ("project", live.name.as_str());
+    writer.begin("muster_up", "gauge", "1 if the master answers.");
+    writer.sample("muster_up", &[project], live.trouble.is_none().into());
+    if live.trouble.is_none() {
+        write_phases(&mut writer, project, live);
+        write_attempts(&mut writer, project, &live.overview.status);
+        write_links(&mut writer, project, &live.status);
+        write_certificates(&mut writer, project, &live.status);
+    }
+    if format == MetricsFormat::OpenMetrics {
+        writer.text.push_str("# EOF\n");
+    }
+    writer.text
+}
+
+fn write_phases(writer: &mut Writer, project: (&str, &str), live: &LiveProject) {
+    let (status, phases) = (&live.overview.status, live.phases());
     writer.begin("muster_tasks", "gauge", "Tasks in each state.");
-    let failed = status.failed;
     for (state, count) in [
-        ("waiting", tasks.waiting),
-        ("running", tasks.leased),
-        ("ended", tasks.accounted),
-        ("failed", failed),
+        ("waiting", phases.open() - phases.running),
+        ("running", phases.running),
+        ("ended", status.tasks.accounted),
+        ("failed", status.failed),
     ] {
         writer.sample("muster_tasks", &[project, ("state", state)], count);
     }
+    let name = "muster_tasks_by_phase";
+    writer.begin(name, "gauge", "Tasks in each phase.");
+    for phase in Phase::ALL {
+        writer.sample(
+            name,
+            &[project, ("phase", phase.as_str())],
+            phases.get(phase),
+        );
+    }
+    for (name, help, value) in SITE_METRICS {
+        writer.begin(name, "gauge", help);
+        for site in live.sites() {
+            writer.sample(name, &[project, ("site", &site.site)], value(site));
+        }
+    }
+}
+
+fn write_attempts(writer: &mut Writer, project: (&str, &str), status: &StatusReply) {
+    let tasks = &status.tasks;
     writer.counter("muster_tasks_submitted", "Tasks submitted.");
     writer.sample("muster_tasks_submitted_total", &[project], tasks.submitted);
     writer.counter(
@@ -114,6 +150,9 @@ pub fn metrics(project: &str, status: &StatusReply, format: MetricsFormat) -> St
             count,
         );
     }
+}
+
+fn write_links(writer: &mut Writer, project: (&str, &str), status: &StatusReply) {
     for (name, kind, help, value) in LINK_METRICS {
         let name = match kind {
             "counter" => {
@@ -136,11 +175,6 @@ pub fn metrics(project: &str, status: &StatusReply, format: MetricsFormat) -> St
         "Resident memory of the master.",
     );
     writer.sample("muster_memory_bytes", &[project], status.rss_bytes);
-    write_certificates(&mut writer, project, status);
-    if format == MetricsFormat::OpenMetrics {
-        writer.text.push_str("# EOF\n");
-    }
-    writer.text
 }
 
 fn write_certificates(writer: &mut Writer, project: (&str, &str), status: &StatusReply) {
@@ -162,6 +196,22 @@ fn write_certificates(writer: &mut Writer, project: (&str, &str), status: &Statu
     writer.sample(name, &[project], (left.0 / 1_000 <= WARNING_MS).into());
 }
 
+/// A metric of a site: its name, meaning and value.
+type SiteMetric = (&'static str, &'static str, fn(&SiteActivity) -> u64);
+
+const SITE_METRICS: [SiteMetric; 2] = [
+    (
+        "muster_site_running_tasks",
+        "Tasks of the project that run at a site.",
+        |site| site.load().running,
+    ),
+    (
+        "muster_site_workers",
+        "Connected workers of a site.",
+        |site| site.workers,
+    ),
+];
+
 /// A metric of a link: its name, type, meaning and value.
 type LinkMetric = (
     &'static str,
@@ -181,7 +231,7 @@ const LINK_METRICS: [LinkMetric; 4] = [
     (
         "muster_slots_used",
         "gauge",
-        "Tasks that a worker or site holds.",
+        "Tasks that are leased to a worker or site.",
         |link| link.leased.into(),
     ),
     (
@@ -219,7 +269,10 @@ mod tests {
                 certificates_left: Some(Span::secs(days * 86_400)),
                 ..StatusReply::default()
             };
-            let text = metrics("p", &status, MetricsFormat::OpenMetrics);
+            let text = metrics(
+                &crate::live::tests::project(status),
+                MetricsFormat::OpenMetrics,
+            );
             let line = format!("muster_certificate_warning{{project=\"p\"}} {warning}\n");
             assert!(text.contains(&line), "{text}");
         }

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use muster_proto::phase::PhaseCounts;
 use muster_proto::task_record::{TaskRecord, TaskState};
-use muster_proto::wire::{LinkStatus, PoolSummary, StatusReply};
+use muster_proto::wire::{ActivitySummary, LinkStatus, Load, PoolSummary, StatusReply};
 use muster_proto::{Peer, Role, TaskId};
 
 use crate::history::{Event, History};
@@ -14,7 +15,7 @@ pub struct Replay {
     history: History,
     /// Roles and slots of workers and foremen.
     children: BTreeMap<ChildName, (Role, u32)>,
-    running: BTreeMap<TaskId, ChildName>,
+    leased: BTreeMap<TaskId, ChildName>,
     /// The latest failed tasks, the last one first.
     pub failed: VecDeque<TaskRecord>,
 }
@@ -31,17 +32,17 @@ impl Replay {
                 site, name, ids, ..
             } => {
                 let child = (site, name);
-                self.running
+                self.leased
                     .extend(ids.into_iter().map(|task| (task, child.clone())));
             }
             Event::TaskEnded(record) => {
-                self.running.remove(&record.task);
+                self.leased.remove(&record.task);
                 if record.state == TaskState::Failed {
                     self.failed.push_front(*record);
                     self.failed.truncate(FAILED_MAX);
                 }
             }
-            Event::AttemptRepeated { task, .. } => drop(self.running.remove(&task)),
+            Event::AttemptRepeated { task, .. } => drop(self.leased.remove(&task)),
             Event::SlotsChanged {
                 site,
                 name,
@@ -67,6 +68,7 @@ impl Replay {
             Event::TasksSubmitted { .. }
             | Event::TasksRetried { .. }
             | Event::PoolChanged { .. }
+            | Event::LoadSampled(_)
             | Event::Other => {}
         }
     }
@@ -75,7 +77,7 @@ impl Replay {
     pub fn status(&self) -> StatusReply {
         let history = &self.history;
         let mut leased: BTreeMap<&ChildName, u32> = BTreeMap::new();
-        for child in self.running.values() {
+        for child in self.leased.values() {
             *leased.entry(child).or_default() += 1;
         }
         let links = self.children.iter().map(|(child, &(role, slots))| {
@@ -107,10 +109,30 @@ impl Replay {
         (status.failed, status.pools) = (history.failed, pools.collect());
         let tasks = &mut status.tasks;
         (tasks.submitted, tasks.accounted) = (history.submitted, history.ended());
-        tasks.leased = self.running.len() as u64;
+        tasks.leased = self.leased.len() as u64;
         tasks.waiting = tasks
             .submitted
             .saturating_sub(tasks.accounted + tasks.leased);
+        let open = tasks.waiting + tasks.leased;
+        status.activity = history.load.samples().last().map(|sample| {
+            let sampled = sample.phases;
+            let load = Load {
+                running: sampled.running,
+                staging: sampled.staging,
+                unreachable: sampled.unreachable,
+                cores_milli: 0,
+            };
+            let phases = PhaseCounts {
+                done: history.done,
+                failed: history.failed,
+                cancelled: history.cancelled,
+                ..load.to_phases(open, sampled.waiting)
+            };
+            Box::new(ActivitySummary {
+                phases,
+                sites: Vec::new(),
+            })
+        });
         status
     }
 }

@@ -1,15 +1,279 @@
-//! The tables about sites and pools that pages and terminals share.
+//! The tables about sites, pools and workers that pages and terminals share.
 
-use muster_proto::wire::{CacheStatus, PoolTime, StatusReply};
+use muster_proto::phase::Phase;
+use muster_proto::task_record::TaskRecord;
+use muster_proto::wire::{
+    CacheStatus, PoolTime, SiteActivity, StatusReply, SubmitProgress, WorkerInfo, pool_of_worker,
+};
+use muster_proto::{Span, TaskId};
 
-use crate::amounts::{bytes, count, percent, seconds};
+use super::LiveProject;
+use crate::amounts::{about, bytes, count, percent, seconds};
 use crate::history::pool_label;
 use crate::table::Table;
 
+/// The workers and the tasks of each site.
+pub fn sites(sites: &[SiteActivity]) -> Table {
+    let columns = [
+        "site",
+        "workers",
+        "cores in use",
+        "running",
+        "staging",
+        "state",
+    ];
+    let mut table = Table::new(
+        "Each site: the cores of all projects, the tasks of this one",
+        columns,
+    );
+    for site in sites {
+        let load = site.load();
+        let paused = site
+            .paused_pools
+            .iter()
+            .map(|pool| format!("pool {pool} paused"));
+        let states = [
+            site.is_silent.then(|| "silent".to_owned()),
+            (load.unreachable > 0).then(|| format!("{} unreachable", count(load.unreachable))),
+            (!site.parent_site.is_empty()).then(|| format!("below {}", site.parent_site)),
+            site.is_estimate.then(|| "estimated".to_owned()),
+        ];
+        let states: Vec<String> = states.into_iter().flatten().chain(paused).collect();
+        table.push([
+            site.site.clone(),
+            count(site.workers),
+            format!(
+                "{} of {}",
+                cores(site.used_cores_milli),
+                cores(site.cores_milli)
+            ),
+            count(load.running),
+            count(load.staging),
+            if states.is_empty() {
+                "linked".to_owned()
+            } else {
+                states.join(", ")
+            },
+        ]);
+    }
+    table
+}
+
+/// Workers with their resources and tasks.
+pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
+    let columns = [
+        "worker",
+        "site",
+        "host",
+        "pool",
+        "batch job",
+        "cores",
+        "memory",
+        "GPUs",
+        "time left",
+        "running",
+        "tasks",
+    ];
+    let mut table = Table::new("Workers", columns);
+    let or_dash = |text: &str| if text.is_empty() { DASH } else { text }.to_owned();
+    for worker in workers {
+        let (used, shape) = (&worker.used, &worker.shape);
+        let of = |used: String, all: String| {
+            format!("{} of {all}", if worker.is_estimate { DASH } else { &used })
+        };
+        let gpus = (shape.gpus > 0).then(|| of(used.gpus.to_string(), shape.gpus.to_string()));
+        table.push([
+            worker.key.name.clone(),
+            worker.key.site.clone(),
+            worker.host.clone(),
+            or_dash(pool_of_worker(&worker.key.name).unwrap_or_default()),
+            or_dash(&worker.batch_job),
+            of(
+                cores(used.cores_milli.into()),
+                cores(shape.cores_milli.into()),
+            ),
+            of(
+                bytes(used.memory_bytes as f64),
+                bytes(shape.memory_bytes as f64),
+            ),
+            or_dash(&gpus.unwrap_or_default()),
+            or_dash(&time_left_of(worker)),
+            count(worker.running().count() as u64),
+            or_dash(&describe_tasks(worker)),
+        ]);
+    }
+    table
+}
+
+/// The column of [`workers`] with the tasks.
+pub const WORKER_TASKS_COLUMN: usize = 10;
+
+/// Whether each word is a part of the site, the name, the host or the batch job of a worker.
+pub fn worker_matches(worker: &WorkerInfo, words: &str) -> bool {
+    let place = format!("{}/{}", worker.key.site, worker.key.name);
+    let texts = [&place, &worker.host, &worker.batch_job];
+    words
+        .split_whitespace()
+        .all(|word| texts.iter().any(|text| text.contains(word)))
+}
+
+/// Says when a worker ends; nothing if it does not by itself.
+pub fn time_left_of(worker: &WorkerInfo) -> String {
+    if worker.is_draining {
+        return "leaving".to_owned();
+    }
+    worker
+        .time_left
+        .map(|left| seconds(left.as_secs_f64()))
+        .unwrap_or_default()
+}
+
+/// Names the first tasks of a worker, and counts the others.
+pub fn describe_tasks(worker: &WorkerInfo) -> String {
+    let mut running: Vec<TaskId> = worker.running().map(|task| task.task).collect();
+    running.sort_unstable();
+    let named: Vec<String> = running
+        .iter()
+        .take(TASKS_NAMED_MAX)
+        .map(TaskId::to_string)
+        .collect();
+    let counts = [
+        (running.len() - named.len(), "more"),
+        (worker.tasks.len() - running.len(), "staging"),
+        (worker.other_tasks as usize, "of other projects"),
+    ];
+    let counts = counts.into_iter().filter(|(tasks, _)| *tasks > 0);
+    let counts = counts.map(|(tasks, words)| format!("{tasks} {words}"));
+    let named = (!named.is_empty()).then(|| named.join(" "));
+    named
+        .into_iter()
+        .chain(counts)
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// Some open tasks that do not run, for one reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WaitingGroup {
+    /// Their phase.
+    pub phase: Phase,
+    /// Their number.
+    pub tasks: u64,
+    /// The reason.
+    pub why: String,
+    /// A task of their queue at the master, if they have one.
+    pub queue: Option<TaskId>,
+}
+
+/// Says why tasks wait.
+pub fn wait_reasons(project: &LiveProject) -> Vec<WaitingGroup> {
+    let phases = project.phases();
+    let queues = project.overview.queues.iter().map(|queue| WaitingGroup {
+        phase: Phase::Queued,
+        tasks: queue.tasks,
+        why: queue.reason.clone(),
+        queue: Some(queue.last),
+    });
+    let in_queues = queues
+        .clone()
+        .map(|it| it.tasks)
+        .fold(0, u64::saturating_add);
+    let others = [
+        (
+            Phase::Queued,
+            phases.queued.saturating_sub(in_queues),
+            "they are next at a site or worker, or in a further queue",
+        ),
+        (
+            Phase::Waiting,
+            phases.waiting,
+            "tasks that they depend on have not ended",
+        ),
+        (
+            Phase::Staging,
+            phases.staging,
+            "their files are being transferred",
+        ),
+        (
+            Phase::Unreachable,
+            phases.unreachable,
+            "the link to their site or worker is lost; they may still run there",
+        ),
+    ];
+    let others = others.map(|(phase, tasks, why)| WaitingGroup {
+        phase,
+        tasks,
+        why: why.to_owned(),
+        queue: None,
+    });
+    queues
+        .chain(others)
+        .filter(|group| group.tasks > 0)
+        .collect()
+}
+
+/// Returns the size of a submit. A task that was submitted again counts once.
+pub fn tasks_of(submit: &SubmitProgress) -> u64 {
+    let counts = [submit.done, submit.failed, submit.cancelled];
+    counts
+        .into_iter()
+        .fold(submit.open, u64::saturating_add)
+        .saturating_sub(submit.retried)
+}
+
+/// Says when a submit is expected to end.
+pub fn describe_end(project: &LiveProject, submit: &SubmitProgress) -> String {
+    match project.expected_s_of(submit) {
+        Some(left) => format!("ends in {}", about(left)),
+        None if submit.open == 0 => "ended".to_owned(),
+        None => "end unknown".to_owned(),
+    }
+}
+
+/// Returns the site and the worker of a task, as far as it has them.
+pub fn place_of(record: &TaskRecord) -> String {
+    let parts = [record.site.as_str(), &record.host];
+    parts
+        .into_iter()
+        .filter(|part| !part.is_empty())
+        .collect::<Vec<_>>()
+        .join("/")
+}
+
+/// Returns the run time of a task; nothing if it has none.
+pub fn run_time_of(record: &TaskRecord) -> String {
+    if record.wall == Span::ZERO {
+        String::new()
+    } else {
+        seconds(record.wall.as_secs_f64())
+    }
+}
+
+/// Formats thousandths of cores.
+pub fn cores(cores_milli: u64) -> String {
+    if cores_milli.is_multiple_of(1_000) {
+        count(cores_milli / 1_000)
+    } else {
+        (cores_milli as f64 / 1e3).to_string()
+    }
+}
+
+/// Stands for a value that there is not.
+const DASH: &str = "\u{2013}";
+/// Tasks that the row of a worker names.
+const TASKS_NAMED_MAX: usize = 4;
+
 /// The workers of each site and pool, or those of one site.
 pub fn pools(status: &StatusReply, site: Option<&str>) -> Table {
+    let mut sites = status.activity.iter().flat_map(|it| &it.sites);
+    let is_nested = sites.any(|it| !it.parent_site.is_empty());
+    let below = if is_nested {
+        ", with the sites below"
+    } else {
+        ""
+    };
     let mut table = Table::new(
-        "Workers by site and pool",
+        format!("Workers by site and pool{below}"),
         ["site/pool", "workers", "hosts", "slots", "jobs queued"],
     );
     let pools = status.pools.iter();
@@ -76,7 +340,7 @@ fn foremen(status: &StatusReply, name: &str) -> impl Iterator<Item = Table> {
         let cache = &site.cache;
         row("workers", count(site.below));
         row("slots", count(site.slots));
-        row("tasks held", count(site.leased));
+        row("leased", count(site.leased));
         row("results on their way", count(site.results));
         row(
             "files cached",
@@ -101,7 +365,7 @@ fn foremen(status: &StatusReply, name: &str) -> impl Iterator<Item = Table> {
 /// The share of requests that needed no transfer of their own.
 pub(super) fn hit_rate(cache: &CacheStatus) -> String {
     match cache.wanted {
-        0 => "\u{2013}".to_owned(),
+        0 => DASH.to_owned(),
         wanted => percent(cache.hits.saturating_add(cache.joined) as f64 / wanted as f64),
     }
 }

@@ -1,10 +1,22 @@
 //! Tests of the live pages and metrics, with hostile names and large federations.
 
-use muster_proto::wire::{LinkStatus, StatusReply};
-use muster_proto::{Peer, Role};
+use muster_proto::wire::{
+    ActivitySummary, LinkStatus, Load, StandbyState, StandbyStatus, StatusReply,
+};
+use muster_proto::{MasterId, Peer, Role, Span};
 
+use super::federation::{CatalogView, Federation};
 use super::metrics::{MetricsFormat, metrics};
 use super::*;
+
+pub(super) fn project(status: StatusReply) -> LiveProject {
+    let mut project = LiveProject {
+        name: "p".to_owned(),
+        ..LiveProject::default()
+    };
+    project.add(0, status);
+    project
+}
 
 fn status(workers: u32, name: &str) -> StatusReply {
     let links = (0..workers).map(|number| LinkStatus {
@@ -39,7 +51,7 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
     for second in 0..100_u32 {
         let mut status = status(1, "a");
         status.tasks.accounted = u64::from(second) * 90;
-        project.add(f64::from(second), status);
+        project.add(u64::from(second) * 1_000, status);
     }
     assert_eq!(project.rate(), Some(90.0));
     assert_eq!(project.expected_s(), Some(6_000.0));
@@ -50,20 +62,20 @@ fn the_overview_of_five_thousand_workers_is_small_and_names_stay_text() {
     let mut project = LiveProject::default();
     for second in 0..1_000_u32 {
         project.add(
-            f64::from(second),
+            u64::from(second) * 1_000,
             status(5_000, "<script>alert(1)</script>"),
         );
     }
-    let page = pages::overview(&project, &["t1 waits: <b>".to_owned()]);
+    let page = pages::overview(&project, "");
     let page = page.as_str();
     assert!(page.len() < 200_000, "{} bytes", page.len());
-    assert!(!page.contains("<script") && !page.contains("NaN") && page.contains("and 4900 more"));
+    assert!(!page.contains("<script") && !page.contains("NaN") && page.contains("and 4990 more"));
 }
 
 #[test]
 fn metrics_have_a_type_each_and_escaped_labels() {
     let status = status(1, "a\"b\\c\nd");
-    let text = metrics("p", &status, MetricsFormat::Prometheus);
+    let text = metrics(&project(status.clone()), MetricsFormat::Prometheus);
     assert!(
         text.contains(r#"muster_slots{project="p",site="a\"b\\c\nd",name="w0"} 8"#),
         "{text}"
@@ -75,14 +87,25 @@ fn metrics_have_a_type_each_and_escaped_labels() {
             .collect();
         assert!(text.contains(&format!("# TYPE {name} ")), "{name}");
     }
-    let open = metrics("p", &status, MetricsFormat::OpenMetrics);
+    let open = metrics(&project(status.clone()), MetricsFormat::OpenMetrics);
     assert!(open.ends_with("# EOF\n") && open.contains("# TYPE muster_attempts counter"));
 }
 
 #[test]
 fn the_dashboard_asks_for_metrics_that_exist() {
     let dashboard = include_str!("../../../../examples/monitoring/grafana.json");
-    let text = metrics("p", &status(1, "a"), MetricsFormat::Prometheus);
+    let sites = vec![SiteActivity::default()];
+    let activity = Some(Box::new(ActivitySummary {
+        sites,
+        ..ActivitySummary::default()
+    }));
+    let text = metrics(
+        &project(StatusReply {
+            activity,
+            ..status(1, "a")
+        }),
+        MetricsFormat::Prometheus,
+    );
     let dashboard: serde_json::Value = serde_json::from_str(dashboard).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("a list");
     assert_eq!(panels.len(), 6);
@@ -95,12 +118,94 @@ fn the_dashboard_asks_for_metrics_that_exist() {
 }
 
 #[test]
-fn tasks_that_a_site_holds_beyond_its_slots_wait() {
+fn tasks_that_an_earlier_release_has_leased_beyond_its_slots_are_queued() {
     let (mut project, mut status) = (LiveProject::default(), status(1, "a"));
     (status.tasks.leased, status.links[0].leased) = (100, 100);
-    project.add(0.0, status);
+    project.add(0, status);
     assert_eq!(
-        (project.latest().running, project.latest().waiting),
+        (project.phases().running, project.phases().queued),
         (8, 500_092)
     );
+}
+
+#[test]
+fn a_month_shows_the_mean_of_each_site_and_nothing_while_it_was_idle() {
+    let mut project = LiveProject::default();
+    for hour in (1..=720_u64).filter(|hour| !(241..=480).contains(hour)) {
+        let mut sample = LoadSample {
+            at_ms: hour * 3_600_000,
+            span_ms: 3_600_000,
+            ..LoadSample::default()
+        };
+        sample.phases.done = hour;
+        sample.add_run_time("a", 30 * 3_600_000);
+        sample.add_run_time("b", 1_800_000);
+        project.history.add(sample);
+    }
+
+    let steps = stream::Steps::of(&project, None, 3).expect("there are samples");
+    let running = steps.running(project.history.samples());
+
+    let rounded =
+        |site: &str| Vec::from_iter(running[site].iter().map(|it| (it * 100.0).round() / 100.0));
+    assert_eq!(rounded("a"), [30.0, 0.0, 30.0]);
+    assert_eq!(rounded("b"), [0.5, 0.0, 0.5]);
+}
+
+#[test]
+fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_replicas() {
+    let site = |name: &str, parent: &str| SiteActivity {
+        site: name.to_owned(),
+        parent_site: parent.to_owned(),
+        cores_milli: 8_000,
+        loads: vec![(
+            MasterId(1),
+            Load {
+                running: 1,
+                cores_milli: 2_000,
+                ..Load::default()
+            },
+        )],
+        ..SiteActivity::default()
+    };
+    let with_sites = |sites| StatusReply {
+        activity: Some(Box::new(ActivitySummary {
+            sites,
+            ..ActivitySummary::default()
+        })),
+        certificates_left: Some(Span::secs(20 * 86_400)),
+        ..StatusReply::default()
+    };
+    // Sites that name each other as their parent must not hang the diagram.
+    let mut sites = vec![site("a", "b"), site("b", "a"), site("c", "")];
+    let healthy = project(with_sites(sites.clone()));
+    (sites[0].is_silent, sites[2].paused_pools) = (true, vec!["gpu".to_owned()]);
+    let troubled = project(StatusReply {
+        certificates_left: Some(Span::secs(3 * 86_400)),
+        standby: Some(Box::new(StandbyStatus {
+            host: "<second>".to_owned(),
+            state: StandbyState::Lost,
+            lag_records: 0,
+            lag: Span::ZERO,
+        })),
+        ..with_sites(sites)
+    });
+    let catalog = CatalogView {
+        replicas: vec![("r1".to_owned(), None)],
+        ..CatalogView::default()
+    };
+
+    let page = pages::federation(&Federation::new(Some(&catalog), vec![&troubled]));
+
+    assert!(Federation::new(None, vec![&healthy]).warnings().is_empty());
+    for words in [
+        "Site a is silent",
+        "Pool gpu of site c is paused",
+        "expires in 3.00 d",
+        "out of sync: &lt;second&gt;",
+        "Replica r1",
+        "25.0 %",
+    ] {
+        assert!(page.as_str().contains(words), "{words}");
+    }
 }

@@ -61,7 +61,46 @@ pub enum WaitReason {
     NoRoom,
 }
 
+/// The tasks of one class that wait for a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueuedTasks {
+    /// Their number.
+    pub count: u32,
+    /// The first of them.
+    pub first: TaskKey,
+    /// The last of them.
+    pub last: TaskKey,
+}
+
 impl Scheduler {
+    /// Returns the queues that have tasks, in the order of service.
+    pub fn queues(&self) -> impl Iterator<Item = QueuedTasks> {
+        let queues = (self.service_order.iter()).map(|rank| &self.classes.get(rank.class).queue);
+        queues
+            .filter(|queue| queue.length > 0)
+            .map(|queue| QueuedTasks {
+                count: queue.length,
+                first: self.tasks.get(queue.first).key,
+                last: self.tasks.get(queue.last).key,
+            })
+    }
+
+    /// Whether a task waits in the queue of the class of `other`.
+    pub fn is_queued_with(&self, key: TaskKey, other: TaskKey) -> bool {
+        let [task, other] = [key, other].map(|key| Some(self.tasks.get(self.tasks.find(key)?)));
+        task.zip(other)
+            .is_some_and(|(task, other)| task.class == other.class && task.state.child().is_none())
+    }
+
+    /// Returns the cores that a task asks for, in thousandths; 0 if it is not known.
+    pub fn cores_milli_of(&self, key: TaskKey) -> u32 {
+        let class = self
+            .tasks
+            .find(key)
+            .map(|task| self.classes.get(self.tasks.get(task).class));
+        class.map_or(0, |class| class.spec.request.resources.cores_milli)
+    }
+
     /// Returns the reason why a task waits; none if it does not. Costs O(tasks before it + children).
     pub fn explain_wait(&self, key: TaskKey) -> Option<WaitReason> {
         let task = self.tasks.find(key)?;

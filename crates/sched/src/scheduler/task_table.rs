@@ -64,7 +64,7 @@ const _: () = assert!(
 #[derive(Debug)]
 pub(super) struct TaskList {
     pub first: u32,
-    last: u32,
+    pub last: u32,
     pub length: u32,
 }
 

@@ -68,7 +68,7 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
             Some(s) => table.row([
                 name,
                 &address,
-                &raft_role(s),
+                &s.raft_role(),
                 &s.term,
                 &s.applied,
                 &s.revision.0,
@@ -80,22 +80,11 @@ pub fn status(args: &StatusArgs) -> Result<ExitCode, CommandError> {
     print(&table.to_string())
 }
 
-/// Returns a replica's role in the Raft group.
-fn raft_role(standing: &ReplicaStatus) -> &'static str {
-    if standing.leader == Some(standing.node) {
-        "leader"
-    } else if standing.voters.contains(&standing.node) {
-        "voter"
-    } else {
-        "learner"
-    }
-}
-
 fn replica_json(member: &Member, standing: Option<&ReplicaStatus>) -> Json {
     let mut json = member_json(member);
     json["reached"] = json!(standing.is_some());
     if let Some(standing) = standing {
-        json["role"] = json!(raft_role(standing));
+        json["role"] = json!(standing.raft_role());
         json["leader"] = json!(standing.leader.map(format_id));
         json["term"] = json!(standing.term);
         json["committed"] = json!(standing.committed);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use muster_node::daemon::backup::{self, Coverage};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_report::amounts::binary_bytes;
+use muster_report::amounts::bytes;
 use muster_report::escape::escape_control;
 use serde_json::json;
 
@@ -133,7 +133,7 @@ fn describe(coverage: &Coverage) -> String {
         "backup of {project} at {}, epoch {epoch}\ntasks  {submitted} submitted{last}; {open} open, {} ended, {undelivered} with results that are not taken\nfiles  {files}, {}\n",
         at.strftime("%Y-%m-%d %H:%M:%S UTC"),
         submitted.saturating_sub(*open),
-        binary_bytes(coverage.file_bytes),
+        bytes(coverage.file_bytes as f64),
     );
     if *site_outputs > 0 {
         text += &format!(

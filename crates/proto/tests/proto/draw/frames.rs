@@ -159,6 +159,7 @@ impl Draw {
             attempts: self.number(),
         };
         StatusReply {
+            activity: None,
             standby: None,
             epoch: self.small(),
             rss_bytes: self.number(),
@@ -171,7 +172,7 @@ impl Draw {
             sites: self.many(50, Self::site),
 
             failed: self.number(),
-            pools: Vec::new(),
+            pools: Vec::new().into(),
             master: MasterId(self.number()),
             owner: Some(self.name().into()),
             certificates_left: Some(muster_proto::Span(self.number())),
@@ -343,6 +344,11 @@ impl Draw {
         ExplainReply { lines }
     }
 
+    fn retire_templates(&mut self, master: MasterId) -> RetireTemplates {
+        let templates = self.many(500, |draw| TemplateId(draw.small()));
+        RetireTemplates { master, templates }
+    }
+
     fn frame_of(&mut self, kind: FrameKind) -> Frame {
         let (master, number, workers) = (MasterId(self.number()), self.number(), self.small());
         match kind {
@@ -361,11 +367,7 @@ impl Draw {
             | FrameKind::Speculate
             | FrameKind::Recall => frame_about_attempts(kind, master, self.attempts()),
             FrameKind::Inventory => self.inventory().into(),
-            FrameKind::RetireTemplates => RetireTemplates {
-                master,
-                templates: self.many(500, |draw| TemplateId(draw.small())),
-            }
-            .into(),
+            FrameKind::RetireTemplates => self.retire_templates(master).into(),
             FrameKind::RetainFiles => self.stay(master).into(),
             FrameKind::Submit => self.submit().into(),
             FrameKind::Submitted => self.submitted().into(),
@@ -405,6 +407,9 @@ impl Draw {
             | FrameKind::MasterProcess
             | FrameKind::ProjectInfo
             | FrameKind::Follow
+            | FrameKind::Activity
+            | FrameKind::Inspect
+            | FrameKind::InspectReply
             | FrameKind::Pools
             | FrameKind::FindData
             | FrameKind::FoundData

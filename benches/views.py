@@ -1,0 +1,132 @@
+"""Measures what the overview of ``muster web`` costs, with real workers behind one foreman.
+
+    python3 benches/views.py target/release/muster [WORKERS [TASK_SECONDS]]
+
+Tasks sleep, and keep all workers busy. The page is closed and open in turn. The script prints the
+time that the overview takes, and the processor time of master and foreman in both cases.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import urllib.request
+from pathlib import Path
+
+TOKEN = "0123456789abcdef"
+ROUNDS = 5
+ROUND_S = 30.0
+
+
+class Federation:
+    """The processes of one measurement."""
+
+    def __init__(self, program: str, home: Path) -> None:
+        self.program, self.home = program, home
+        self.env = {"PATH": os.environ["PATH"], "HOME": str(home), "MUSTER_WEB_TOKEN": TOKEN}
+        self.processes: list[subprocess.Popen[str]] = []
+
+    def start(self, *words: str, stdout: int = subprocess.DEVNULL) -> subprocess.Popen[str]:
+        line = [self.program, *words]
+        self.processes.append(subprocess.Popen(line, env=self.env, cwd=self.home, stdout=stdout, stderr=subprocess.DEVNULL, text=True))
+        return self.processes[-1]
+
+    def listen(self, *words: str) -> tuple[int, str]:
+        """Starts a daemon, and returns its process id and its address."""
+        file = self.home / f"{words[0]}.port"
+        process = self.start(*words, "--listen", "127.0.0.1:0", "--port-file", str(file))
+        for _ in range(300):
+            if file.exists() and (port := file.read_text().strip()):
+                return process.pid, f"127.0.0.1:{port}"
+            time.sleep(0.1)
+        raise SystemExit(f"the {words[0]} does not listen")
+
+    def call(self, *words: str) -> str:
+        return subprocess.run([self.program, *words], env=self.env, cwd=self.home, check=True, capture_output=True, text=True).stdout
+
+    def stop(self) -> None:
+        for process in reversed(self.processes):
+            process.kill()
+        for process in self.processes:
+            process.wait()
+
+
+def processor_s(pid: int) -> float:
+    """Returns the processor time of all threads of a process, from its clock."""
+    return time.clock_gettime((~pid << 3) | 2)
+
+
+def request_s(address: str) -> float:
+    """Requests the overview, and returns how long that took."""
+    begin = time.perf_counter()
+    request = urllib.request.Request(f"http://{address}/", headers={"Authorization": f"Bearer {TOKEN}"})
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as reply:
+        assert b"running, by site" in reply.read()
+    return time.perf_counter() - begin
+
+
+def open_page(address: str) -> socket.socket:
+    """Follows the overview as a browser does, until the socket is shut down."""
+    host, port = address.split(":")
+    page = socket.create_connection((host, int(port)))
+    page.sendall(f"GET /live?page= HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\n\r\n".encode())
+
+    def read() -> None:
+        while page.recv(1 << 16):
+            pass
+
+    threading.Thread(target=read, daemon=True).start()
+    return page
+
+
+def measure(federation: Federation, workers: int, task_s: float) -> None:
+    master, master_address = federation.listen("master", "--project", "views")
+    foreman, address = federation.listen("foreman", "--site", "campus", "--parent", master_address)
+    for number in range(workers):
+        federation.start("worker", address, "--site", "campus", "--name", f"w{number}", "--cores", "1", "--state-dir", f"w{number}")
+        time.sleep(0.05)
+    tasks = int(workers * (2 * ROUNDS * ROUND_S + 120) / task_s) + 2 * workers
+    # Different run times spread the ends.
+    (federation.home / "times").write_text("".join(f"{task_s * (0.5 + number * 0.618 % 1):.2f}\n" for number in range(tasks)))
+    federation.call("submit", "--", "sleep", "{}", "::::", "times")
+    time.sleep(20)
+    print("running:", json.loads(federation.call("status", "--json"))["phases"]["running"])
+    web = federation.start("web", stdout=subprocess.PIPE)
+    assert web.stdout is not None
+    pages = web.stdout.readline().split("/")[2]
+    requests: list[float] = []
+    used: dict[bool, list[tuple[float, float]]] = {False: [], True: []}
+    for is_open in [False, True] * ROUNDS:
+        before = (processor_s(master), processor_s(foreman))
+        requests += [request_s(pages)] if is_open else []
+        page = open_page(pages) if is_open else None
+        time.sleep(ROUND_S)
+        if page is not None:
+            page.shutdown(socket.SHUT_RDWR)
+        used[is_open].append((processor_s(master) - before[0], processor_s(foreman) - before[1]))
+    print(f"overview: {1e3 * statistics.median(requests):.0f} ms, at most {1e3 * max(requests):.0f} ms")
+    for name, parts in (("master", [0]), ("foreman", [1]), ("both", [0, 1])):
+        closed, opened = (statistics.median(sum(one[part] for part in parts) for one in used[is_open]) for is_open in (False, True))
+        print(f"{name}: {100 * closed / ROUND_S:.2f} % of a core closed, {100 * opened / ROUND_S:.2f} % open: {opened / closed:.3f}")
+
+
+def main() -> None:
+    workers = int(sys.argv[2]) if len(sys.argv) > 2 else 500
+    task_s = float(sys.argv[3]) if len(sys.argv) > 3 else 10.0
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
+        federation = Federation(str(Path(sys.argv[1]).resolve()), Path(home))
+        try:
+            measure(federation, workers, task_s)
+        finally:
+            federation.stop()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,143 @@
+//! Keeps the lists of the catalog up to date, for the page of the federation.
+
+use std::cell::{Ref, RefCell};
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_node::catalog::{CatalogError, Client};
+use muster_proto::catalog::{Filter, Freshness, KeyKind, Member, NamedItem, Pattern, Value};
+use muster_proto::wire::SiteActivity;
+use muster_report::live::federation::CatalogView;
+use muster_transport::identity::Credentials;
+
+use crate::poll::Poll;
+
+/// A connection to the catalog, and its last answers.
+#[derive(Debug)]
+pub struct CatalogFollower {
+    client: Client,
+    credentials: Arc<Credentials>,
+    view: RefCell<CatalogView>,
+    lists: Poll,
+    replicas: Poll,
+}
+
+impl CatalogFollower {
+    /// Follows the catalog with replicas at these addresses.
+    pub fn new(addresses: Vec<String>, credentials: Arc<Credentials>) -> CatalogFollower {
+        CatalogFollower {
+            client: Client::new(addresses, Arc::clone(&credentials)),
+            credentials,
+            view: RefCell::default(),
+            lists: Poll::new(),
+            replicas: Poll::new(),
+        }
+    }
+
+    /// Asks the catalog whenever a reader wants it.
+    pub(crate) async fn run(&self) -> Infallible {
+        let lists = self.lists.serve(async || {
+            let trouble = self.ask_lists().await.err().map(|error| error.to_string());
+            self.view.borrow_mut().trouble = trouble;
+        });
+        tokio::select! {
+            never = lists => never,
+            never = self.replicas.serve(async || self.ask_replicas().await) => never,
+        }
+    }
+
+    /// Returns what is known.
+    pub(crate) fn view(&self) -> Ref<'_, CatalogView> {
+        self.view.borrow()
+    }
+
+    /// Brings the lists up to date. A slow answer is not waited for; it shows next time.
+    pub(crate) async fn refresh(&self) {
+        tokio::join!(
+            self.lists.refresh(LISTS_AGE_MAX, READER_TIMEOUT),
+            self.replicas.refresh(REPLICAS_AGE_MAX, READER_TIMEOUT),
+        );
+    }
+
+    async fn ask_lists(&self) -> Result<(), CatalogError> {
+        let (projects, foremen) =
+            tokio::try_join!(self.list(KeyKind::Project), self.list(KeyKind::Foreman))?;
+        let mut sites: BTreeMap<String, SiteActivity> = BTreeMap::new();
+        for named in foremen {
+            if let (Value::Foreman(foreman), Some((name, _))) =
+                (named.item.value, named.key.name.split_once('/'))
+            {
+                let site = sites.entry(name.to_owned()).or_default();
+                name.clone_into(&mut site.site);
+                site.workers = site.workers.saturating_add(foreman.workers.into());
+                site.cores_milli = site.cores_milli.saturating_add(foreman.cores);
+            }
+        }
+        let view = &mut *self.view.borrow_mut();
+        view.projects = projects.into_iter().map(|named| named.key.name).collect();
+        let before = std::mem::replace(&mut view.sites, sites).into_keys();
+        view.gone_sites
+            .extend(before.take(GONE_SITES_MAX.saturating_sub(view.gone_sites.len())));
+        view.gone_sites
+            .retain(|site| !view.sites.contains_key(site));
+        Ok(())
+    }
+
+    async fn ask_replicas(&self) {
+        // The other lists show the error, and the last members stay.
+        let Ok(members) = self.list(KeyKind::Member).await else {
+            self.view
+                .borrow_mut()
+                .replicas
+                .iter_mut()
+                .for_each(|(_, role)| *role = None);
+            return;
+        };
+        let roles = members.iter().filter_map(|named| {
+            let Value::Member(member) = &named.item.value else {
+                return None;
+            };
+            Some(async { (member.peer.name.clone(), self.role_of(member).await) })
+        });
+        let mut replicas = join_all(roles).await;
+        replicas.sort();
+        self.view.borrow_mut().replicas = replicas;
+    }
+
+    async fn role_of(&self, member: &Member) -> Option<&'static str> {
+        let own = Client::new(member.addresses.clone(), Arc::clone(&self.credentials));
+        let status = own.status(ANSWER_TIMEOUT).await;
+        own.close().await;
+        // Another replica may have taken over the address.
+        Some(
+            status
+                .ok()
+                .filter(|status| status.node == member.node)?
+                .raft_role(),
+        )
+    }
+
+    /// Lists items. Any replica may answer, so that the page also shows a catalog without a quorum.
+    async fn list(&self, kind: KeyKind) -> Result<Vec<NamedItem>, CatalogError> {
+        let filter = Filter {
+            kind,
+            names: Pattern::All,
+        };
+        Ok(self
+            .client
+            .list(&filter, Freshness::Stale, ANSWER_TIMEOUT)
+            .await?
+            .0)
+    }
+}
+
+const LISTS_AGE_MAX: Duration = Duration::from_secs(2);
+/// Each question to a replica needs a connection of its own.
+const REPLICAS_AGE_MAX: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const READER_TIMEOUT: Duration = Duration::from_millis(700);
+/// Sites that are remembered after they have left.
+const GONE_SITES_MAX: usize = 1_000;

@@ -1,0 +1,64 @@
+//! Shares one request among all readers that want a recent answer.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use muster_proto::Time;
+use muster_transport::clock::Clock;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+/// Connects readers with the loop that asks. Nothing is asked while no one reads.
+#[derive(Debug)]
+pub(crate) struct Poll {
+    clock: Clock,
+    answered_at: Cell<Option<Time>>,
+    is_wanted: Cell<bool>,
+    wanted: Notify,
+    answered: Notify,
+}
+
+impl Poll {
+    pub fn new() -> Poll {
+        Poll {
+            clock: Clock::start(),
+            answered_at: Cell::new(None),
+            is_wanted: Cell::new(false),
+            wanted: Notify::new(),
+            answered: Notify::new(),
+        }
+    }
+
+    /// Returns the age of the last answer.
+    pub fn age(&self) -> Option<Duration> {
+        let at = self.answered_at.get()?;
+        Some(Duration::from_micros(self.clock.now().since(at).0))
+    }
+
+    /// Has the loop ask, unless the last answer is younger than `age_max`. Returns whether it asks.
+    pub fn request(&self, age_max: Duration) -> bool {
+        let is_old = self.age().is_none_or(|age| age >= age_max);
+        if is_old && !self.is_wanted.replace(true) {
+            self.wanted.notify_one();
+        }
+        is_old
+    }
+
+    /// Does the same and waits for the answer. Returns whether there is a recent one.
+    pub async fn refresh(&self, age_max: Duration, patience: Duration) -> bool {
+        let answered = self.answered.notified();
+        !self.request(age_max) || timeout(patience, answered).await.is_ok()
+    }
+
+    /// Calls `ask` whenever a reader wants it.
+    pub async fn serve(&self, mut ask: impl AsyncFnMut()) -> Infallible {
+        loop {
+            self.wanted.notified().await;
+            ask().await;
+            self.answered_at.set(Some(self.clock.now()));
+            self.is_wanted.set(false);
+            self.answered.notify_waiters();
+        }
+    }
+}

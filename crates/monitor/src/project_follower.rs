@@ -1,0 +1,232 @@
+//! Keeps what views know of one project up to date.
+
+use std::cell::{Cell, Ref, RefCell};
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
+use muster_client::{Client, ClientError};
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::load_history::LoadHistory;
+use muster_proto::wire::Overview;
+use muster_report::live::LiveProject;
+use muster_transport::clock::wall_ms;
+use tokio::time::timeout;
+
+use crate::poll::Poll;
+
+/// A connection to a master, which is made again after any error, and the last answers.
+#[derive(Debug)]
+pub struct ProjectFollower {
+    location: MasterLocation,
+    client: RefCell<Option<Rc<Client>>>,
+    project: RefCell<LiveProject>,
+    overview: Poll,
+    status: Poll,
+    /// The number of failed tasks when their groups were asked for, and the master's time then.
+    grouped: Cell<(u64, u64)>,
+}
+
+impl ProjectFollower {
+    /// Follows the project `name`. Without a client, it connects when it is first read.
+    pub fn new(name: String, location: MasterLocation, client: Option<Client>) -> ProjectFollower {
+        let mut project = LiveProject::default();
+        project.name = name;
+        ProjectFollower {
+            location,
+            client: RefCell::new(client.map(Rc::new)),
+            project: RefCell::new(project),
+            overview: Poll::new(),
+            status: Poll::new(),
+            grouped: Cell::default(),
+        }
+    }
+
+    /// Asks the master whenever a reader wants it.
+    pub async fn run(&self) -> Infallible {
+        let overviews = self.overview.serve(async || {
+            if let Err(error) = self.ask_overview().await {
+                self.client.take();
+                self.project.borrow_mut().trouble = Some(error.to_string());
+            }
+        });
+        let statuses = self.status.serve(async || {
+            let Some(client) = self.client() else { return };
+            // An error shows with the next overview.
+            if let Ok(status) = client.status().await {
+                self.project.borrow_mut().set_status(status);
+            }
+        });
+        tokio::select! {
+            never = overviews => never,
+            never = statuses => never,
+        }
+    }
+
+    /// Closes the connection.
+    pub async fn close(&self) {
+        if let Some(client) = self.client.take().and_then(Rc::into_inner) {
+            timeout(ANSWER_TIMEOUT, client.close()).await.ok();
+        }
+    }
+
+    /// Returns what is known.
+    pub(crate) fn project(&self) -> Ref<'_, LiveProject> {
+        self.project.borrow()
+    }
+
+    /// Brings the counts up to date, or notes that the master does not answer. The full status
+    /// follows in its own time.
+    pub(crate) async fn refresh(&self) {
+        let is_silent = self.project().trouble.is_some();
+        let patience = if is_silent {
+            SILENT_TIMEOUT
+        } else {
+            ANSWER_TIMEOUT
+        };
+        if !self.overview.refresh(OVERVIEW_AGE_MAX, patience).await {
+            let trouble = &mut self.project.borrow_mut().trouble;
+            trouble.get_or_insert_with(|| "no answer within 2 s".to_owned());
+        } else if self.project().trouble.is_none() {
+            let interval = self.project().status_interval();
+            // The first one is worth a short wait.
+            let patience = self
+                .status
+                .age()
+                .map_or(FIRST_STATUS_TIMEOUT, |_| Duration::ZERO);
+            self.status.refresh(interval, patience).await;
+        }
+    }
+
+    /// Brings the full status up to date too, for views of links and caches.
+    pub(crate) async fn refresh_status(&self) {
+        self.refresh().await;
+        let age_max = self.project().status_interval().min(STATUS_AGE_MAX);
+        if self.project().trouble.is_none() {
+            self.status.refresh(age_max, ANSWER_TIMEOUT).await;
+        }
+    }
+
+    /// Returns the time between two requests for all workers, which grows with their number.
+    pub(crate) fn workers_interval(&self) -> Duration {
+        let project = self.project();
+        let workers = project
+            .sites()
+            .iter()
+            .map(|site| site.workers)
+            .fold(0, u64::saturating_add);
+        Duration::from_millis(workers.saturating_mul(2).clamp(1_000, 10_000))
+    }
+
+    /// Asks the master something else. None if it does not answer.
+    pub(crate) async fn ask<T>(
+        &self,
+        ask: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
+    ) -> Option<T> {
+        let client = self.client().filter(|_| self.project().trouble.is_none())?;
+        timeout(DETAILS_TIMEOUT, ask(&client)).await.ok()?.ok()
+    }
+
+    fn client(&self) -> Option<Rc<Client>> {
+        self.client.borrow().clone()
+    }
+
+    async fn ask_overview(&self) -> Result<(), CommandError> {
+        let client = match self.client() {
+            Some(client) => client,
+            None => Rc::new(self.location.connect(CONNECT_TIMEOUT).await?),
+        };
+        self.client.replace(Some(Rc::clone(&client)));
+        let Some(overview) = client.overview().await? else {
+            let status = client.status().await?;
+            self.project.borrow_mut().add(wall_ms(), status);
+            return Ok(());
+        };
+        if !self.continues(&overview) {
+            let mut history = LoadHistory::default();
+            client
+                .load_history()
+                .await?
+                .into_iter()
+                .flatten()
+                .for_each(|it| history.add(it));
+            let mut project = self.project.borrow_mut();
+            (project.history, project.failures) = (history, Vec::new());
+            project.commands.clear();
+            self.grouped.take();
+        }
+        self.project.borrow_mut().set_overview(overview);
+        self.ask_failures(&client).await?;
+        Ok(self.ask_commands(&client).await?)
+    }
+
+    /// Whether an overview follows the last one so closely that nothing of the history is missed.
+    fn continues(&self, overview: &Overview) -> bool {
+        let last = &self.project().overview;
+        let process = |it: &Overview| (it.status.master, it.status.epoch);
+        process(last) == process(overview) && overview.at_ms.abs_diff(last.at_ms) <= GAP_MAX_MS
+    }
+
+    async fn ask_failures(&self, client: &Client) -> Result<(), ClientError> {
+        let (failed, at_ms) = (
+            self.project().phases().failed,
+            self.project().overview.at_ms,
+        );
+        let (grouped, grouped_ms) = self.grouped.get();
+        if failed != grouped && at_ms.abs_diff(grouped_ms) >= FAILURES_INTERVAL_MS {
+            let failures = client.failures().await?.unwrap_or_default();
+            self.project.borrow_mut().failures = failures;
+            self.grouped.set((failed, at_ms));
+        }
+        Ok(())
+    }
+
+    /// Asks what the first task of each new submit runs.
+    async fn ask_commands(&self, client: &Client) -> Result<(), ClientError> {
+        let new: Vec<TaskId> = {
+            let project = &mut *self.project.borrow_mut();
+            let submits = project.overview.submits.iter();
+            let firsts: Vec<TaskId> = submits
+                .filter_map(|it| Some(it.ranges.first()?.0))
+                .collect();
+            project.commands.retain(|first, _| firsts.contains(first));
+            firsts
+                .into_iter()
+                .filter(|first| !project.commands.contains_key(first))
+                .collect()
+        };
+        let lists = join_all(new.iter().map(|first| client.list_tasks(*first, *first))).await;
+        for (first, list) in new.iter().zip(lists) {
+            let command = list?.into_iter().flatten().next().map(|record| {
+                // The default category is the name of the program.
+                let program = record.command.first().map_or("", String::as_str);
+                let is_named = !program.ends_with(&record.category);
+                let category = is_named.then(|| format!("@{}:", record.category));
+                Vec::from_iter(category.into_iter().chain(record.command)).join(" ")
+            });
+            self.project
+                .borrow_mut()
+                .commands
+                .insert(*first, command.unwrap_or_default());
+        }
+        Ok(())
+    }
+}
+
+/// The time between two updates of a view. With the delays of a worker and of two foremen, a change
+/// shows within two seconds.
+pub(crate) const UPDATE_INTERVAL: Duration = Duration::from_millis(900);
+/// Readers share an overview of up to this age.
+const OVERVIEW_AGE_MAX: Duration = Duration::from_millis(200);
+const STATUS_AGE_MAX: Duration = Duration::from_secs(10);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The wait for a master that has not answered before.
+const SILENT_TIMEOUT: Duration = Duration::from_millis(200);
+const FIRST_STATUS_TIMEOUT: Duration = Duration::from_millis(50);
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a longer time without an overview, the history is asked for again.
+const GAP_MAX_MS: u64 = 5_000;
+const FAILURES_INTERVAL_MS: u64 = 800;

@@ -1,0 +1,176 @@
+//! Finds the tasks that a view lists, and what it shows of one task.
+
+use std::time::Duration;
+
+use muster_client::task_places::TaskPlaces;
+use muster_client::{Client, ClientError, TaskRange};
+use muster_proto::TaskId;
+use muster_proto::phase::Phase;
+use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::{ExplainSubject, OutputSource};
+use muster_report::live::pages::{LiveOutput, TaskChoice, TaskKind};
+use tokio::time::timeout;
+
+/// A part of a list of tasks.
+#[derive(Debug, Default)]
+pub(crate) struct FoundTasks {
+    pub records: Vec<TaskRecord>,
+    /// The task with which the search goes on.
+    pub next: Option<u64>,
+    /// Sentences about what may be missing.
+    pub notes: Vec<String>,
+}
+
+/// What is shown of one task.
+#[derive(Debug, Default)]
+pub(crate) struct TaskDetails {
+    pub record: Option<TaskRecord>,
+    pub output: LiveOutput,
+    pub history: Vec<String>,
+}
+
+/// Looks for as many of the tasks in `within` as a page shows, but not for longer than a reader waits.
+pub(crate) async fn find_tasks(
+    client: &Client,
+    choice: &TaskChoice,
+    within: &TaskSet,
+) -> Result<FoundTasks, ClientError> {
+    let has_open = !matches!(
+        choice.kind,
+        TaskKind::In(Phase::Done | Phase::Failed | Phase::Cancelled)
+    );
+    let places = if has_open {
+        TaskPlaces::ask(client).await?
+    } else {
+        TaskPlaces::default()
+    };
+    let pattern = match choice.like {
+        Some(task) => Some(
+            record_of(client, task)
+                .await?
+                .map(|it| it.failure_pattern())
+                .unwrap_or_default(),
+        ),
+        None => None,
+    };
+    let mut found = FoundTasks {
+        notes: places.notes().to_vec(),
+        ..FoundTasks::default()
+    };
+    let last = within
+        .ranges()
+        .next_back()
+        .map_or(TaskId(0), |(_, last)| last);
+    let mut from = TaskId(choice.from);
+    for _ in 0..LISTS_MAX {
+        let Some((first, _)) = (from <= last)
+            .then(|| within.present_in((from, last)).next())
+            .flatten()
+        else {
+            return Ok(found);
+        };
+        let Some(records) = list(client, choice, (first, last)).await? else {
+            found
+                .notes
+                .push("The master is of an earlier release, which lists no tasks.".to_owned());
+            return Ok(found);
+        };
+        let Some(end) = records.last().map(|record| record.task) else {
+            return Ok(found);
+        };
+        for mut record in records {
+            places.complete(&mut record);
+            let is_alike = pattern
+                .as_ref()
+                .is_none_or(|it| *it == record.failure_pattern());
+            if is_alike && within.contains(record.task) && choice.includes(&record) {
+                if found.records.len() == TASKS_MAX {
+                    found.next = Some(record.task.0);
+                    return Ok(found);
+                }
+                found.records.push(record);
+            }
+        }
+        from = TaskId(end.0.saturating_add(1));
+    }
+    found.next = Some(from.0);
+    Ok(found)
+}
+
+async fn list(
+    client: &Client,
+    choice: &TaskChoice,
+    range: TaskRange,
+) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+    match (choice.queue, choice.kind) {
+        (Some(other), _) => client.list_queue(range, other).await,
+        (None, TaskKind::In(phase)) => client.list_phase(range, phase).await,
+        (None, TaskKind::All | TaskKind::Open) => client.list_tasks(range.0, range.1).await,
+    }
+}
+
+/// Returns the record of a task with its worker, the end of its output while it runs, and its history.
+pub(crate) async fn describe_task(
+    client: &Client,
+    task: TaskId,
+) -> Result<TaskDetails, ClientError> {
+    let (record, history) = tokio::try_join!(
+        record_of(client, task),
+        client.explain(ExplainSubject::Task(task))
+    )?;
+    let mut details = TaskDetails {
+        record,
+        history,
+        ..TaskDetails::default()
+    };
+    if let Some(record) = details
+        .record
+        .as_mut()
+        .filter(|it| it.state == TaskState::Running)
+    {
+        let tails = (
+            tail(client, task, OutputSource::Stdout),
+            tail(client, task, OutputSource::Stderr),
+        );
+        let (places, stdout, stderr) = tokio::try_join!(TaskPlaces::ask(client), tails.0, tails.1)?;
+        places.complete(record);
+        details.output = LiveOutput { stdout, stderr };
+    }
+    Ok(details)
+}
+
+async fn record_of(client: &Client, task: TaskId) -> Result<Option<TaskRecord>, ClientError> {
+    Ok(client
+        .list_tasks(task, task)
+        .await?
+        .into_iter()
+        .flatten()
+        .next())
+}
+
+/// Returns the last that a running task has written. A worker that is slow to answer gives nothing.
+async fn tail(client: &Client, task: TaskId, source: OutputSource) -> Result<String, ClientError> {
+    let read = async {
+        let Ok(end) = client.read_output(task, source.clone(), u64::MAX).await? else {
+            return Ok(String::new());
+        };
+        let chunk = client
+            .read_output(task, source, end.at.saturating_sub(TAIL_BYTES))
+            .await?;
+        Ok(chunk
+            .map(|chunk| String::from_utf8_lossy(&chunk.bytes).into_owned())
+            .unwrap_or_default())
+    };
+    timeout(TAIL_TIMEOUT, read)
+        .await
+        .unwrap_or_else(|_| Ok(String::new()))
+}
+
+/// Tasks on a page.
+const TASKS_MAX: usize = 100;
+/// Lists that are asked for to fill it.
+const LISTS_MAX: usize = 20;
+/// Bytes of each stream that are shown.
+const TAIL_BYTES: u64 = 4 << 10;
+const TAIL_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,0 +1,232 @@
+//! Says which page an address has, and asks for what it shows.
+
+use std::cell::{Ref, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_client::find_master::MasterLocation;
+use muster_proto::TaskId;
+use muster_proto::limits::TASK_NUMBER_MAX;
+use muster_proto::task_set::TaskSet;
+use muster_report::live::LiveProject;
+use muster_report::live::federation::Federation;
+use muster_report::live::metrics::{MetricsFormat, metrics};
+use muster_report::live::pages::{self, TaskChoice, WorkerChoice, value_of};
+use muster_report::markup::{Markup, all};
+use tokio::task::{AbortHandle, spawn_local};
+
+use crate::project_follower::UPDATE_INTERVAL;
+use crate::task_search::{describe_task, find_tasks};
+use crate::{CatalogFollower, ProjectFollower};
+
+/// The projects and the catalog that a server shows.
+#[derive(Debug)]
+pub struct Views {
+    /// The project whose pages are at `/`. Without one, that is the page of the federation.
+    home: Option<Rc<ProjectFollower>>,
+    catalog: Option<(Rc<CatalogFollower>, MasterLocation)>,
+    /// The other projects of the catalog, each with the task that follows it.
+    others: RefCell<BTreeMap<String, (Rc<ProjectFollower>, AbortHandle)>>,
+}
+
+/// What a page shows at one moment.
+#[derive(Debug)]
+pub(super) struct Page {
+    pub title: String,
+    pub navigation: Markup,
+    pub sections: Markup,
+    /// The time until it is drawn again.
+    pub interval: Duration,
+}
+
+impl Views {
+    /// Shows a project, a catalog, or both. The location with the catalog finds its projects.
+    /// Needs a `LocalSet`.
+    pub fn new(
+        home: Option<ProjectFollower>,
+        catalog: Option<(CatalogFollower, MasterLocation)>,
+    ) -> Views {
+        let home = home.map(|home| start(home).0);
+        let catalog = catalog.map(|(catalog, location)| (Rc::new(catalog), location));
+        if let Some((catalog, _)) = catalog.clone() {
+            spawn_local(async move { catalog.run().await });
+        }
+        Views {
+            home,
+            catalog,
+            others: RefCell::default(),
+        }
+    }
+
+    /// Returns the metrics at a path; none if there is no such project.
+    pub(super) async fn metrics(&self, path: &str, format: MetricsFormat) -> Option<String> {
+        let (follower, "metrics") = self.project_at(path).await? else {
+            return None;
+        };
+        follower.refresh_status().await;
+        Some(metrics(&follower.project(), format))
+    }
+
+    /// Returns what a page shows; none if there is no such page.
+    pub(super) async fn page(&self, path: &str, query: &str) -> Option<Page> {
+        if path == "/federation" || path == "/" && self.home.is_none() {
+            return Some(self.federation().await);
+        }
+        let (follower, name) = self.project_at(path).await?;
+        if ["sites", "files"].contains(&name) {
+            follower.refresh_status().await;
+        } else {
+            follower.refresh().await;
+        }
+        let (sections, interval) = match name {
+            "" => (pages::overview(&follower.project(), query), UPDATE_INTERVAL),
+            "sites" => (pages::sites(&follower.project()), UPDATE_INTERVAL),
+            "files" => (pages::files(&follower.project()), UPDATE_INTERVAL),
+            "workers" => (workers(&follower, query).await, follower.workers_interval()),
+            "tasks" => (tasks(&follower, query).await, follower.workers_interval()),
+            "task" => {
+                let task = TaskId(value_of(query, "id")?.parse().ok()?);
+                let details = follower
+                    .ask(async |client| describe_task(client, task).await)
+                    .await;
+                let page =
+                    details.map(|it| pages::task(it.record.as_ref(), &it.output, &it.history));
+                (
+                    page.unwrap_or_else(|| pages::alert(NO_ANSWER)),
+                    follower.workers_interval(),
+                )
+            }
+            _ => return None,
+        };
+        let project = follower.project();
+        Some(Page {
+            title: project.name.clone(),
+            navigation: pages::navigation(name),
+            sections: all([pages::trouble(&project), sections]),
+            interval,
+        })
+    }
+
+    /// Returns the project of a path, and the name of its page.
+    async fn project_at<'a>(&self, path: &'a str) -> Option<(Rc<ProjectFollower>, &'a str)> {
+        let Some(rest) = path.strip_prefix("/p/") else {
+            return Some((self.home.clone()?, path.strip_prefix('/')?));
+        };
+        let (name, page) = rest.split_once('/')?;
+        if self.follower_of(name).is_none() {
+            self.follow_listed().await;
+        }
+        Some((self.follower_of(name)?, page))
+    }
+
+    fn follower_of(&self, name: &str) -> Option<Rc<ProjectFollower>> {
+        let home = self.home.clone().filter(|home| home.project().name == name);
+        home.or_else(|| Some(Rc::clone(&self.others.borrow().get(name)?.0)))
+    }
+
+    /// Follows the projects that the catalog lists. One that it no longer lists stays while it has
+    /// open tasks, so that a lost master is shown.
+    async fn follow_listed(&self) {
+        let Some((catalog, location)) = &self.catalog else {
+            return;
+        };
+        catalog.refresh().await;
+        let listed = &catalog.view().projects;
+        self.others.borrow_mut().retain(|name, (follower, task)| {
+            let stays = listed.contains(name) || follower.project().phases().open() > 0;
+            if !stays {
+                task.abort();
+            }
+            stays
+        });
+        for name in listed {
+            if self.follower_of(name).is_none() && self.others.borrow().len() < PROJECTS_MAX {
+                let location = MasterLocation {
+                    project: Some(name.clone()),
+                    ..location.clone()
+                };
+                let follower = start(ProjectFollower::new(name.clone(), location, None));
+                self.others.borrow_mut().insert(name.clone(), follower);
+            }
+        }
+    }
+
+    async fn federation(&self) -> Page {
+        self.follow_listed().await;
+        let others = self
+            .others
+            .borrow()
+            .values()
+            .map(|(it, _)| Rc::clone(it))
+            .collect::<Vec<_>>();
+        let followers: Vec<_> = self.home.iter().cloned().chain(others).collect();
+        join_all(followers.iter().map(|follower| follower.refresh())).await;
+        let mut projects: Vec<Ref<'_, LiveProject>> =
+            followers.iter().map(|it| it.project()).collect();
+        projects.sort_by(|one, other| one.name.cmp(&other.name));
+        let catalog = self.catalog.as_ref().map(|(catalog, _)| catalog.view());
+        let mut distinct: Vec<&LiveProject> = Vec::new();
+        for project in &projects {
+            // A master that was given by its address is in the catalog too, by its name.
+            let master = project.overview.status.master;
+            distinct.retain(|other| other.overview.status.master != master || master.0 == 0);
+            distinct.push(project);
+        }
+        let is_cut = catalog
+            .as_ref()
+            .is_some_and(|it| it.projects.len() > PROJECTS_MAX);
+        let cut = is_cut.then(|| pages::alert(&format!("Only {PROJECTS_MAX} projects are shown.")));
+        let page = pages::federation(&Federation::new(catalog.as_deref(), distinct));
+        Page {
+            title: "Federation".to_owned(),
+            navigation: pages::federation_navigation(self.home.is_some()),
+            sections: all(cut.into_iter().chain([page])),
+            interval: UPDATE_INTERVAL,
+        }
+    }
+}
+
+fn start(follower: ProjectFollower) -> (Rc<ProjectFollower>, AbortHandle) {
+    let follower = Rc::new(follower);
+    let running = Rc::clone(&follower);
+    (
+        follower,
+        spawn_local(async move { running.run().await }).abort_handle(),
+    )
+}
+
+async fn workers(follower: &ProjectFollower, query: &str) -> Markup {
+    match follower.ask(async |client| client.workers().await).await {
+        Some(Some(page)) => pages::workers(&WorkerChoice::of_query(query), &page),
+        Some(None) => pages::alert("The master is of an earlier release, which lists no workers."),
+        None => pages::alert(NO_ANSWER),
+    }
+}
+
+async fn tasks(follower: &ProjectFollower, query: &str) -> Markup {
+    let choice = TaskChoice::of_query(query);
+    let within = match choice.submit {
+        None => Some(TaskSet::from_iter([(TaskId(1), TaskId(TASK_NUMBER_MAX))])),
+        Some(first) => (follower.project().overview.submits.iter())
+            .find(|submit| submit.ranges.first().is_some_and(|range| range.0 == first))
+            .map(|submit| submit.ranges.iter().copied().collect()),
+    };
+    let Some(within) = within else {
+        return pages::alert(
+            "The overview no longer has this submit; the page of all tasks has its tasks.",
+        );
+    };
+    match follower
+        .ask(async |client| find_tasks(client, &choice, &within).await)
+        .await
+    {
+        Some(found) => pages::tasks(&choice, &found.records, found.next, &found.notes),
+        None => pages::alert(NO_ANSWER),
+    }
+}
+
+const NO_ANSWER: &str = "The master has not sent the details.";
+/// Projects that are followed beside the server's own.
+const PROJECTS_MAX: usize = 100;

@@ -1,0 +1,104 @@
+//! `muster workers`: lists the workers of a project at all sites.
+
+use clap::Args;
+use muster_proto::Resources;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::wire::{WorkerInfo, pool_of_worker};
+use muster_report::escape::{escape_control, escape_lines};
+use muster_report::live::tables;
+use serde_json::{Value as Json, json};
+
+use crate::args::MasterAddressArgs;
+use crate::output::print;
+use crate::task_list::NotListed;
+
+/// List the workers at all sites of a project, with their resources and tasks
+#[derive(Args, Debug)]
+pub struct WorkersArgs {
+    #[command(flatten)]
+    master: MasterAddressArgs,
+    /// List only the workers of this site
+    #[arg(long, value_name = "NAME")]
+    site: Option<String>,
+    /// List only the workers of this pool
+    #[arg(long, value_name = "NAME")]
+    pool: Option<String>,
+    /// Print JSON, with all tasks of each worker
+    #[arg(long)]
+    json: bool,
+    /// Print comma-separated values
+    #[arg(long, conflicts_with = "json")]
+    csv: bool,
+}
+
+/// Prints the workers. The exit code says whether the list is complete.
+pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
+    let page = args
+        .master
+        .with_runs()
+        .with_client(async |client| Ok(client.workers().await?))?;
+    let page = page.ok_or(NotListed("workers"))?;
+    let chosen = page.workers.iter().filter(|worker| {
+        let pool = pool_of_worker(&worker.key.name);
+        args.site
+            .as_ref()
+            .is_none_or(|site| *site == worker.key.site)
+            && (args.pool.is_none() || args.pool.as_deref() == pool)
+    });
+    let text = if args.json {
+        let workers: Vec<Json> = chosen.map(worker_json).collect();
+        format!(
+            "{}\n",
+            json!({ "schema": "muster.workers/1", "workers": workers, "notes": page.notes })
+        )
+    } else if args.csv {
+        tables::workers(chosen).csv()
+    } else {
+        escape_lines(&tables::workers(chosen).columns_plain())
+    };
+    let printed = print(&text)?;
+    for note in &page.notes {
+        eprintln!(" the list is incomplete: {}", escape_control(note));
+    }
+    Ok(if page.notes.is_empty() {
+        printed
+    } else {
+        ExitCode::Unreachable
+    })
+}
+
+fn worker_json(worker: &WorkerInfo) -> Json {
+    let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let tasks = worker.tasks.iter().map(|task| {
+        json!({
+            "task": task.task.0,
+            "phase": task.run_time.map_or("staging", |_| "running"),
+            "seconds": task.run_time.filter(|_| !worker.is_estimate).map(|time| time.as_secs_f64()),
+        })
+    });
+    json!({
+        "worker": worker.key.name,
+        "site": worker.key.site,
+        "foreman": given(&worker.key.foreman),
+        "host": worker.host,
+        "pool": pool_of_worker(&worker.key.name),
+        "batch_job": given(&worker.batch_job),
+        "resources": resources_json(&worker.shape),
+        "used": (!worker.is_estimate).then(|| resources_json(&worker.used)),
+        "seconds_left": worker.time_left.map(|left| left.0 / 1_000_000),
+        "running": worker.running().count(),
+        "tasks": tasks.collect::<Vec<_>>(),
+        "tasks_of_other_projects": worker.other_tasks,
+        "is_leaving": worker.is_draining,
+        "is_estimate": worker.is_estimate,
+    })
+}
+
+fn resources_json(resources: &Resources) -> Json {
+    json!({
+        "cores": f64::from(resources.cores_milli) / 1e3,
+        "gpus": resources.gpus,
+        "memory_bytes": resources.memory_bytes,
+        "disk_bytes": resources.disk_bytes,
+    })
+}

@@ -1,0 +1,162 @@
+//! The thread that has the event log: it adds events, and answers users.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread::{self, JoinHandle};
+
+use muster_master::{LISTED_MAX, LogQuestion, LogReply, LogRequest};
+use muster_proto::TaskId;
+use muster_proto::limits::BODY_BYTES_MAX;
+use muster_proto::task_record::TaskRecord;
+use muster_proto::wire::{Answer, ExplainReply, Frame, InspectReply};
+
+use super::{EventLog, to_line};
+use crate::driver::LocalEffects;
+
+/// Hands requests to the thread that has the log.
+#[derive(Debug)]
+pub(in crate::daemon) struct EventLogHandle {
+    /// Without a bound: tasks end no faster than the journal, on the same disk, takes their outcomes.
+    requests: Sender<LogRequest>,
+}
+
+impl EventLogHandle {
+    /// Starts the thread. It ends when the handle is dropped and all is written.
+    pub(in crate::daemon) fn start(
+        log: Option<EventLog>,
+        replies: tokio::sync::mpsc::Sender<LogReply>,
+    ) -> io::Result<(EventLogHandle, JoinHandle<()>)> {
+        let (requests, receiver) = mpsc::channel();
+        let thread = thread::Builder::new().name("event log".to_owned());
+        let thread = thread.spawn(move || run(log, &receiver, &replies))?;
+        Ok((EventLogHandle { requests }, thread))
+    }
+}
+
+impl LocalEffects<LogRequest> for EventLogHandle {
+    fn perform(&mut self, request: LogRequest) {
+        // The thread ends only after this handle.
+        self.requests.send(request).ok();
+    }
+}
+
+fn run(
+    mut log: Option<EventLog>,
+    requests: &Receiver<LogRequest>,
+    replies: &tokio::sync::mpsc::Sender<LogReply>,
+) {
+    let mut is_failing = false;
+    // Fails when the master has ended.
+    let reply = |link, frame: Frame| replies.blocking_send(LogReply { link, frame }).ok();
+    for request in requests {
+        let error = match request {
+            LogRequest::Add(entry) => log.as_mut().and_then(|log| log.add(&entry).err()),
+            LogRequest::List {
+                link,
+                first,
+                last,
+                open,
+                ended,
+            } => {
+                let mut found = log
+                    .as_ref()
+                    .map_or_else(|| Ok(BTreeMap::new()), |log| log.find(first, last));
+                let logged = found.as_mut().map(std::mem::take).unwrap_or_default();
+                let lines = merge(log.as_ref(), logged, open, ended);
+                reply(link, ExplainReply { lines }.into());
+                found.err()
+            }
+            LogRequest::Answer {
+                link,
+                ask,
+                question,
+            } => {
+                let (answer, error) = match answer(log.as_ref(), question) {
+                    Ok(answer) => (answer, None),
+                    Err(error) => (Answer::Unavailable, Some(error)),
+                };
+                reply(link, InspectReply { ask, answer }.into());
+                error
+            }
+        };
+        if let Some(error) = error.as_ref().filter(|_| !is_failing) {
+            tracing::warn!(%error, "the event log cannot be used; lists of tasks are incomplete");
+        }
+        is_failing = error.is_some();
+    }
+}
+
+fn answer(log: Option<&EventLog>, question: LogQuestion) -> io::Result<Answer> {
+    Ok(match (question, log) {
+        (LogQuestion::Tasks(records), None) => Answer::Tasks(to_lines(records)),
+        (LogQuestion::Tasks(records), Some(log)) => {
+            let complete = |record: TaskRecord| {
+                let logged = log.find(record.task, record.task)?.into_values().next();
+                Ok(logged.unwrap_or_else(|| log.complete(record)))
+            };
+            let records = records.into_iter().map(complete);
+            Answer::Tasks(to_lines(records.collect::<io::Result<Vec<_>>>()?))
+        }
+        (_, None) => Answer::Unavailable,
+        (LogQuestion::Failures, Some(log)) => {
+            let groups = log.summary.largest_failures().into_iter();
+            Answer::Failures(
+                groups
+                    .map(|(count, first)| (*count, to_json(first)))
+                    .collect(),
+            )
+        }
+        (LogQuestion::History(after_ms), Some(log)) => {
+            Answer::History(log.summary.samples_after(after_ms))
+        }
+        (LogQuestion::Events(position), Some(log)) => Answer::Events(log.read_lines(position)?),
+    })
+}
+
+impl EventLog {
+    /// Adds to a record of the master's state what the log says of its task.
+    fn complete(&self, record: TaskRecord) -> TaskRecord {
+        let retried_as = record.retried_as;
+        let record = self.index.complete(record);
+        TaskRecord {
+            retried_as: record.retried_as.or(retried_as),
+            ..record
+        }
+    }
+}
+
+/// Returns the first tasks of a list. The state's records of `ended` tasks count if the log has none.
+fn merge(
+    log: Option<&EventLog>,
+    mut tasks: BTreeMap<TaskId, TaskRecord>,
+    open: Vec<TaskRecord>,
+    ended: Vec<TaskRecord>,
+) -> Vec<String> {
+    for record in ended {
+        tasks.entry(record.task).or_insert(record);
+    }
+    tasks.extend(open.into_iter().map(|record| match log {
+        Some(log) => (record.task, log.complete(record)),
+        None => (record.task, record),
+    }));
+    to_lines(tasks.into_values())
+}
+
+/// Returns the first records as lines, as many as a frame has room for.
+pub(super) fn to_lines(records: impl IntoIterator<Item = TaskRecord>) -> Vec<String> {
+    let mut room = BODY_BYTES_MAX;
+    let lines = records
+        .into_iter()
+        .take(LISTED_MAX)
+        .map(|record| to_json(&record));
+    let lines = lines.take_while(|line| {
+        room = room.saturating_sub(line.len() + 8);
+        room > 0
+    });
+    lines.collect()
+}
+
+fn to_json(record: &TaskRecord) -> String {
+    to_line(record).trim_end().to_owned()
+}

@@ -1,0 +1,151 @@
+//! The load of a project over time, in a bounded number of samples.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::phase::PhaseCounts;
+
+/// What a project did in a span of time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadSample {
+    /// The end of the span, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The length of the span.
+    pub span_ms: u64,
+    /// The tasks at the end of the span.
+    pub phases: PhaseCounts,
+    /// The time that tasks ran within the span, all together, by site.
+    pub run_ms: BTreeMap<String, u64>,
+}
+
+impl LoadSample {
+    /// Returns the beginning of the span.
+    pub fn begin_ms(&self) -> u64 {
+        self.at_ms.saturating_sub(self.span_ms)
+    }
+
+    /// Adds run time of a site.
+    pub fn add_run_time(&mut self, site: &str, ms: u64) {
+        if ms > 0 {
+            let sum = self.run_ms.entry(site.to_owned()).or_default();
+            *sum = sum.saturating_add(ms);
+        }
+    }
+
+    /// Counts all but the busiest sites together.
+    pub fn limit_sites(&mut self) {
+        if self.run_ms.len() > SITES_MAX {
+            let mut sites = Vec::from_iter(std::mem::take(&mut self.run_ms));
+            sites.sort_by_key(|(_, ms)| Reverse(*ms));
+            for (rank, (site, ms)) in sites.iter().enumerate() {
+                self.add_run_time(
+                    if rank < SITES_MAX - 1 {
+                        site
+                    } else {
+                        OTHER_SITES
+                    },
+                    *ms,
+                );
+            }
+        }
+    }
+
+    /// Extends the span to the end of the next sample. No run time is lost.
+    fn merge(&mut self, next: &LoadSample) {
+        self.span_ms = next.at_ms.saturating_sub(self.begin_ms());
+        (self.at_ms, self.phases) = (next.at_ms, next.phases);
+        for (site, ms) in &next.run_ms {
+            self.add_run_time(site, *ms);
+        }
+        self.limit_sites();
+    }
+}
+
+/// Samples in the order of their times. The older they are, the more of them are merged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LoadHistory {
+    samples: Vec<LoadSample>,
+}
+
+impl LoadHistory {
+    /// Returns the samples, the oldest first.
+    pub fn samples(&self) -> &[LoadSample] {
+        &self.samples
+    }
+
+    /// Adds a sample. One from a clock that was set back counts as just after the last.
+    pub fn add(&mut self, mut sample: LoadSample) {
+        if let Some(last) = self.samples.last() {
+            sample.at_ms = sample.at_ms.max(last.at_ms.saturating_add(1));
+            sample.span_ms = sample.span_ms.min(sample.at_ms - last.at_ms);
+        }
+        sample.limit_sites();
+        self.samples.push(sample);
+        if self.samples.len() > SAMPLES_MAX {
+            self.downsample();
+        }
+    }
+
+    /// Merges neighbours until a quarter of the room is free.
+    fn downsample(&mut self) {
+        let begin_ms = self.samples.first().map_or(0, LoadSample::begin_ms);
+        let end_ms = self.samples.last().map_or(0, |last| last.at_ms);
+        let mut parts = PARTS;
+        while self.samples.len() > SAMPLES_MAX / 4 * 3 {
+            // A view of the whole time, and one of any last part of it, keep their resolution.
+            let longest_ms = (end_ms - begin_ms) / (4 * parts).max(1);
+            self.samples.dedup_by(|next, kept| {
+                let span_max_ms = longest_ms.min((end_ms - next.at_ms) / parts.max(1));
+                let fits = parts == 0 || next.at_ms - kept.begin_ms() <= span_max_ms;
+                if fits {
+                    kept.merge(next);
+                }
+                fits
+            });
+            parts /= 2;
+        }
+    }
+}
+
+/// The name under which further sites are counted together.
+pub const OTHER_SITES: &str = "(others)";
+/// Sites that one sample tells apart.
+pub const SITES_MAX: usize = 16;
+/// Samples of a history: enough for a month in the resolution of [`PARTS`].
+pub const SAMPLES_MAX: usize = 3_000;
+/// A merged sample is at most this part of its age.
+const PARTS: u64 = 100;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_month_keeps_all_run_time_and_its_last_minute_in_full() {
+        let mut history = LoadHistory::default();
+        let minutes = (1..=43_200).map(|minute| (minute * 60_000, 60_000));
+        let seconds = (1..=4_000).map(|second| (43_200 * 60_000 + second * 1_000, 1_000));
+        let mut run_ms = 0;
+        for (number, (at_ms, span_ms)) in minutes.chain(seconds).enumerate() {
+            let mut sample = LoadSample {
+                at_ms,
+                span_ms,
+                ..LoadSample::default()
+            };
+            sample.add_run_time(&format!("site{}", number % 40), 3 * span_ms);
+            run_ms += 3 * span_ms;
+            history.add(sample);
+        }
+
+        let samples = history.samples();
+        assert!(samples.len() <= SAMPLES_MAX);
+        assert_eq!(samples[0].begin_ms(), 0);
+        let kept = samples.iter().flat_map(|sample| sample.run_ms.values());
+        assert_eq!(kept.sum::<u64>(), run_ms);
+        assert!(samples.iter().all(|it| it.run_ms.len() <= SITES_MAX));
+        assert!(samples.iter().all(|it| it.span_ms <= 2 * 3_600_000));
+        assert!(samples.iter().rev().take(60).all(|it| it.span_ms == 1_000));
+    }
+}

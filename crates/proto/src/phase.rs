@@ -1,0 +1,118 @@
+//! The phases of tasks: the words with which all views count them.
+
+use serde::{Deserialize, Serialize};
+
+/// What happens to a task at present. It is finer than a [`TaskState`](crate::task_record::TaskState).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    /// It waits for other tasks.
+    Waiting,
+    /// It waits for a slot: at the master, at a site or at a worker.
+    Queued,
+    /// Its inputs or its outputs are being transferred.
+    Staging,
+    /// A worker runs it.
+    Running,
+    /// A site or worker has it, and the link to that is lost.
+    Unreachable,
+    /// It succeeded.
+    Done,
+    /// It failed.
+    Failed,
+    /// It was cancelled.
+    Cancelled,
+}
+
+impl Phase {
+    /// Every phase, in the order of a task's life.
+    pub const ALL: [Phase; 8] = [
+        Phase::Waiting,
+        Phase::Queued,
+        Phase::Staging,
+        Phase::Running,
+        Phase::Unreachable,
+        Phase::Done,
+        Phase::Failed,
+        Phase::Cancelled,
+    ];
+
+    /// Returns the phase with this name.
+    pub fn named(name: &str) -> Option<Phase> {
+        Phase::ALL.into_iter().find(|phase| phase.as_str() == name)
+    }
+
+    /// Returns its name in JSON, selectors and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Phase::Waiting => "waiting",
+            Phase::Queued => "queued",
+            Phase::Staging => "staging",
+            Phase::Running => "running",
+            Phase::Unreachable => "unreachable",
+            Phase::Done => "done",
+            Phase::Failed => "failed",
+            Phase::Cancelled => "cancelled",
+        }
+    }
+
+    /// Returns its name for people.
+    pub fn label(self) -> &'static str {
+        if self == Phase::Waiting {
+            "waiting for tasks"
+        } else {
+            self.as_str()
+        }
+    }
+}
+
+/// The number of tasks in each [`Phase`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs, reason = "the fields are the phases")]
+pub struct PhaseCounts {
+    pub waiting: u64,
+    pub queued: u64,
+    pub staging: u64,
+    pub running: u64,
+    pub unreachable: u64,
+    pub done: u64,
+    pub failed: u64,
+    pub cancelled: u64,
+    /// Tasks that have ended, of which the master no longer knows how.
+    pub forgotten: u64,
+}
+
+impl PhaseCounts {
+    /// Returns the number of tasks in a phase.
+    pub fn get(&self, phase: Phase) -> u64 {
+        match phase {
+            Phase::Waiting => self.waiting,
+            Phase::Queued => self.queued,
+            Phase::Staging => self.staging,
+            Phase::Running => self.running,
+            Phase::Unreachable => self.unreachable,
+            Phase::Done => self.done,
+            Phase::Failed => self.failed,
+            Phase::Cancelled => self.cancelled,
+        }
+    }
+
+    /// Returns the number of tasks without an outcome.
+    pub fn open(&self) -> u64 {
+        let open = [self.waiting, self.queued, self.staging, self.running];
+        open.into_iter().fold(self.unreachable, u64::saturating_add)
+    }
+
+    /// Returns the number of tasks with an outcome.
+    pub fn ended(&self) -> u64 {
+        let ended = [self.done, self.failed, self.cancelled];
+        ended.into_iter().fold(self.forgotten, u64::saturating_add)
+    }
+
+    /// Returns the counts that views show: the rare phases only if they have tasks.
+    pub fn shown(&self) -> impl Iterator<Item = (Phase, u64)> {
+        let is_rare = |phase| [Phase::Unreachable, Phase::Cancelled].contains(&phase);
+        let counts = Phase::ALL.into_iter().map(|phase| (phase, self.get(phase)));
+        counts.filter(move |(phase, count)| *count > 0 || !is_rare(*phase))
+    }
+}

@@ -1,0 +1,188 @@
+//! What workers and sites do at present, as they tell their parents.
+
+use serde::{Deserialize, Serialize};
+
+use super::bounds::is_line;
+use crate::ids::{MasterId, TaskKey};
+use crate::limits::{ACTIVE_TASKS_MAX, NAME_BYTES_MAX, PAUSED_POOLS_MAX, SITES_LISTED_MAX};
+use crate::peer::is_name;
+use crate::phase::PhaseCounts;
+use crate::resources::Resources;
+use crate::tagged_fields;
+use crate::time::Span;
+
+/// What a child does. It is sent on each new link and shortly after a change, and replaces the
+/// previous one. Only views use it: no decision depends on it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Activity {
+    /// Of a worker.
+    Worker(WorkerActivity),
+    /// Of a foreman: its own site and those below, with the loads of the receiver's masters only.
+    Sites(Vec<SiteActivity>),
+}
+
+/// What a worker does.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WorkerActivity {
+    /// The resources that its runs occupy.
+    pub used: Resources,
+    /// The tasks that run, and those whose inputs are being fetched.
+    pub tasks: Vec<ActiveTask>,
+    /// The number of its batch job; empty if it has none.
+    pub batch_job: String,
+}
+
+tagged_fields!(WorkerActivity {
+    fixed: [used, tasks, batch_job],
+    required: [],
+    ignorable: [],
+});
+
+/// A task that runs or is staged at a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActiveTask {
+    /// The task.
+    pub key: TaskKey,
+    /// The time since its run began; none while it is staged.
+    pub run_time: Option<Span>,
+    /// The cores of its run, in thousandths.
+    pub cores_milli: u32,
+}
+
+/// The summary of a site, without the sites below it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SiteActivity {
+    /// Its name.
+    pub site: String,
+    /// The site through which it is linked; empty if it is linked to the receiver.
+    pub parent_site: String,
+    /// Its connected workers.
+    pub workers: u64,
+    /// Their cores, in thousandths.
+    pub cores_milli: u64,
+    /// Those of them that tasks of any project occupy.
+    pub used_cores_milli: u64,
+    /// The tasks of each master.
+    pub loads: Vec<(MasterId, Load)>,
+    /// Its pools that start no workers, because an operator has paused them.
+    pub paused_pools: Vec<String>,
+    /// Whether the link to it is lost, while it has tasks.
+    pub is_silent: bool,
+    /// Whether it has workers or a foreman of an earlier release. Their running tasks are estimated
+    /// from their slots.
+    pub is_estimate: bool,
+}
+
+tagged_fields!(SiteActivity {
+    fixed: [
+        site,
+        parent_site,
+        workers,
+        cores_milli,
+        used_cores_milli,
+        loads,
+        paused_pools,
+        is_silent,
+        is_estimate
+    ],
+    required: [],
+    ignorable: [],
+});
+
+/// The tasks of one master at one site, without those that only wait there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Load {
+    /// Tasks that run.
+    pub running: u64,
+    /// Their cores, in thousandths.
+    pub cores_milli: u64,
+    /// Tasks whose files are being transferred.
+    pub staging: u64,
+    /// Tasks behind a lost link.
+    pub unreachable: u64,
+}
+
+/// The tasks of a master or foreman by phase, and the sites that have them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ActivitySummary {
+    /// The tasks.
+    pub phases: PhaseCounts,
+    /// The sites, by name.
+    pub sites: Vec<SiteActivity>,
+}
+
+impl Load {
+    /// Adds another load.
+    pub fn add(&mut self, other: &Load) {
+        self.running = self.running.saturating_add(other.running);
+        self.cores_milli = self.cores_milli.saturating_add(other.cores_milli);
+        self.staging = self.staging.saturating_add(other.staging);
+        self.unreachable = self.unreachable.saturating_add(other.unreachable);
+    }
+
+    /// Returns the sum of the loads of sites.
+    pub fn of_sites(sites: &[SiteActivity]) -> Load {
+        let mut sum = Load::default();
+        sites.iter().for_each(|site| sum.add(&site.load()));
+        sum
+    }
+
+    /// Divides `open` tasks into phases, of which `dependent` wait for others. The load may be a
+    /// moment older than these numbers.
+    pub fn to_phases(self, mut open: u64, dependent: u64) -> PhaseCounts {
+        let mut take = |count: u64| {
+            let taken = count.min(open);
+            open -= taken;
+            taken
+        };
+        PhaseCounts {
+            running: take(self.running),
+            staging: take(self.staging),
+            unreachable: take(self.unreachable),
+            waiting: take(dependent),
+            queued: take(u64::MAX),
+            ..PhaseCounts::default()
+        }
+    }
+}
+
+impl SiteActivity {
+    /// Returns the sum of its loads.
+    pub fn load(&self) -> Load {
+        let mut sum = Load::default();
+        self.loads.iter().for_each(|(_, load)| sum.add(load));
+        sum
+    }
+
+    /// Returns the load of a master, which is added if it has none.
+    pub fn load_mut(&mut self, master: MasterId) -> &mut Load {
+        let at = self.loads.partition_point(|(known, _)| *known < master);
+        if self.loads.get(at).is_none_or(|(known, _)| *known != master) {
+            self.loads.insert(at, (master, Load::default()));
+        }
+        &mut self.loads[at].1
+    }
+}
+
+impl Activity {
+    pub(super) fn is_within(&self) -> bool {
+        match self {
+            Activity::Worker(worker) => {
+                worker.tasks.len() <= ACTIVE_TASKS_MAX && is_line(&worker.batch_job, NAME_BYTES_MAX)
+            }
+            Activity::Sites(sites) => are_within(sites),
+        }
+    }
+}
+
+/// Whether a peer's sites are within their limits.
+pub(super) fn are_within(sites: &[SiteActivity]) -> bool {
+    let is_within = |site: &SiteActivity| {
+        is_name(&site.site)
+            && (site.parent_site.is_empty() || is_name(&site.parent_site))
+            && site.loads.is_sorted_by_key(|(master, _)| *master)
+            && site.paused_pools.len() <= PAUSED_POOLS_MAX
+            && site.paused_pools.iter().all(|pool| is_name(pool))
+    };
+    sites.len() <= SITES_LISTED_MAX && sites.iter().all(is_within)
+}

@@ -1,0 +1,193 @@
+//! The questions that views ask a master, and its answers. None changes anything.
+
+use serde::{Deserialize, Serialize};
+
+use super::StatusReply;
+use super::bounds::{Bounded, is_line};
+use super::workers::{WorkerKey, WorkerPage};
+use crate::ids::{MasterId, TaskId};
+use crate::limits::{NAME_BYTES_MAX, RANGES_MAX, TEXT_BYTES_MAX};
+use crate::load_history::LoadSample;
+use crate::phase::Phase;
+use crate::tagged_fields;
+use crate::task_set::TaskRange;
+
+/// A question of a view.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Inspect {
+    /// The number of the question, chosen by the sender; the reply repeats it.
+    pub ask: u64,
+    /// The question.
+    pub question: Question,
+}
+
+/// The reply to an [`Inspect`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InspectReply {
+    /// The number of the question.
+    pub ask: u64,
+    /// The answer.
+    pub answer: Answer,
+}
+
+/// What a view asks for.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Question {
+    /// The [`Overview`]. The master asks no site for it.
+    Overview,
+    /// The workers at any depth. It is passed on to foremen.
+    Workers {
+        /// The master whose tasks are named. Users leave it out: they ask the master itself.
+        master: Option<MasterId>,
+        /// The last worker of the previous page.
+        after: Option<WorkerKey>,
+    },
+    /// The first tasks of a range that may be in a phase. Only workers know whether a leased task
+    /// runs, so it is listed as queued, as staging and as running.
+    Tasks(TaskRange, Phase),
+    /// The first tasks of a range that wait in one queue with this one.
+    TasksQueuedWith(TaskRange, TaskId),
+    /// The largest groups of tasks that have failed with the same message.
+    Failures,
+    /// The first samples of the load that end after this time in milliseconds since 1970.
+    History(u64),
+    /// The lines of the event log that follow a position.
+    Events(LogPosition),
+}
+
+/// The answer to a [`Question`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// The receiver does not keep what is asked for, or cannot read it.
+    Unavailable,
+    /// The overview.
+    Overview(Box<Overview>),
+    /// A page of workers.
+    Workers(Box<WorkerPage>),
+    /// A [`TaskRecord`](crate::task_record::TaskRecord) in a line of JSON for each task, in order.
+    Tasks(Vec<String>),
+    /// The size of each group, and the record of its first task.
+    Failures(Vec<(u64, String)>),
+    /// Samples, the oldest first.
+    History(Vec<LoadSample>),
+    /// Lines of the event log.
+    Events(EventLines),
+}
+
+/// What a master knows of its project without asking its sites.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Overview {
+    /// The master's time in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Its status, without the replies of foremen and without the links to workers.
+    pub status: StatusReply,
+    /// The oldest submits with open tasks, and the latest ones; in the order of their tasks.
+    pub submits: Vec<SubmitProgress>,
+    /// The first queues of tasks that wait at the master.
+    pub queues: Vec<WaitingQueue>,
+}
+
+tagged_fields!(Overview {
+    fixed: [at_ms, status, submits, queues],
+    required: [],
+    ignorable: [],
+});
+
+/// How far the tasks of a submit are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubmitProgress {
+    /// The person who has submitted them.
+    pub person: String,
+    /// The time of the submit in milliseconds since 1970.
+    pub at_ms: u64,
+    /// Its tasks. If they are in very many ranges, the last one includes tasks of other submits.
+    pub ranges: Vec<TaskRange>,
+    /// Tasks without an outcome.
+    pub open: u64,
+    /// Tasks that succeeded.
+    pub done: u64,
+    /// Tasks that failed.
+    pub failed: u64,
+    /// Those of them that were submitted again. The new tasks belong to the submit too.
+    pub retried: u64,
+    /// Tasks that were cancelled.
+    pub cancelled: u64,
+}
+
+/// Tasks with the same needs that wait at the master.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WaitingQueue {
+    /// Their number.
+    pub tasks: u64,
+    /// The last of them.
+    pub last: TaskId,
+    /// The reason why the first of them waits, as `muster explain` gives it.
+    pub reason: String,
+}
+
+/// The end of a line of the event log. It stays valid when the older half of the log is dropped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogPosition {
+    /// The offset behind the line; 0 for the beginning of the log.
+    pub offset: u64,
+    /// The length of the line.
+    pub line_bytes: u32,
+    /// Its hash.
+    pub line_hash: u64,
+}
+
+/// A part of the event log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EventLines {
+    /// Whole lines; none at the end of the log.
+    pub text: String,
+    /// The position behind them.
+    pub end: LogPosition,
+    /// Whether the log no longer has the given position, so that these are its first lines.
+    pub is_restart: bool,
+    /// Whether they are its last lines at present.
+    pub is_last: bool,
+}
+
+impl Bounded for Question {
+    fn within(&self) -> bool {
+        match self {
+            Question::Workers { after, .. } => after.iter().all(|key| {
+                let names = [&key.site, &key.name, &key.foreman];
+                names.iter().all(|name| name.len() <= NAME_BYTES_MAX)
+            }),
+            Question::Tasks((first, last), _) | Question::TasksQueuedWith((first, last), _) => {
+                first <= last
+            }
+            Question::Overview
+            | Question::Failures
+            | Question::History(_)
+            | Question::Events(_) => true,
+        }
+    }
+}
+
+impl Bounded for Answer {
+    fn within(&self) -> bool {
+        let is_text = |text: &str| is_line(text, TEXT_BYTES_MAX);
+        match self {
+            Answer::Unavailable => true,
+            Answer::Overview(overview) => {
+                let is_within = |submit: &SubmitProgress| {
+                    is_line(&submit.person, NAME_BYTES_MAX) && submit.ranges.len() <= RANGES_MAX
+                };
+                overview.status.within()
+                    && overview.submits.iter().all(is_within)
+                    && overview.queues.iter().all(|queue| is_text(&queue.reason))
+            }
+            Answer::Workers(page) => page.is_within(),
+            Answer::Tasks(lines) => lines.iter().all(|line| is_text(line)),
+            Answer::Failures(groups) => groups.iter().all(|(_, line)| is_text(line)),
+            Answer::History(samples) => {
+                let mut sites = samples.iter().flat_map(|sample| sample.run_ms.keys());
+                sites.all(|site| is_line(site, NAME_BYTES_MAX))
+            }
+            Answer::Events(lines) => lines.text.split('\n').all(|it| is_line(it, usize::MAX)),
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The workers below a master, as views list them.
+
+use serde::{Deserialize, Serialize};
+
+use super::bounds::is_line;
+use crate::ids::TaskId;
+use crate::limits::{
+    ACTIVE_TASKS_MAX, BATCH_MAX, HOST_BYTES_MAX, NAME_BYTES_MAX, NOTES_MAX, TEXT_BYTES_MAX,
+    WORKER_PAGE_BYTES_MAX,
+};
+use crate::peer::is_name;
+use crate::phase::Phase;
+use crate::resources::Resources;
+use crate::tagged_fields;
+use crate::time::Span;
+
+/// Consecutive workers in the order of their keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerPage {
+    /// The workers.
+    pub workers: Vec<WorkerInfo>,
+    /// Whether more workers follow.
+    pub is_cut: bool,
+    /// On the first page: tasks that foremen stage, or have given to a child that is lost.
+    pub tasks_at_sites: Vec<(TaskId, Phase)>,
+    /// Sentences for the user about sites whose workers are missing.
+    pub notes: Vec<String>,
+}
+
+/// Identifies a worker in a federation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct WorkerKey {
+    /// Its site.
+    pub site: String,
+    /// Its name.
+    pub name: String,
+    /// The name of its foreman; empty if it is linked to the master.
+    pub foreman: String,
+}
+
+/// A connected worker.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WorkerInfo {
+    /// Its identity.
+    pub key: WorkerKey,
+    /// Its host.
+    pub host: String,
+    /// The number of its batch job; empty if it has none.
+    pub batch_job: String,
+    /// Its resources.
+    pub shape: Resources,
+    /// Those that tasks of any project occupy.
+    pub used: Resources,
+    /// The time until it ends by itself.
+    pub time_left: Option<Span>,
+    /// The asking master's tasks that run or are staged there.
+    pub tasks: Vec<WorkerTask>,
+    /// The number of running tasks of other projects.
+    pub other_tasks: u32,
+    /// Whether it takes no more tasks, because it is leaving.
+    pub is_draining: bool,
+    /// Whether it is of an earlier release. Its tasks are estimated, and `used` is unknown.
+    pub is_estimate: bool,
+}
+
+tagged_fields!(WorkerInfo {
+    fixed: [
+        key,
+        host,
+        batch_job,
+        shape,
+        used,
+        time_left,
+        tasks,
+        other_tasks,
+        is_draining,
+        is_estimate
+    ],
+    required: [],
+    ignorable: [],
+});
+
+/// A task at a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerTask {
+    /// The task.
+    pub task: TaskId,
+    /// The time since its run began, or zero if that is unknown; none while it is staged.
+    pub run_time: Option<Span>,
+}
+
+impl WorkerInfo {
+    /// Returns the asking master's tasks that run there.
+    pub fn running(&self) -> impl Iterator<Item = &WorkerTask> {
+        self.tasks.iter().filter(|task| task.run_time.is_some())
+    }
+
+    /// Returns an upper bound of its bytes on the wire.
+    fn weight(&self) -> usize {
+        let key = &self.key;
+        let texts = [
+            &key.site,
+            &key.name,
+            &key.foreman,
+            &self.host,
+            &self.batch_job,
+        ];
+        texts.map(String::len).iter().sum::<usize>() + 96 + 24 * self.tasks.len()
+    }
+}
+
+impl WorkerPage {
+    /// Returns a page with the first of `workers`, which are in order.
+    pub fn of(workers: impl IntoIterator<Item = WorkerInfo>) -> WorkerPage {
+        let (mut page, mut bytes) = (WorkerPage::default(), 0);
+        for worker in workers {
+            page.is_cut = bytes > WORKER_PAGE_BYTES_MAX;
+            if page.is_cut {
+                break;
+            }
+            bytes += worker.weight();
+            page.workers.push(worker);
+        }
+        page
+    }
+
+    /// Merges the pages of several sites. It ends where the first of them is cut, so that the next
+    /// page misses no worker.
+    pub fn merge(pages: Vec<WorkerPage>) -> WorkerPage {
+        let cut = pages.iter().filter(|page| page.is_cut);
+        let end = cut
+            .filter_map(|page| Some(page.workers.last()?.key.clone()))
+            .min();
+        let (mut workers, mut tasks_at_sites, mut notes) = (Vec::new(), Vec::new(), Vec::new());
+        for page in pages {
+            workers.extend(page.workers);
+            tasks_at_sites.extend(page.tasks_at_sites);
+            notes.extend(page.notes);
+        }
+        workers.retain(|worker| end.as_ref().is_none_or(|end| worker.key <= *end));
+        workers.sort_by(|one, other| one.key.cmp(&other.key));
+        tasks_at_sites.truncate(4 * BATCH_MAX);
+        notes.truncate(NOTES_MAX);
+        let mut page = WorkerPage::of(workers);
+        page.is_cut |= end.is_some();
+        page.notes = notes.into_iter().map(super::ExplainReply::line).collect();
+        page.tasks_at_sites = tasks_at_sites;
+        page
+    }
+
+    pub(super) fn is_within(&self) -> bool {
+        let is_within = |worker: &WorkerInfo| {
+            let key = &worker.key;
+            is_name(&key.site)
+                && is_name(&key.name)
+                && is_line(&key.foreman, NAME_BYTES_MAX)
+                && is_line(&worker.host, HOST_BYTES_MAX)
+                && is_line(&worker.batch_job, NAME_BYTES_MAX)
+                && worker.tasks.len() <= ACTIVE_TASKS_MAX
+        };
+        self.workers.iter().all(is_within)
+            && self.notes.iter().all(|note| is_line(note, TEXT_BYTES_MAX))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn merged_pages_list_each_worker_of_many_sites_once_and_in_order() {
+        let worker = |number: usize| WorkerInfo {
+            key: WorkerKey {
+                site: "campus".to_owned(),
+                name: format!("w{number:05}"),
+                foreman: format!("f{}", number.isqrt() % 3),
+            },
+            ..WorkerInfo::default()
+        };
+        let all: Vec<WorkerInfo> = (0..12_000).map(worker).collect();
+        let mut listed: Vec<WorkerInfo> = Vec::new();
+
+        loop {
+            let after = listed.last().map(|last| last.key.clone());
+            let pages = ["f0", "f1", "f2"].map(|foreman| {
+                let own = all.iter().filter(|it| it.key.foreman == foreman);
+                WorkerPage::of(own.filter(|it| Some(&it.key) > after.as_ref()).cloned())
+            });
+            let page = WorkerPage::merge(pages.into());
+            assert!(page.workers.len() < all.len() / 4);
+            listed.extend(page.workers);
+            if !page.is_cut {
+                break;
+            }
+        }
+
+        assert_eq!(listed, all);
+    }
+}

@@ -1,0 +1,205 @@
+//! A federation as a view knows it: the lists of the catalog, and what each master says.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::certificates::life_cycle::WARNING_MS;
+use muster_proto::wire::{Load, SiteActivity, StandbyState};
+
+use super::LiveProject;
+use crate::amounts::seconds;
+
+/// What the catalog lists.
+#[derive(Clone, Debug, Default)]
+pub struct CatalogView {
+    /// The names of the projects.
+    pub projects: BTreeSet<String>,
+    /// The sites, with their workers and cores.
+    pub sites: BTreeMap<String, SiteActivity>,
+    /// Sites that it listed earlier, and lists no more.
+    pub gone_sites: BTreeSet<String>,
+    /// The name of each replica, and its role in Raft if it answers.
+    pub replicas: Vec<(String, Option<&'static str>)>,
+    /// Why it does not answer, if it does not.
+    pub trouble: Option<String>,
+}
+
+/// Projects and sites, and the links between them.
+#[derive(Debug)]
+pub struct Federation<'a> {
+    /// The catalog, if one is known.
+    pub catalog: Option<&'a CatalogView>,
+    /// The projects.
+    pub projects: Vec<&'a LiveProject>,
+    /// The sites by name.
+    pub sites: BTreeMap<&'a str, Site<'a>>,
+}
+
+/// A site with the projects that it serves.
+#[derive(Debug)]
+pub struct Site<'a> {
+    /// Its summary, from a master that hears it or else from the catalog.
+    pub summary: &'a SiteActivity,
+    /// The projects that it is linked to, by their position, with their tasks there.
+    pub shares: Vec<Share<'a>>,
+}
+
+/// The tasks of one project at one site.
+#[derive(Debug)]
+pub struct Share<'a> {
+    /// The position of the project.
+    pub project: usize,
+    /// The site through which they come; empty if the link is direct.
+    pub parent_site: &'a str,
+    /// The tasks.
+    pub load: Load,
+}
+
+/// Something that an operator should look at.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Warning {
+    /// What it is about.
+    pub subject: Subject,
+    /// The sentence.
+    pub text: String,
+}
+
+/// What a warning is about.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// The catalog.
+    Catalog,
+    /// The project of this name.
+    Project(String),
+    /// The site of this name.
+    Site(String),
+}
+
+impl<'a> Federation<'a> {
+    /// Joins the lists of the catalog with the views of the projects.
+    pub fn new(catalog: Option<&'a CatalogView>, projects: Vec<&'a LiveProject>) -> Federation<'a> {
+        let listed = catalog
+            .into_iter()
+            .flat_map(|catalog| catalog.sites.values());
+        let site = |summary| Site {
+            summary,
+            shares: Vec::new(),
+        };
+        let mut sites: BTreeMap<&str, Site<'_>> = listed
+            .map(|summary| (summary.site.as_str(), site(summary)))
+            .collect();
+        let answering = projects
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| it.trouble.is_none());
+        for (project, live) in answering {
+            for summary in live.sites() {
+                let known = sites.entry(&summary.site).or_insert_with(|| site(summary));
+                if known.shares.is_empty() || known.summary.is_silent {
+                    known.summary = summary;
+                }
+                let (parent_site, load) = (summary.parent_site.as_str(), summary.load());
+                known.shares.push(Share {
+                    project,
+                    parent_site,
+                    load,
+                });
+            }
+        }
+        Federation {
+            catalog,
+            projects,
+            sites,
+        }
+    }
+
+    /// Returns the warnings, each once.
+    pub fn warnings(&self) -> BTreeSet<Warning> {
+        let mut warnings = BTreeSet::new();
+        let mut warn = |subject, text| warnings.extend([Warning { subject, text }]);
+        if let Some(catalog) = self.catalog {
+            if let Some(trouble) = &catalog.trouble {
+                warn(
+                    Subject::Catalog,
+                    format!("The catalog does not answer: {trouble}"),
+                );
+            }
+            for (name, _) in catalog.replicas.iter().filter(|(_, role)| role.is_none()) {
+                warn(
+                    Subject::Catalog,
+                    format!("Replica {name} of the catalog is not reached."),
+                );
+            }
+            for site in catalog
+                .gone_sites
+                .iter()
+                .filter(|it| !self.sites.contains_key(it.as_str()))
+            {
+                warn(
+                    Subject::Site(site.clone()),
+                    format!("Site {site} is silent, or has left: the catalog no longer lists it."),
+                );
+            }
+        }
+        for project in &self.projects {
+            for text in project_warnings(project) {
+                warn(Subject::Project(project.name.clone()), text);
+            }
+            let notes = project.warnings().filter(|it| !self.is_of_paused_pool(it));
+            for note in notes.filter(|_| project.trouble.is_none()) {
+                let subject = self.site_of_note(note);
+                let subject = subject.unwrap_or_else(|| Subject::Project(project.name.clone()));
+                warn(subject, format!("{}: {note}", project.name));
+            }
+        }
+        for (name, site) in &self.sites {
+            let subject = || Subject::Site((*name).to_owned());
+            if site.summary.is_silent {
+                warn(subject(), format!("Site {name} is silent."));
+            }
+            for pool in &site.summary.paused_pools {
+                warn(subject(), format!("Pool {pool} of site {name} is paused."));
+            }
+        }
+        warnings
+    }
+
+    /// Whether a note is about a paused pool, which has a warning of its own.
+    fn is_of_paused_pool(&self, note: &str) -> bool {
+        self.sites.iter().any(|(name, site)| {
+            let mut pools = site.summary.paused_pools.iter();
+            pools.any(|pool| note.contains(&format!("pool {pool} at {name} ")))
+        })
+    }
+
+    /// Returns the site that a note begins with.
+    fn site_of_note(&self, note: &str) -> Option<Subject> {
+        let (site, _) = note.trim_start_matches("no answer from ").split_once('/')?;
+        self.sites
+            .contains_key(site)
+            .then(|| Subject::Site(site.to_owned()))
+    }
+}
+
+fn project_warnings(project: &LiveProject) -> Vec<String> {
+    let (name, status) = (&project.name, &project.overview.status);
+    if let Some(trouble) = &project.trouble {
+        return vec![format!("The master of {name} does not answer: {trouble}")];
+    }
+    let standby = status
+        .standby
+        .iter()
+        .filter(|it| it.state != StandbyState::InSync);
+    let standby =
+        standby.map(|it| format!("The standby of {name} is out of sync: {}", it.describe()));
+    let left = [status.certificates_left, project.status.certificates_left]
+        .into_iter()
+        .flatten()
+        .min();
+    let certificate = left
+        .filter(|left| left.0 / 1_000 <= WARNING_MS)
+        .map(|left| {
+            let left = seconds(left.as_secs_f64());
+            format!("A certificate of {name} or of one of its sites expires in {left}.")
+        });
+    standby.chain(certificate).collect()
+}

@@ -1,0 +1,282 @@
+//! Draws a federation in columns: projects, their sites, the sites below those. The replicas of the
+//! catalog are in a row above them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::amounts::{count, share};
+use crate::charts::Figure;
+use crate::live::federation::{Federation, Site, Subject, Warning};
+use crate::live::tables::cores;
+use crate::markup::{Markup, all, px, tag};
+use crate::table::Table;
+
+/// The upper left corner of a box.
+type Corner = (f64, f64);
+
+/// Returns the diagram.
+pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>) -> Figure {
+    let is_warned = |subject: Subject| warnings.iter().any(|warning| warning.subject == subject);
+    let replicas = federation
+        .catalog
+        .map_or(&[][..], |catalog| &catalog.replicas);
+    let top = if replicas.is_empty() { 30.0 } else { 130.0 };
+    let project_corner = |row: usize| (MARGIN_PX, top + row as f64 * ROW_PX);
+    let corners = place_sites(federation, top);
+    let mut elements = vec![replica_row(replicas), heading((MARGIN_PX, top), "projects")];
+    elements.push(heading((MARGIN_PX + COLUMN_PX, top), "sites"));
+    let mut values = Table::new("Links", ["from", "to site", "running there"]);
+    for ((from, to), (start, class, running)) in edges(federation, &corners, project_corner) {
+        values.push([from.to_owned(), to.to_owned(), count(running)]);
+        let is_silent = federation.sites[to].summary.is_silent;
+        elements.push(edge((start, corners[to]), &class, running, is_silent));
+    }
+    for (row, project) in federation.projects.iter().enumerate().take(BOXES_MAX) {
+        let (phases, standby) = (project.phases(), &project.overview.status.standby);
+        let state = project.trouble.as_ref().map_or_else(
+            || {
+                format!(
+                    "{} running, {} queued",
+                    count(phases.running),
+                    count(phases.queued)
+                )
+            },
+            |_| "no answer".to_owned(),
+        );
+        let standby = standby
+            .as_ref()
+            .map(|it| format!("standby {}", it.state.as_str().replace('_', " ")));
+        let lines = [
+            project.name.clone(),
+            state,
+            standby.unwrap_or_else(|| "no standby".to_owned()),
+        ];
+        let (corner, warned) = (
+            project_corner(row),
+            is_warned(Subject::Project(project.name.clone())),
+        );
+        elements.push(node(corner, &lines, warned));
+        elements.push(rectangle(&hue(row), corner, (6.0, BOX_HEIGHT_PX)));
+    }
+    for (name, corner) in &corners {
+        let (site, warned) = (
+            &federation.sites[name],
+            is_warned(Subject::Site((*name).to_owned())),
+        );
+        elements.push(site_node(*corner, site, warned));
+    }
+    let rows = federation.projects.len().clamp(1, BOXES_MAX);
+    let bottom = corners
+        .values()
+        .fold(project_corner(rows - 1).1, |low, corner| low.max(corner.1));
+    let is_cut = federation.projects.len() > BOXES_MAX || corners.len() < federation.sites.len();
+    let cut = if is_cut {
+        " The tables below have those that do not fit."
+    } else {
+        ""
+    };
+    Figure {
+        id: "federation",
+        title: "The federation.".to_owned(),
+        description: format!(
+            "A line is a link, and grows with the tasks that run at its end. The bar of a site shows its cores, in the colour of the project that uses them.{cut}"
+        ),
+        width: 2.0 * MARGIN_PX + 2.0 * COLUMN_PX + BOX_WIDTH_PX,
+        height: bottom + BOX_HEIGHT_PX + MARGIN_PX,
+        elements,
+        values,
+    }
+}
+
+/// Places each site that a master links to in the second column, and those below it beside it.
+fn place_sites<'a>(federation: &Federation<'a>, top: f64) -> BTreeMap<&'a str, Corner> {
+    let parent_of = |name: &str| {
+        let shares = &federation.sites.get(name)?.shares;
+        let parents = shares.iter().map(|it| it.parent_site);
+        parents
+            .min()
+            .filter(|parent| federation.sites.contains_key(parent))
+    };
+    let root_of = |name: &'a str| {
+        let ancestors = std::iter::successors(Some(name), |name| parent_of(name));
+        ancestors
+            .take(federation.sites.len())
+            .last()
+            .unwrap_or(name)
+    };
+    let mut trees: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for name in federation.sites.keys().copied() {
+        trees
+            .entry(root_of(name))
+            .or_default()
+            .extend((root_of(name) != name).then_some(name));
+    }
+    let (mut corners, mut row) = (BTreeMap::new(), 0);
+    let corner =
+        |column: f64, row: usize| (MARGIN_PX + column * COLUMN_PX, top + row as f64 * ROW_PX);
+    for (root, below) in trees {
+        corners.extend((row < BOXES_MAX).then_some((root, corner(1.0, row))));
+        for (row, name) in (row..BOXES_MAX).zip(&below) {
+            corners.insert(*name, corner(2.0, row));
+        }
+        row += below.len().max(1);
+    }
+    corners
+}
+
+/// Returns each link by its ends, with the corner of its first box, its class and its running tasks.
+fn edges<'a>(
+    federation: &Federation<'a>,
+    corners: &BTreeMap<&'a str, Corner>,
+    project_corner: impl Fn(usize) -> Corner,
+) -> BTreeMap<(&'a str, &'a str), (Corner, String, u64)> {
+    let mut edges = BTreeMap::new();
+    for name in corners.keys() {
+        for part in &federation.sites[name].shares {
+            let (from, start, class) = match corners.get(part.parent_site) {
+                Some(parent) => (part.parent_site, *parent, "below".to_owned()),
+                None if part.parent_site.is_empty() && part.project < BOXES_MAX => {
+                    let project = federation.projects[part.project].name.as_str();
+                    (project, project_corner(part.project), hue(part.project))
+                }
+                None => continue,
+            };
+            let (.., running) = edges.entry((from, *name)).or_insert((start, class, 0_u64));
+            *running = running.saturating_add(part.load.running);
+        }
+    }
+    edges
+}
+
+fn edge((from, to): (Corner, Corner), class: &str, running: u64, is_silent: bool) -> Markup {
+    let (x0, y0) = (from.0 + BOX_WIDTH_PX, from.1 + BOX_HEIGHT_PX / 2.0);
+    // Two sites of the last column are joined on their right.
+    let x1 = if from.0 < to.0 { to.0 } else { x0 };
+    let (y1, bend) = (
+        to.1 + BOX_HEIGHT_PX / 2.0,
+        (x0 + MARGIN_PX).max((x0 + x1) / 2.0),
+    );
+    let [x0, y0, x1, y1, bend] = [x0, y0, x1, y1, bend].map(px);
+    let silent = if is_silent { " silent" } else { "" };
+    tag("path")
+        .with("class", format!("edge {class}{silent}"))
+        .at("stroke-width", 1.5 + (running as f64).ln_1p())
+        .with("d", format!("M{x0} {y0}C{bend} {y0} {bend} {y1} {x1} {y1}"))
+        .empty()
+}
+
+fn site_node(corner: Corner, site: &Site<'_>, is_warned: bool) -> Markup {
+    let summary = site.summary;
+    let size = if summary.is_silent {
+        "silent".to_owned()
+    } else {
+        let (used, all) = (cores(summary.used_cores_milli), cores(summary.cores_milli));
+        format!("{} workers, {used} of {all} cores", count(summary.workers))
+    };
+    let (width, mut left, top) = (BOX_WIDTH_PX - 32.0, corner.0 + 16.0, corner.1 + 53.0);
+    let track = rectangle("track", (left, top), (width, 10.0));
+    let end = left + width;
+    let parts = site.shares.iter().map(|part| {
+        let part_width = (width * share(part.load.cores_milli as f64, summary.cores_milli as f64))
+            .min(end - left);
+        left += part_width;
+        rectangle(
+            &hue(part.project),
+            (left - part_width, top),
+            (part_width, 10.0),
+        )
+    });
+    all([
+        node(corner, &[summary.site.clone(), size], is_warned),
+        track,
+        all(parts),
+    ])
+}
+
+fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
+    let boxes = replicas.iter().enumerate().map(|(number, (name, role))| {
+        let (left, top) = (MARGIN_PX + number as f64 * 196.0, 30.0);
+        let class = if role.is_some() {
+            "node"
+        } else {
+            "node warned"
+        };
+        all([
+            rectangle(class, (left, top), (184.0, 52.0)),
+            label((left + 12.0, top + 22.0), "direct", &shorten(name, 20)),
+            label(
+                (left + 12.0, top + 41.0),
+                "tick",
+                role.unwrap_or("not reached"),
+            ),
+        ])
+    });
+    let title =
+        (!replicas.is_empty()).then(|| heading((MARGIN_PX, 30.0), "replicas of the catalog"));
+    all(title.into_iter().chain(boxes))
+}
+
+fn node(corner: Corner, lines: &[String], is_warned: bool) -> Markup {
+    let class = if is_warned { "node warned" } else { "node" };
+    let lines = lines.iter().enumerate().map(|(row, line)| {
+        let (class, letters) = if row == 0 {
+            ("direct", 26)
+        } else {
+            ("tick", 36)
+        };
+        label(
+            (corner.0 + 16.0, corner.1 + 23.0 + 20.0 * row as f64),
+            class,
+            &shorten(line, letters),
+        )
+    });
+    let mark = is_warned.then(|| {
+        label(
+            (corner.0 + BOX_WIDTH_PX - 18.0, corner.1 + 23.0),
+            "warning",
+            "!",
+        )
+    });
+    let frame = rectangle(class, corner, (BOX_WIDTH_PX, BOX_HEIGHT_PX));
+    all([frame].into_iter().chain(lines).chain(mark))
+}
+
+fn heading((left, top): Corner, words: &str) -> Markup {
+    label((left, top - 10.0), "tick", words)
+}
+
+fn label((x, y): (f64, f64), class: &str, words: &str) -> Markup {
+    tag("text")
+        .with("class", class)
+        .at("x", x)
+        .at("y", y)
+        .text(words)
+}
+
+fn rectangle(class: &str, (x, y): Corner, (width, height): (f64, f64)) -> Markup {
+    let shape = tag("rect").with("class", class).at("x", x).at("y", y);
+    shape
+        .at("width", width)
+        .at("height", height)
+        .at("rx", 3.0)
+        .empty()
+}
+
+/// Returns the classes that give the colour of a project.
+fn hue(project: usize) -> String {
+    format!("hue s{}", project % 6)
+}
+
+fn shorten(text: &str, letters: usize) -> String {
+    match text.char_indices().nth(letters) {
+        Some((end, _)) => format!("{}\u{2026}", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
+const MARGIN_PX: f64 = 20.0;
+const BOX_WIDTH_PX: f64 = 256.0;
+const BOX_HEIGHT_PX: f64 = 76.0;
+const COLUMN_PX: f64 = 364.0;
+const ROW_PX: f64 = 92.0;
+/// Boxes in a column.
+const BOXES_MAX: usize = 24;

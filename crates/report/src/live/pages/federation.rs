@@ -1,0 +1,148 @@
+//! The page of a federation: warnings, a diagram, and tables of projects, sites and shares.
+
+use muster_proto::phase::Phase;
+
+use super::alert;
+use super::diagram::diagram;
+use super::sites::share_list;
+use crate::amounts::{count, percent, share};
+use crate::live::federation::Federation;
+use crate::live::tables::cores;
+use crate::markup::{Markup, all, tag};
+use crate::page::section;
+use crate::table::Table;
+
+/// Returns the page. The pages of each project are below `/p/NAME/`.
+pub fn federation(federation: &Federation<'_>) -> Markup {
+    let warnings = federation.warnings();
+    let listed = warnings
+        .iter()
+        .take(WARNINGS_MAX)
+        .map(|warning| alert(&warning.text));
+    let summary = match warnings.len() {
+        0 => Some("None.".to_owned()),
+        1..=WARNINGS_MAX => None,
+        all => Some(format!("and {} more", all - WARNINGS_MAX)),
+    };
+    let no_catalog = federation.catalog.is_none().then(|| {
+        tag("p")
+            .text("No catalog is known, so only this project is shown: give --catalog ADDR:PORT.")
+    });
+    let figure = diagram(federation, &warnings);
+    all([
+        section(
+            "Warnings",
+            listed.chain(summary.map(|words| tag("p").text(words))),
+        ),
+        section(
+            "Projects, sites and links",
+            no_catalog.into_iter().chain([figure.html()]),
+        ),
+        section("Projects", [projects(federation).html()]),
+        section("Shares", shares(federation)),
+    ])
+}
+
+fn projects(federation: &Federation<'_>) -> Table {
+    let phases = [
+        Phase::Waiting,
+        Phase::Queued,
+        Phase::Staging,
+        Phase::Running,
+        Phase::Done,
+        Phase::Failed,
+    ];
+    let columns = ["project", "owner"]
+        .into_iter()
+        .chain(phases.map(Phase::label));
+    let mut table = Table::new("Tasks of each project", columns.chain(["standby"]));
+    for (row, project) in federation.projects.iter().enumerate() {
+        let (status, is_known) = (&project.overview.status, project.trouble.is_none());
+        let counts = phases.map(|phase| {
+            if is_known {
+                count(project.phases().get(phase))
+            } else {
+                "\u{2013}".to_owned()
+            }
+        });
+        let standby = status
+            .standby
+            .as_ref()
+            .map(|it| format!("{}: {}", it.host, it.state.as_str().replace('_', " ")));
+        let names = [
+            project.name.clone(),
+            status.owner.as_deref().unwrap_or_default().to_owned(),
+        ];
+        table.push(
+            names
+                .into_iter()
+                .chain(counts)
+                .chain([standby.unwrap_or_else(|| "none".to_owned())]),
+        );
+        let pages = format!("/p/{}/", project.name);
+        for (column, phase) in (2..).zip(phases).filter(|_| is_known) {
+            table.link(
+                (row, column),
+                format!("{pages}tasks?state={}", phase.as_str()),
+            );
+        }
+        table.link((row, 0), pages);
+    }
+    table
+}
+
+/// The cores of each site by project, and what the sites say that each is due.
+fn shares(federation: &Federation<'_>) -> [Markup; 2] {
+    let columns = [
+        "site",
+        "workers",
+        "cores",
+        "project",
+        "running",
+        "its cores",
+        "share of the site",
+    ];
+    let mut table = Table::new("What each project uses of each site", columns);
+    for (name, site) in &federation.sites {
+        let summary = site.summary;
+        let own = [
+            (*name).to_owned(),
+            count(summary.workers),
+            cores(summary.cores_milli),
+        ];
+        let busy = site.shares.iter().filter(|it| it.load.running > 0);
+        for part in busy.clone() {
+            let (row, project) = (table.rows.len(), &federation.projects[part.project].name);
+            let used = percent(share(
+                part.load.cores_milli as f64,
+                summary.cores_milli as f64,
+            ));
+            let cells = [
+                project.clone(),
+                count(part.load.running),
+                cores(part.load.cores_milli),
+                used,
+            ];
+            table.push(own.iter().cloned().chain(cells));
+            table.link((row, 1), format!("/p/{project}/workers?site={name}"));
+            table.link(
+                (row, 4),
+                format!("/p/{project}/tasks?state=running&site={name}"),
+            );
+        }
+        if busy.count() == 0 {
+            table.push(
+                own.into_iter()
+                    .chain(["none", "0", "0", "0.0 %"].map(str::to_owned)),
+            );
+        }
+    }
+    let projects = federation.projects.iter();
+    [
+        table.html(),
+        share_list(projects.flat_map(|project| project.share_notes())),
+    ]
+}
+
+/// Warnings that are listed.
+const WARNINGS_MAX: usize = 50;

@@ -1,0 +1,209 @@
+//! The overview: how far the project is, who works for it, and what is in the way.
+
+use super::sites::{links, site_table};
+use super::submits::submits;
+use super::{address, alert, choice, link, value_of};
+use crate::amounts::{about, count, number};
+use crate::history::tables::cut;
+use crate::live::{FORGOTTEN, LiveProject, stream, tables};
+use crate::markup::{Markup, all, tag, text};
+use crate::outcome::describe_failure;
+use crate::page::section;
+use crate::table::Table;
+
+/// Returns the overview. The field `window` of `query` chooses the time that its figure shows.
+pub fn overview(project: &LiveProject, query: &str) -> Markup {
+    let pools = Some(tables::pools(&project.overview.status, None));
+    let pools = pools.filter(|pools| pools.rows.iter().any(|row| row[0].contains('/')));
+    let sites = [site_table(project)]
+        .into_iter()
+        .chain(pools.iter().map(Table::html));
+    all([
+        phases(project),
+        figures(project),
+        tag("div").holding(project.warnings().map(alert)),
+        submits(project),
+        over_time(project, &value_of(query, "window").unwrap_or_default()),
+        failures(project),
+        reasons(project),
+        section("Sites", sites.chain([links(project, LINKS_SHOWN_MAX)])),
+        losses(project),
+    ])
+}
+
+fn headline(class: &str, what: &str, value: Markup) -> Markup {
+    let parts = [tag("dt").text(what), tag("dd").holding([value])];
+    tag("div").with("class", class).holding(parts)
+}
+
+fn phases(project: &LiveProject) -> Markup {
+    let phases = project.phases();
+    let shown = phases.shown().map(|(phase, tasks)| {
+        let list = address("tasks", &[("state", phase.as_str())]);
+        let label = format!("{tasks} {}", phase.label());
+        let number = tag("a")
+            .with("href", list)
+            .with("aria-label", label)
+            .text(count(tasks));
+        headline(phase.as_str(), phase.label(), number)
+    });
+    let forgotten = (phases.forgotten > 0).then(|| {
+        headline(
+            "forgotten",
+            FORGOTTEN,
+            link("./tasks", &count(phases.forgotten)),
+        )
+    });
+    tag("dl")
+        .with("class", "headlines phases")
+        .holding(shown.chain(forgotten))
+}
+
+/// The workers, their cores, the rate and the expected end.
+fn figures(project: &LiveProject) -> Markup {
+    let (mut workers, mut cores, mut used) = (0_u64, 0_u64, 0_u64);
+    for site in project.sites() {
+        workers = workers.saturating_add(site.workers);
+        cores = cores.saturating_add(site.cores_milli);
+        used = used.saturating_add(site.load().cores_milli);
+    }
+    let or_dash = |value: Option<String>| text(value.unwrap_or_else(|| "\u{2013}".to_owned()));
+    let end = project
+        .expected_s()
+        .map(|left| format!("in {}", about(left)));
+    let cores = format!("{} of {}", tables::cores(used), tables::cores(cores));
+    let of_sites = [
+        headline("workers", "workers", link("./workers", &count(workers))),
+        headline("cores", "cores for this project", link("./workers", &cores)),
+    ];
+    let of_sites = of_sites
+        .into_iter()
+        .filter(|_| project.overview.status.activity.is_some());
+    tag("dl")
+        .with("class", "headlines minor")
+        .holding(of_sites.chain([
+            headline(
+                "rate",
+                "tasks a second",
+                or_dash(project.rate().map(number)),
+            ),
+            headline("end", "expected end", or_dash(end)),
+        ]))
+}
+
+fn over_time(project: &LiveProject, window: &str) -> Markup {
+    let found = WINDOWS.iter().find(|(name, ..)| *name == window);
+    let (window, _, window_ms) = found.unwrap_or(&WINDOWS[0]);
+    let Some(figure) = stream::figure(project, *window_ms) else {
+        return section(
+            "History",
+            [tag("p").text("No task has been submitted yet.")],
+        );
+    };
+    let choices = WINDOWS
+        .map(|(name, words, _)| choice(&address("", &[("window", name)]), words, name == *window));
+    let choices = tag("nav").with("aria-label", "Time shown").holding(choices);
+    section("History", [choices, figure.draw("live").html()])
+}
+
+fn failures(project: &LiveProject) -> Markup {
+    let columns = ["why", "tasks", "first", "last line of standard error"];
+    let mut table = Table::new("Failed tasks, grouped by message", columns);
+    for (row, (tasks, first)) in project.failures.iter().enumerate() {
+        let (id, why) = (
+            first.task.0.to_string(),
+            first.failure.as_ref().map(describe_failure),
+        );
+        table.push([
+            cut(&why.unwrap_or_default()),
+            count(*tasks),
+            id.clone(),
+            cut(first.last_error_line()),
+        ]);
+        table.link(
+            (row, 1),
+            address("tasks", &[("state", "failed"), ("like", &id)]),
+        );
+        table.link((row, 2), address("task", &[("id", &id)]));
+    }
+    let grouped = project
+        .failures
+        .iter()
+        .map(|(tasks, _)| *tasks)
+        .fold(0, u64::saturating_add);
+    let further = project.phases().failed.saturating_sub(grouped);
+    if further > 0 {
+        table.push([
+            "other or older failures".to_owned(),
+            count(further),
+            String::new(),
+            String::new(),
+        ]);
+        table.link(
+            (project.failures.len(), 1),
+            address("tasks", &[("state", "failed")]),
+        );
+    }
+    if table.rows.is_empty() {
+        Markup::default()
+    } else {
+        section("Failures", [table.html()])
+    }
+}
+
+/// Says why tasks wait.
+fn reasons(project: &LiveProject) -> Markup {
+    let mut table = Table::new("Open tasks that do not run", ["phase", "tasks", "why"]);
+    for (row, reason) in tables::wait_reasons(project).into_iter().enumerate() {
+        table.push([
+            reason.phase.label().to_owned(),
+            count(reason.tasks),
+            reason.why,
+        ]);
+        let queue = reason
+            .queue
+            .map(|task| task.0.to_string())
+            .unwrap_or_default();
+        let state = reason.phase.as_str();
+        table.link(
+            (row, 1),
+            address("tasks", &[("state", state), ("queue", &queue)]),
+        );
+    }
+    if table.rows.is_empty() {
+        Markup::default()
+    } else {
+        section("Why tasks wait", [table.html()])
+    }
+}
+
+fn losses(project: &LiveProject) -> Markup {
+    let mut table = Table::new(
+        "Attempts without a result, which were repeated",
+        ["cause", "attempts"],
+    );
+    for (cause, lost) in project
+        .overview
+        .status
+        .losses
+        .iter()
+        .filter(|(_, lost)| *lost > 0)
+    {
+        table.push([cause.clone(), count(*lost)]);
+    }
+    if table.rows.is_empty() {
+        Markup::default()
+    } else {
+        section("Lost attempts", [table.html()])
+    }
+}
+
+/// The times that the figure can show: the name in the address, the words, and the length.
+const WINDOWS: [(&str, &str, Option<u64>); 4] = [
+    ("", "all", None),
+    ("day", "last day", Some(86_400_000)),
+    ("hour", "last hour", Some(3_600_000)),
+    ("minutes", "last 5 minutes", Some(300_000)),
+];
+/// Links of the master on the overview.
+const LINKS_SHOWN_MAX: usize = 10;

@@ -1,0 +1,152 @@
+//! The pages of a project's sites and files.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::wire::LinkStatus;
+
+use super::{ROWS_MAX, address, alert};
+use crate::amounts::{bytes, count};
+use crate::live::LiveProject;
+use crate::live::tables::{self, hit_rate, site};
+use crate::markup::{Markup, all, tag};
+use crate::page::{beside, section};
+use crate::table::Table;
+
+/// The sites with their tasks, pools, files and links.
+pub fn sites(project: &LiveProject) -> Markup {
+    let status = &project.status;
+    let foremen = status.sites.iter().map(|site| &site.peer.site);
+    let names: BTreeSet<&String> = status
+        .pools
+        .iter()
+        .map(|pool| &pool.site)
+        .chain(foremen)
+        .collect();
+    let details = names.into_iter().take(ROWS_MAX);
+    let details = details.map(|name| section(name, site(status, name).iter().map(Table::html)));
+    all([
+        section(
+            "Sites",
+            [
+                site_table(project),
+                links(project, ROWS_MAX),
+                share_list(project.share_notes()),
+            ],
+        ),
+        beside(details),
+    ])
+}
+
+/// The files: what crossed each link, and which were wanted most.
+pub fn files(project: &LiveProject) -> Markup {
+    let mut table = Table::new(
+        "Files at each site",
+        [
+            "site",
+            "cached",
+            "wanted",
+            "from the cache",
+            "transfers",
+            "fetched",
+            "removed",
+            "damaged",
+        ],
+    );
+    let mut busiest = Table::new(
+        "Files that were wanted most",
+        ["file", "site", "size", "wanted", "fetched"],
+    );
+    for site in &project.status.sites {
+        let cache = &site.cache;
+        table.push([
+            site.peer.site.clone(),
+            bytes(cache.bytes as f64),
+            count(cache.wanted),
+            hit_rate(cache),
+            count(cache.fetches),
+            bytes(cache.fetched_bytes as f64),
+            count(cache.evicted),
+            count(cache.spoiled),
+        ]);
+        for file in &cache.busiest {
+            let digest: String = file.digest.to_string().chars().take(12).collect();
+            busiest.push([
+                digest,
+                site.peer.site.clone(),
+                bytes(file.bytes as f64),
+                count(file.wanted.into()),
+                count(file.fetches.into()),
+            ]);
+        }
+    }
+    let tables = [("Sites", table), ("Busiest files", busiest)].into_iter();
+    let tables = tables.filter(|(_, table)| !table.rows.is_empty());
+    let sections = tables.map(|(heading, table)| section(heading, [table.html()]));
+    all(sections.chain([section("Bytes by link", [links(project, ROWS_MAX)])]))
+}
+
+/// The tasks and workers of each site, with links to their lists.
+pub(super) fn site_table(project: &LiveProject) -> Markup {
+    let mut table = tables::sites(project.sites());
+    for (row, site) in project.sites().iter().enumerate() {
+        let name = ("site", site.site.as_str());
+        table.link((row, 1), address("workers", &[name]));
+        table.link((row, 3), address("tasks", &[("state", "running"), name]));
+    }
+    if table.rows.is_empty() {
+        Markup::default()
+    } else {
+        table.html()
+    }
+}
+
+/// The workers and foremen that are linked to the master, the largest first.
+pub(super) fn links(project: &LiveProject, rows_max: usize) -> Markup {
+    let columns = [
+        "site/name",
+        "role",
+        "slots",
+        "leased",
+        "sent",
+        "received",
+        "round trip",
+    ];
+    let mut table = Table::new("Linked to the master", columns);
+    let below = project.status.links.iter().filter(|link| link.is_below);
+    let mut links: Vec<&LinkStatus> = below.collect();
+    links.sort_by_key(|link| (Reverse(link.slots), &link.peer));
+    for link in links.iter().take(rows_max) {
+        table.push([
+            format!("{}/{}", link.peer.site, link.peer.name),
+            link.peer.role.to_string(),
+            count(link.slots.into()),
+            count(link.leased.into()),
+            bytes(link.sent_bytes as f64),
+            bytes(link.received_bytes as f64),
+            format!("{:.1} ms", link.rtt_us as f64 / 1e3),
+        ]);
+    }
+    let more = links.len().saturating_sub(rows_max);
+    let more = (more > 0).then(|| tag("p").text(format!("and {} more", count(more as u64))));
+    if !links.is_empty() {
+        all([table.html()].into_iter().chain(more))
+    } else if project.sites().is_empty() {
+        alert(
+            "No worker or site is connected: muster worker, muster foreman and muster pool add start some.",
+        )
+    } else {
+        Markup::default()
+    }
+}
+
+/// Lists what projects use of sites and are due, once for each site and project.
+pub(super) fn share_list<'a>(notes: impl Iterator<Item = &'a str>) -> Markup {
+    // Each master has its own copy of a site's note, perhaps of another moment.
+    let by_subject: BTreeMap<_, _> = notes.map(|it| (it.split(" uses ").next(), it)).collect();
+    if by_subject.is_empty() {
+        Markup::default()
+    } else {
+        tag("ul").holding(by_subject.values().map(|note| tag("li").text(note)))
+    }
+}

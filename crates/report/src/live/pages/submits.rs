@@ -1,0 +1,104 @@
+//! The progress bars of a project's submits.
+
+use std::cmp::Reverse;
+
+use muster_proto::wire::SubmitProgress;
+
+use super::{address, link};
+use crate::amounts::{count, percent, seconds, share};
+use crate::history::tables::cut;
+use crate::live::LiveProject;
+use crate::live::tables::{describe_end, tasks_of};
+use crate::markup::{Markup, tag};
+use crate::page::section;
+
+/// Returns a bar for each submit: the open ones by size, then the others from the latest on.
+pub(super) fn submits(project: &LiveProject) -> Markup {
+    let mut submits: Vec<&SubmitProgress> = project.overview.submits.iter().rev().collect();
+    // The order does not change with each task that ends.
+    submits.sort_by_key(|submit| Reverse((submit.open > 0).then(|| tasks_of(submit))));
+    let shown = submits
+        .iter()
+        .map(|submit| submit.open)
+        .fold(0, u64::saturating_add);
+    let further = project.phases().open().saturating_sub(shown);
+    let further = (further > 0).then(|| {
+        let words = format!(
+            "{} open tasks belong to no submit that is shown",
+            count(further)
+        );
+        tag("p").holding([link(&address("tasks", &[("state", "open")]), &words)])
+    });
+    if submits.is_empty() {
+        return Markup::default();
+    }
+    let items = submits
+        .into_iter()
+        .filter_map(|submit| item(project, submit));
+    let list = tag("ul").with("class", "submits").holding(items);
+    section("Submits", [list].into_iter().chain(further))
+}
+
+fn item(project: &LiveProject, submit: &SubmitProgress) -> Option<Markup> {
+    let (first, _) = submit.ranges.first()?;
+    let id = first.0.to_string();
+    let list = |state| address("tasks", &[("state", state), ("submit", &id)]);
+    let command = project
+        .commands
+        .get(first)
+        .filter(|command| !command.is_empty());
+    let command = command.map_or_else(|| format!("tasks from {id} on"), |command| cut(command));
+    let age_s = project.overview.at_ms.saturating_sub(submit.at_ms) / 1_000;
+    let origin = format!("{}, {} ago", submit.person, seconds(age_s as f64));
+    let title = [link(&list(""), &command), tag("span").text(origin)];
+    let counts = [
+        ("done", submit.done),
+        ("failed", submit.failed),
+        ("cancelled", submit.cancelled),
+        ("open", submit.open),
+    ];
+    let counts = counts.into_iter().filter(|(_, tasks)| *tasks > 0);
+    let counts =
+        counts.map(|(state, tasks)| link(&list(state), &format!("{} {state}", count(tasks))));
+    let retried = (submit.retried > 0)
+        .then(|| tag("span").text(format!("{} submitted again", count(submit.retried))));
+    let end = tag("span")
+        .with("class", "end")
+        .text(describe_end(project, submit));
+    Some(tag("li").holding([
+        tag("p").with("class", "title").holding(title),
+        bar(submit),
+        tag("p").holding(counts.chain(retried).chain([end])),
+    ]))
+}
+
+/// Draws the share of each end. A task that was submitted again counts once.
+fn bar(submit: &SubmitProgress) -> Markup {
+    let total = tasks_of(submit) as f64;
+    let failed = submit.failed.saturating_sub(submit.retried);
+    let parts = [
+        ("done", submit.done),
+        ("failed", failed),
+        ("cancelled", submit.cancelled),
+    ];
+    let parts = parts
+        .into_iter()
+        .filter(|(_, tasks)| *tasks > 0)
+        .map(|(class, tasks)| {
+            let width = format!("width:{:.2}%", 100.0 * share(tasks as f64, total));
+            tag("span")
+                .with("class", class)
+                .with("style", width)
+                .holding([])
+        });
+    let ended = 1.0 - share(submit.open as f64, total);
+    tag("div")
+        .with("class", "bar")
+        .with("role", "progressbar")
+        .with(
+            "aria-label",
+            format!("{} of the tasks have ended", percent(ended)),
+        )
+        .with("aria-valuenow", (100.0 * ended).floor())
+        .holding(parts)
+}

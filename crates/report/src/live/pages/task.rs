@@ -1,0 +1,95 @@
+//! The page of one task.
+
+use muster_proto::phase::Phase;
+use muster_proto::task_record::TaskRecord;
+
+use super::address;
+use crate::amounts::{bytes, count, seconds};
+use crate::live::tables::{place_of, run_time_of};
+use crate::markup::{Markup, all, tag};
+use crate::outcome::describe_failure;
+use crate::page::section;
+use crate::table::Table;
+
+/// The last that a running task has written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LiveOutput {
+    /// To its standard output.
+    pub stdout: String,
+    /// To its standard error.
+    pub stderr: String,
+}
+
+/// One task: what it is, where it runs or ran, what it wrote last, and its attempts.
+pub fn task(record: Option<&TaskRecord>, output: &LiveOutput, history: &[String]) -> Markup {
+    let details = record.map(|record| {
+        let streams = [
+            ("Standard output, so far", &output.stdout),
+            ("Standard error, so far", &output.stderr),
+            ("Standard error, at the end", &record.stderr),
+        ];
+        let streams = streams.into_iter().filter(|(_, text)| !text.is_empty());
+        all([
+            section(
+                &format!("Task {}", record.task.0),
+                [
+                    preformatted(&record.command.join(" ")),
+                    facts(record).html(),
+                ],
+            ),
+            all(streams.map(|(heading, text)| section(heading, [preformatted(text)]))),
+        ])
+    });
+    let lines = history.iter().map(|line| tag("li").text(line));
+    all([
+        details.unwrap_or_default(),
+        section("Attempts and history", [tag("ul").holding(lines)]),
+    ])
+}
+
+/// Shows text as it is. A progress line that rewrites itself becomes several lines.
+fn preformatted(text: &str) -> Markup {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    tag("pre").with("tabindex", "0").text(text)
+}
+
+fn facts(record: &TaskRecord) -> Table {
+    let has_ended = [Phase::Done, Phase::Failed].contains(&record.phase());
+    let rows = [
+        ("phase", Some(record.phase().label().to_owned())),
+        ("where", Some(place_of(record))),
+        ("why", record.failure.as_ref().map(describe_failure)),
+        ("run time", Some(run_time_of(record))),
+        (
+            "processor time",
+            has_ended.then(|| seconds(record.cpu.as_secs_f64())),
+        ),
+        (
+            "memory",
+            has_ended.then(|| bytes(record.memory_bytes as f64)),
+        ),
+        ("attempts", Some(count(record.attempts.into()))),
+        ("category", Some(record.category.clone())),
+        ("submitted by", record.submitter.clone()),
+        (
+            "runs again as",
+            record.retried_as.map(|task| task.0.to_string()),
+        ),
+    ];
+    let mut table = Table::new("Now", ["what", "value"]);
+    for (name, value) in rows {
+        if let Some(value) = value.filter(|value| !value.is_empty()) {
+            table.push([name.to_owned(), value]);
+        }
+    }
+    if record.phase() == Phase::Running {
+        table.link(
+            (1, 1),
+            address(
+                "workers",
+                &[("site", &record.site), ("words", &record.host)],
+            ),
+        );
+    }
+    table
+}

@@ -1,0 +1,225 @@
+//! The list of a project's tasks.
+
+use muster_proto::TaskId;
+use muster_proto::phase::Phase;
+use muster_proto::task_record::{TaskRecord, TaskState};
+
+use super::{address, alert, choice, link, search_form, value_of};
+use crate::amounts::count;
+use crate::history::{History, tables};
+use crate::live::tables::{place_of, run_time_of};
+use crate::markup::{Markup, all, tag, text};
+use crate::table::Table;
+
+/// The choice of tasks on their page.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TaskChoice {
+    /// Only those of this kind.
+    pub kind: TaskKind,
+    /// The first task to look at.
+    pub from: u64,
+    /// Only those with each of these words in their site, host, category, command or standard error.
+    pub words: String,
+    /// Only those at this site, unless it is empty.
+    pub site: String,
+    /// Only those at this worker, unless it is empty.
+    pub worker: String,
+    /// Only those of the submit that begins with this task.
+    pub submit: Option<TaskId>,
+    /// Only those that have failed with the message of this task.
+    pub like: Option<TaskId>,
+    /// Only those that wait in one queue with this task.
+    pub queue: Option<TaskId>,
+}
+
+/// A choice of tasks by their phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TaskKind {
+    /// All tasks.
+    All,
+    /// Those without an outcome.
+    Open,
+    /// Those in one phase.
+    In(Phase),
+}
+
+impl TaskKind {
+    fn name(self) -> &'static str {
+        match self {
+            TaskKind::All => "all",
+            TaskKind::Open => "open",
+            TaskKind::In(phase) => phase.as_str(),
+        }
+    }
+
+    fn all() -> impl Iterator<Item = TaskKind> {
+        [TaskKind::All, TaskKind::Open]
+            .into_iter()
+            .chain(Phase::ALL.map(TaskKind::In))
+    }
+}
+
+impl TaskChoice {
+    /// Reads the query of an address.
+    pub fn of_query(query: &str) -> TaskChoice {
+        let value = |name| value_of(query, name).unwrap_or_default();
+        let task = |name| value(name).parse().ok().map(TaskId);
+        TaskChoice {
+            kind: TaskKind::all()
+                .find(|kind| kind.name() == value("state"))
+                .unwrap_or(TaskKind::All),
+            from: task("from").map_or(1, |task| task.0),
+            words: value("words"),
+            site: value("site"),
+            worker: value("worker"),
+            submit: task("submit"),
+            like: task("like"),
+            queue: task("queue"),
+        }
+    }
+
+    /// Whether a task has the chosen kind, place and words.
+    pub fn includes(&self, record: &TaskRecord) -> bool {
+        let texts = || {
+            let texts = [&record.site, &record.host, &record.category, &record.stderr];
+            texts.into_iter().chain(&record.command)
+        };
+        let is_of_kind = match self.kind {
+            TaskKind::All => true,
+            TaskKind::Open => [TaskState::Waiting, TaskState::Running].contains(&record.state),
+            TaskKind::In(phase) => record.phase() == phase,
+        };
+        let places = [(&self.site, &record.site), (&self.worker, &record.host)];
+        is_of_kind
+            && places
+                .iter()
+                .all(|(chosen, own)| chosen.is_empty() || chosen == own)
+            && (self.words.split_whitespace()).all(|word| texts().any(|text| text.contains(word)))
+    }
+
+    /// Returns the fields of its query, with the words last.
+    fn fields(&self) -> [(&'static str, String); 7] {
+        let task = |task: Option<TaskId>| task.map(|task| task.0.to_string()).unwrap_or_default();
+        [
+            ("state", self.kind.name().to_owned()),
+            ("site", self.site.clone()),
+            ("worker", self.worker.clone()),
+            ("submit", task(self.submit)),
+            ("like", task(self.like)),
+            ("queue", task(self.queue)),
+            ("words", self.words.clone()),
+        ]
+    }
+
+    fn address(&self, from: u64) -> String {
+        let (fields, from) = (self.fields(), from.to_string());
+        let fields = fields.iter().map(|(name, value)| (*name, value.as_str()));
+        address(
+            "tasks",
+            &Vec::from_iter(fields.chain([("from", from.as_str())])),
+        )
+    }
+
+    /// Returns the links and the form that change the choice.
+    fn controls(&self) -> Markup {
+        let kinds = TaskKind::all().map(|kind| {
+            let other = TaskChoice {
+                kind,
+                like: None,
+                queue: None,
+                ..self.clone()
+            };
+            let label = if let TaskKind::In(phase) = kind {
+                phase.label()
+            } else {
+                kind.name()
+            };
+            choice(&other.address(1), label, kind == self.kind)
+        });
+        let fields = self.fields();
+        let kept: Vec<(&str, &str)> = fields[..6]
+            .iter()
+            .map(|(name, value)| (*name, value.as_str()))
+            .collect();
+        let limits = [
+            "site",
+            "worker",
+            "the submit of task",
+            "the message of task",
+            "the queue of task",
+        ];
+        let limits = limits
+            .iter()
+            .zip(&kept[1..])
+            .filter(|(_, (_, value))| !value.is_empty());
+        let limits: Vec<String> = limits
+            .map(|(words, (_, value))| format!("{words} {value}"))
+            .collect();
+        let limits = (!limits.is_empty()).then(|| {
+            let all = link(&address("tasks", &kept[..1]), "Show all");
+            tag("p").holding([text(format!("Only {}. ", limits.join(", "))), all])
+        });
+        tag("div").holding([
+            tag("nav").with("aria-label", "Phases").holding(kinds),
+            search_form(
+                "tasks",
+                &kept,
+                ("Site, worker, category, command or error", &self.words),
+            ),
+            limits.unwrap_or_default(),
+        ])
+    }
+}
+
+/// A part of the tasks. `next` is the first task of the next part, if there is one.
+pub fn tasks(
+    choice: &TaskChoice,
+    records: &[TaskRecord],
+    next: Option<u64>,
+    notes: &[String],
+) -> Markup {
+    let caption = format!(
+        "{} task(s) from number {} on",
+        count(records.len() as u64),
+        choice.from.max(1)
+    );
+    let mut table = Table::new(
+        caption,
+        ["task", "phase", "where", "run time", "attempts", "command"],
+    );
+    for (row, record) in records.iter().enumerate() {
+        let id = record.task.0.to_string();
+        table.link((row, 0), address("task", &[("id", &id)]));
+        table.push([
+            id,
+            record.phase().label().to_owned(),
+            place_of(record),
+            run_time_of(record),
+            record.attempts.to_string(),
+            tables::cut(&record.command.join(" ")),
+        ]);
+    }
+    let more = next.map(|next| tag("p").holding([link(&choice.address(next), "next tasks")]));
+    all([
+        choice.controls(),
+        all(notes.iter().map(|note| alert(note))),
+        failures_alike(choice, records),
+        table.html(),
+        more.unwrap_or_default(),
+    ])
+}
+
+/// Groups the failures of this part that have the same message.
+fn failures_alike(choice: &TaskChoice, records: &[TaskRecord]) -> Markup {
+    if choice.kind != TaskKind::In(Phase::Failed) || records.is_empty() {
+        return Markup::default();
+    }
+    let mut history = History::default();
+    records.iter().for_each(|record| history.add_ended(record));
+    let caption = "Failures on this page, grouped by message".to_owned();
+    Table {
+        caption,
+        ..tables::failures(&history)
+    }
+    .html()
+}

@@ -1,0 +1,81 @@
+//! The list of the workers at all sites.
+
+use muster_proto::wire::{WorkerInfo, WorkerPage};
+
+use super::{ROWS_MAX, address, alert, link, search_form, value_of};
+use crate::amounts::count;
+use crate::live::tables::{WORKER_TASKS_COLUMN, worker_matches, workers as worker_table};
+use crate::markup::{Markup, all, tag};
+
+/// The choice of workers on their page.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WorkerChoice {
+    site: String,
+    words: String,
+    /// The number of chosen workers on earlier pages.
+    skipped: usize,
+}
+
+impl WorkerChoice {
+    /// Reads the query of an address.
+    pub fn of_query(query: &str) -> WorkerChoice {
+        let value = |name| value_of(query, name).unwrap_or_default();
+        WorkerChoice {
+            site: value("site"),
+            words: value("words"),
+            skipped: value("skip").parse().unwrap_or(0),
+        }
+    }
+}
+
+/// A part of the workers.
+pub fn workers(choice: &WorkerChoice, page: &WorkerPage) -> Markup {
+    let is_chosen = |worker: &&WorkerInfo| {
+        (choice.site.is_empty() || worker.key.site == choice.site)
+            && worker_matches(worker, &choice.words)
+    };
+    let chosen: Vec<&WorkerInfo> = page.workers.iter().filter(is_chosen).collect();
+    let shown: Vec<&WorkerInfo> = chosen
+        .iter()
+        .copied()
+        .skip(choice.skipped)
+        .take(ROWS_MAX)
+        .collect();
+    let mut table = worker_table(shown.iter().copied());
+    let at = if choice.site.is_empty() {
+        String::new()
+    } else {
+        format!(" at {}", choice.site)
+    };
+    table.caption = format!("{} worker(s){at}", count(chosen.len() as u64));
+    for (row, worker) in shown.iter().enumerate() {
+        let fields = [
+            ("state", "open"),
+            ("site", &*worker.key.site),
+            ("worker", &*worker.key.name),
+        ];
+        if !worker.tasks.is_empty() {
+            table.link((row, WORKER_TASKS_COLUMN), address("tasks", &fields));
+        }
+    }
+    let next = choice.skipped.saturating_add(ROWS_MAX);
+    let more = (next < chosen.len()).then(|| {
+        let skip = next.to_string();
+        let fields = [
+            ("site", &*choice.site),
+            ("words", &*choice.words),
+            ("skip", &*skip),
+        ];
+        tag("p").holding([link(&address("workers", &fields), "next workers")])
+    });
+    all([
+        search_form(
+            "workers",
+            &[("site", &choice.site)],
+            ("Site, name, host or batch job", &choice.words),
+        ),
+        all(page.notes.iter().map(|note| alert(note))),
+        table.html(),
+        more.unwrap_or_default(),
+    ])
+}

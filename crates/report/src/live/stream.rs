@@ -1,0 +1,151 @@
+//! Draws the history of a project: running tasks by site, and the tasks that are open and done.
+
+use std::collections::BTreeMap;
+
+use muster_proto::load_history::LoadSample;
+use muster_proto::phase::PhaseCounts;
+
+use super::LiveProject;
+use crate::amounts::{seconds, time_unit};
+use crate::charts::panels::{Panel, PanelStyle, Panels, Series};
+
+/// Equal steps of time.
+#[derive(Clone, Copy, Debug)]
+pub struct Steps {
+    /// The beginning of the first, in milliseconds since 1970.
+    pub begin_ms: u64,
+    /// The length of each.
+    pub step_ms: u64,
+    /// Their number.
+    pub count: usize,
+}
+
+impl Steps {
+    /// Divides the history of a project, or its last `window_ms`. The whole of an idle project ends
+    /// with its last task. None if nothing has happened.
+    pub fn of(project: &LiveProject, window_ms: Option<u64>, count: usize) -> Option<Steps> {
+        let (samples, now_ms) = (project.history.samples(), project.overview.at_ms);
+        let first = samples
+            .iter()
+            .find(|sample| sample.phases != PhaseCounts::default())?;
+        let is_idle = project.phases().open() == 0 && window_ms.is_none();
+        let end_ms = if is_idle {
+            samples.last()?.at_ms
+        } else {
+            now_ms
+        };
+        let begin_ms = window_ms.map_or(first.begin_ms(), |window| now_ms.saturating_sub(window));
+        let length_ms = end_ms.saturating_sub(begin_ms).max(1_000);
+        let step_ms = length_ms.div_ceil(count.max(1) as u64);
+        // The last step is whole, so that its mean does not fall short.
+        let begin_ms = (begin_ms + length_ms).saturating_sub(step_ms * count as u64);
+        Some(Steps {
+            begin_ms,
+            step_ms,
+            count,
+        })
+    }
+
+    /// Returns the mean number of running tasks in each step, by site.
+    pub fn running<'a>(&self, samples: &'a [LoadSample]) -> BTreeMap<&'a str, Vec<f64>> {
+        let mut sites: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
+        for sample in samples
+            .iter()
+            .filter(|it| it.at_ms > self.begin_ms && it.span_ms > 0)
+        {
+            let first = sample.begin_ms().saturating_sub(self.begin_ms) / self.step_ms;
+            for step in first as usize..self.count {
+                let (from, until) = (self.begin_of(step), self.begin_of(step + 1));
+                let overlap_ms = until
+                    .min(sample.at_ms)
+                    .saturating_sub(from.max(sample.begin_ms()));
+                if overlap_ms == 0 {
+                    break;
+                }
+                let share = overlap_ms as f64 / sample.span_ms as f64 / self.step_ms as f64;
+                for (site, run_ms) in &sample.run_ms {
+                    let steps = sites.entry(site).or_insert_with(|| vec![0.0; self.count]);
+                    steps[step] += *run_ms as f64 * share;
+                }
+            }
+        }
+        sites
+    }
+
+    /// Returns the mean number of running tasks in each step.
+    pub fn all_running(&self, samples: &[LoadSample]) -> Vec<f64> {
+        let sites = self.running(samples);
+        let sum = |step: usize| sites.values().map(|steps| steps[step]).sum();
+        (0..self.count).map(sum).collect()
+    }
+
+    fn begin_of(&self, step: usize) -> u64 {
+        self.begin_ms
+            .saturating_add(self.step_ms.saturating_mul(step as u64))
+    }
+}
+
+/// Draws the whole history, or its last `window_ms`. None if nothing has happened.
+pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
+    let (steps, samples) = (
+        Steps::of(project, window_ms, STEPS)?,
+        project.history.samples(),
+    );
+    let (unit_s, unit) = time_unit((steps.step_ms * STEPS as u64) as f64 / 1e3);
+    let time = |step: usize| (steps.step_ms * step as u64) as f64 / 1e3 / unit_s;
+    let by_site = steps.running(samples).into_iter().map(|(site, running)| {
+        let last = running.last().copied();
+        let points = running.into_iter().chain(last).enumerate();
+        Series {
+            name: site.to_owned(),
+            points: points.map(|(step, tasks)| (time(step), tasks)).collect(),
+        }
+    });
+    let counts = |name: &str, of: fn(&PhaseCounts) -> u64| {
+        let at = |step: usize| {
+            let known = samples.partition_point(|sample| sample.at_ms <= steps.begin_of(step));
+            let first = samples
+                .iter()
+                .find(|it| it.phases != PhaseCounts::default());
+            let begun = first.filter(|it| it.begin_ms() <= steps.begin_of(step + 1));
+            let sample = samples[..known]
+                .last()
+                .filter(|it| it.phases != PhaseCounts::default());
+            let tasks = sample.or(begun).map_or(0, |sample| of(&sample.phases));
+            (time(step), tasks as f64)
+        };
+        Series {
+            name: name.to_owned(),
+            points: (0..=STEPS).map(at).collect(),
+        }
+    };
+    let running = Panel {
+        y_title: "running, by site".to_owned(),
+        style: PanelStyle::StackedAreas,
+        series: by_site.collect(),
+    };
+    let totals = Panel {
+        y_title: "tasks".to_owned(),
+        style: PanelStyle::Phases,
+        series: vec![
+            counts("open", PhaseCounts::open),
+            counts("done", |phases| phases.done),
+            counts("failed", |phases| phases.failed),
+        ],
+    };
+    let age_s = project.overview.at_ms.saturating_sub(steps.begin_ms) as f64 / 1e3;
+    Some(Panels {
+        title: "Tasks over time.".to_owned(),
+        description: format!(
+            "It begins {} ago. Running tasks are means over {}.",
+            seconds(age_s.round()),
+            seconds(steps.step_ms as f64 / 1e3)
+        ),
+        x_title: unit.to_owned(),
+        panels: vec![running, totals],
+        ..Panels::default()
+    })
+}
+
+/// The steps of the figure.
+const STEPS: usize = 120;

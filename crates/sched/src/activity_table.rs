@@ -1,0 +1,318 @@
+//! What the children of a master or foreman do, by their own reports.
+//!
+//! Leases do not say it: a child holds more tasks than it runs. Only for children of an earlier
+//! release, which report nothing, the running tasks are estimated from their leases.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::limits::{ACTIVE_TASKS_MAX, PAUSED_POOLS_MAX, SITES_LISTED_MAX};
+use muster_proto::wire::{
+    ActiveTask, Activity, Offer, Pools, SiteActivity, WorkerActivity, WorkerInfo, WorkerKey,
+    WorkerPage, WorkerTask,
+};
+use muster_proto::{LinkId, MasterId, Peer, Resources, Role, Span, Time};
+
+use crate::{ChildId, ChildRegistry, Scheduler};
+
+/// The last report of each connected child.
+#[derive(Debug, Default)]
+pub struct ActivityTable {
+    /// The foreman that has the table. Its workers count for its site.
+    foreman: Option<Peer>,
+    children: BTreeMap<LinkId, ChildActivity>,
+    /// The paused pools of each process that starts jobs, with their site.
+    paused: BTreeMap<LinkId, (String, Vec<String>)>,
+}
+
+#[derive(Debug)]
+struct ChildActivity {
+    child: ChildId,
+    peer: Peer,
+    host: String,
+    shape: Resources,
+    is_draining: bool,
+    ends: Option<Time>,
+    /// Its last report, and the time at which that came.
+    report: Option<(Activity, Time)>,
+}
+
+impl ActivityTable {
+    /// Returns the table of a foreman. The default is that of a master.
+    pub fn of_foreman(foreman: Peer) -> ActivityTable {
+        ActivityTable {
+            foreman: Some(foreman),
+            ..ActivityTable::default()
+        }
+    }
+
+    /// Adds a child.
+    pub fn connect(&mut self, link: LinkId, child: ChildId, peer: Peer) {
+        let activity = ChildActivity {
+            child,
+            peer,
+            host: String::new(),
+            shape: Resources::default(),
+            is_draining: false,
+            ends: None,
+            report: None,
+        };
+        self.children.insert(link, activity);
+    }
+
+    /// Forgets the peer of a lost link.
+    pub fn disconnect(&mut self, link: LinkId) {
+        self.children.remove(&link);
+        self.paused.remove(&link);
+    }
+
+    /// Notes the host and the shape of a worker.
+    pub fn set_offer(&mut self, link: LinkId, offer: &Offer) {
+        if let Some(child) = self.children.get_mut(&link) {
+            child.host.clone_from(&offer.host);
+            child.is_draining = offer.shapes.is_empty();
+            child.shape = offer
+                .shapes
+                .first()
+                .map_or(child.shape, |(shape, _)| *shape);
+        }
+    }
+
+    /// Notes the time at which a worker ends by itself.
+    pub fn set_end(&mut self, link: LinkId, ends: Time) {
+        if let Some(child) = self.children.get_mut(&link) {
+            child.ends = Some(ends);
+        }
+    }
+
+    /// Replaces the report of a child. One that does not suit its role is ignored.
+    pub fn set_report(&mut self, now: Time, link: LinkId, activity: Activity) {
+        if let Some(child) = self.children.get_mut(&link)
+            && (child.peer.role == Role::Worker) == matches!(activity, Activity::Worker(_))
+        {
+            child.report = Some((activity, now));
+        }
+    }
+
+    /// Notes which pools of a process that starts jobs are paused.
+    pub fn set_paused(&mut self, link: LinkId, frame: &Pools) {
+        let site = frame.pools.first().map(|pool| pool.site.clone());
+        match site.filter(|_| !frame.paused.is_empty()) {
+            Some(site) => drop(self.paused.insert(link, (site, frame.paused.clone()))),
+            None => drop(self.paused.remove(&link)),
+        }
+    }
+
+    /// Whether the child at `link` reports its activity.
+    pub fn is_reporting(&self, link: LinkId) -> bool {
+        let child = self.children.get(&link);
+        child.is_some_and(|child| child.report.is_some())
+    }
+
+    /// Returns the summary of each site, by name. Costs O(children + running tasks).
+    pub fn sites(&self, children: &ChildRegistry, sched: &Scheduler) -> Vec<SiteActivity> {
+        let mut sites = BTreeMap::new();
+        if let Some(foreman) = &self.foreman {
+            self.entry(&mut sites, &foreman.site);
+        }
+        for child in self.children.values() {
+            let site = self.entry(&mut sites, self.site_of(&child.peer));
+            if child.peer.role == Role::Worker {
+                site.workers = site.workers.saturating_add(1);
+                site.cores_milli = site
+                    .cores_milli
+                    .saturating_add(child.shape.cores_milli.into());
+            }
+            match &child.report {
+                Some((Activity::Worker(worker), _)) => add_worker(site, worker),
+                Some((Activity::Sites(below), _)) => {
+                    for part in below {
+                        add_site(self.entry(&mut sites, &part.site), part);
+                    }
+                }
+                None => add_estimate(site, child, sched),
+            }
+        }
+        for (child, _) in children.disconnected() {
+            let Some(peer) = children.peer_of(child) else {
+                continue;
+            };
+            let site = self.entry(&mut sites, self.site_of(peer));
+            site.is_silent |= peer.role == Role::Foreman;
+            for key in sched.leases_of(child) {
+                let load = site.load_mut(key.master);
+                load.unreachable = load.unreachable.saturating_add(1);
+            }
+        }
+        for (site, pools) in self.paused.values() {
+            let site = self.foreman.as_ref().map_or(site, |foreman| &foreman.site);
+            add_paused(self.entry(&mut sites, site), pools);
+        }
+        sites.into_values().take(SITES_LISTED_MAX).collect()
+    }
+
+    /// Returns the first of this process's own workers that follow `after`, with the tasks of `master`.
+    pub fn workers(
+        &self,
+        now: Time,
+        master: Option<MasterId>,
+        after: Option<&WorkerKey>,
+        sched: &Scheduler,
+    ) -> WorkerPage {
+        let foreman = self.foreman.as_ref().map_or("", |foreman| &foreman.name);
+        let after = after.map(|key| (&*key.site, &*key.name, &*key.foreman));
+        let mut workers: Vec<_> = (self.children.values())
+            .filter(|child| child.peer.role == Role::Worker)
+            .map(|child| {
+                (
+                    (self.site_of(&child.peer), &*child.peer.name, foreman),
+                    child,
+                )
+            })
+            .filter(|(key, _)| Some(*key) > after)
+            .collect();
+        workers.sort_unstable_by_key(|(key, _)| *key);
+        let mut page = WorkerPage::of(workers.into_iter().map(|((site, name, foreman), child)| {
+            let [site, name, foreman] = [site, name, foreman].map(str::to_owned);
+            WorkerInfo {
+                key: WorkerKey {
+                    site,
+                    name,
+                    foreman,
+                },
+                ..child.describe(now, master, sched)
+            }
+        }));
+        let earlier = self.foremen().filter(|(_, child)| child.report.is_none());
+        page.notes.extend(earlier.map(|(_, child)| {
+            let peer = &child.peer;
+            format!("{peer} is of an earlier release, which lists no workers")
+        }));
+        page
+    }
+
+    /// Returns the links to the foremen that list their workers.
+    pub fn reporting_foremen(&self) -> BTreeSet<LinkId> {
+        let foremen = self.foremen().filter(|(_, child)| child.report.is_some());
+        foremen.map(|(link, _)| *link).collect()
+    }
+
+    fn foremen(&self) -> impl Iterator<Item = (&LinkId, &ChildActivity)> {
+        let children = self.children.iter();
+        children.filter(|(_, child)| child.peer.role == Role::Foreman)
+    }
+
+    fn site_of<'a>(&'a self, peer: &'a Peer) -> &'a str {
+        match &self.foreman {
+            Some(foreman) if peer.role == Role::Worker => &foreman.site,
+            Some(_) | None => &peer.site,
+        }
+    }
+
+    /// Returns the summary of a site. A new one is linked through this process.
+    fn entry<'a, 'b>(
+        &self,
+        sites: &'b mut BTreeMap<&'a str, SiteActivity>,
+        site: &'a str,
+    ) -> &'b mut SiteActivity {
+        sites.entry(site).or_insert_with(|| {
+            let own = self.foreman.as_ref().map(|foreman| &foreman.site);
+            SiteActivity {
+                site: site.to_owned(),
+                parent_site: own.filter(|own| *own != site).cloned().unwrap_or_default(),
+                ..SiteActivity::default()
+            }
+        })
+    }
+}
+
+impl ChildActivity {
+    /// Describes a worker, without its key.
+    fn describe(&self, now: Time, master: Option<MasterId>, sched: &Scheduler) -> WorkerInfo {
+        let estimate;
+        let (worker, age) = if let Some((Activity::Worker(worker), at)) = &self.report {
+            (worker, now.since(*at))
+        } else {
+            estimate = self.estimate(sched);
+            (&estimate, Span::ZERO)
+        };
+        let (own, others): (Vec<&ActiveTask>, Vec<_>) =
+            (worker.tasks.iter()).partition(|task| Some(task.key.master) == master);
+        let tasks = own
+            .into_iter()
+            .take(ACTIVE_TASKS_MAX)
+            .map(|task| WorkerTask {
+                task: task.key.task,
+                run_time: task.run_time.map(|time| Span(time.0.saturating_add(age.0))),
+            });
+        WorkerInfo {
+            key: WorkerKey::default(),
+            host: self.host.clone(),
+            batch_job: worker.batch_job.clone(),
+            shape: self.shape,
+            used: worker.used,
+            time_left: self.ends.map(|ends| ends.since(now)),
+            tasks: tasks.collect(),
+            other_tasks: others.iter().filter(|task| task.run_time.is_some()).count() as u32,
+            is_draining: self.is_draining,
+            is_estimate: self.report.is_none(),
+        }
+    }
+
+    /// Returns the leases that fit the slots of a child as its running tasks.
+    fn estimate(&self, sched: &Scheduler) -> WorkerActivity {
+        let running = sched.running_at(self.child).into_iter();
+        let tasks = running.map(|key| ActiveTask {
+            key,
+            run_time: Some(Span::ZERO),
+            cores_milli: sched.cores_milli_of(key),
+        });
+        WorkerActivity {
+            tasks: tasks.collect(),
+            ..WorkerActivity::default()
+        }
+    }
+}
+
+fn add_worker(site: &mut SiteActivity, worker: &WorkerActivity) {
+    for task in &worker.tasks {
+        let load = site.load_mut(task.key.master);
+        if task.run_time.is_some() {
+            let cores_milli = u64::from(task.cores_milli);
+            load.running = load.running.saturating_add(1);
+            load.cores_milli = load.cores_milli.saturating_add(cores_milli);
+            site.used_cores_milli = site.used_cores_milli.saturating_add(cores_milli);
+        } else {
+            load.staging = load.staging.saturating_add(1);
+        }
+    }
+}
+
+fn add_estimate(site: &mut SiteActivity, child: &ChildActivity, sched: &Scheduler) {
+    if child.peer.role == Role::Foreman {
+        let cores_milli = u64::from(sched.slot_count(child.child)) * 1_000;
+        site.cores_milli = site.cores_milli.saturating_add(cores_milli);
+    }
+    // A child that has only just connected has no tasks yet.
+    site.is_estimate |= sched.lease_count(child.child) > 0;
+    add_worker(site, &child.estimate(sched));
+}
+
+fn add_site(site: &mut SiteActivity, part: &SiteActivity) {
+    if !part.parent_site.is_empty() {
+        site.parent_site.clone_from(&part.parent_site);
+    }
+    site.workers = site.workers.saturating_add(part.workers);
+    site.cores_milli = site.cores_milli.saturating_add(part.cores_milli);
+    site.used_cores_milli = site.used_cores_milli.saturating_add(part.used_cores_milli);
+    site.is_silent |= part.is_silent;
+    site.is_estimate |= part.is_estimate;
+    add_paused(site, &part.paused_pools);
+    for (master, load) in &part.loads {
+        site.load_mut(*master).add(load);
+    }
+}
+
+fn add_paused(site: &mut SiteActivity, pools: &[String]) {
+    let room = PAUSED_POOLS_MAX.saturating_sub(site.paused_pools.len());
+    site.paused_pools.extend(pools.iter().take(room).cloned());
+}

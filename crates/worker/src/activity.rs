@@ -1,0 +1,90 @@
+//! Tells the parent which tasks run and which are staged.
+
+use muster_proto::limits::{ACTIVE_TASKS_MAX, NAME_BYTES_MAX};
+use muster_proto::wire::{ActiveTask, Activity, WorkerActivity};
+use muster_proto::{LinkId, Resources, TaskKey, Time};
+use muster_sched::{Debounce, send_now};
+
+use crate::attempts::AttemptStage;
+use crate::{Effect, Worker};
+
+/// What the parent has been told.
+#[derive(Debug, Default)]
+pub(crate) struct ActivityReports {
+    batch_job: String,
+    pub debounce: Debounce,
+    /// The link of the last report, and its tasks.
+    sent: Option<(LinkId, Vec<ReportedTask>)>,
+}
+
+/// A task, and the beginning of its run unless it is staged.
+type ReportedTask = (TaskKey, Option<Time>);
+
+impl Worker {
+    /// Makes it report its activity, with the number of its batch job if it has one.
+    #[must_use]
+    pub fn with_activity(mut self, batch_job: Option<&str>) -> Self {
+        let letters = batch_job.unwrap_or_default().chars();
+        self.activity = Some(Box::new(ActivityReports {
+            batch_job: letters
+                .filter(char::is_ascii_graphic)
+                .take(NAME_BYTES_MAX)
+                .collect(),
+            ..ActivityReports::default()
+        }));
+        self
+    }
+
+    /// Ends a turn: reports the activity if that is due.
+    pub(crate) fn report_activity_if_due(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let Some(activity) = &mut self.activity else {
+            return;
+        };
+        if activity.debounce.take_due(now) {
+            self.report_activity(now, out);
+        } else {
+            activity.debounce.note_change(now);
+        }
+    }
+
+    /// Reports the activity, unless the parent knows it.
+    pub(crate) fn report_activity(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let (Some(link), Some(activity)) = (self.link(), &mut self.activity) else {
+            return;
+        };
+        let running = self
+            .slots
+            .running()
+            .map(|(key, since, used)| (key, Some(since), used));
+        let staged = self.attempts.iter().filter(|(_, attempt)| {
+            matches!(
+                attempt.stage,
+                AttemptStage::Parked | AttemptStage::Staging { .. }
+            )
+        });
+        let staged = staged.map(|(key, _)| (*key, None, Resources::default()));
+        let tasks: Vec<_> = running.chain(staged).take(ACTIVE_TASKS_MAX).collect();
+        let sent = Some((
+            link,
+            tasks.iter().map(|(key, since, _)| (*key, *since)).collect(),
+        ));
+        if activity.sent == sent {
+            return;
+        }
+        activity.sent = sent;
+        let tasks = tasks.into_iter().map(|(key, since, used)| ActiveTask {
+            key,
+            run_time: since.map(|since| now.since(since)),
+            cores_milli: used.cores_milli,
+        });
+        let report = WorkerActivity {
+            used: Resources {
+                gpus: self.devices.used_gpus(),
+                ..self.config.shape.minus(&self.slots.free())
+            },
+            tasks: tasks.collect(),
+            batch_job: activity.batch_job.clone(),
+        };
+        out.push(send_now(link, Activity::Worker(report)));
+    }
+}

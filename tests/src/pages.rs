@@ -1,0 +1,50 @@
+//! Starts `muster web` and reads its pages.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+
+use crate::fixture::Running;
+use crate::wait::{SOON, until};
+
+/// A running `muster web`.
+pub struct Pages {
+    pub address: String,
+    _web: Running,
+}
+
+impl Pages {
+    /// Starts the command, and waits for its link.
+    pub fn serve(mut web: Command) -> Pages {
+        let printed = tempfile::NamedTempFile::new().expect("a file");
+        web.env("MUSTER_WEB_TOKEN", TOKEN);
+        web.stdout(printed.reopen().expect("a file"));
+        let _web = Running::with_its_streams(web);
+        let address = until("it prints its link", SOON, || {
+            let link = fs::read_to_string(printed.path()).ok()?;
+            Some(link.strip_prefix("http://")?.split_once('/')?.0.to_owned())
+        });
+        Pages { address, _web }
+    }
+
+    /// Requests a page.
+    pub fn get(&self, path: &str) -> String {
+        get(&self.address, path)
+    }
+}
+
+/// The token of the pages.
+pub const TOKEN: &str = "0123456789abcdef";
+
+/// Requests a page with the token.
+pub fn get(address: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(address).expect("the pages are served");
+    let request = format!(
+        "GET {path} HTTP/1.1\r\nHost: {address}\r\nAuthorization: Bearer {TOKEN}\r\nConnection: close\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).expect("it is sent");
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).expect("a text");
+    reply
+}

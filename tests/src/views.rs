@@ -1,0 +1,312 @@
+//! The views of a federation from an observer's home, against what the tasks themselves record.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::fixture::{Running, sh};
+use crate::hosts::{Host, Hosts, Process};
+use crate::pages::Pages;
+use crate::wait::{LONG, SOON, until, until_true};
+
+/// The project `p` with the site `campus`, the site `lab` below that, and an observer.
+struct Federation<'a> {
+    owner: Host<'a>,
+    observer: Host<'a>,
+    master: Process<'a>,
+    campus: Process<'a>,
+    _others: Vec<Process<'a>>,
+}
+
+fn start(hosts: &Hosts) -> Federation<'_> {
+    let (owner, catalog) = hosts.owner_with_catalog();
+    let master = owner.start_registered("p");
+    let campus = owner.start("campus", "foreman --site campus");
+    let lab = owner.start(
+        "lab",
+        format!("foreman --site lab --parent {}", campus.address),
+    );
+    let worker = |site: &str, foreman: &Process<'_>, cores: u32| {
+        let line = format!(
+            "worker {} --site {site} --name w-{site} --cores {cores}",
+            foreman.address
+        );
+        owner.start(&format!("w-{site}"), line)
+    };
+    let workers = [worker("campus", &campus, 5), worker("lab", &lab, 6)];
+    let observer = hosts.host("observer");
+    owner.invite(&observer, "--role observer --name olga");
+    until_true("both workers are there", LONG, || {
+        owner
+            .run("workers --project p")
+            .stdout
+            .matches("w-")
+            .count()
+            == 2
+    });
+    let _others = [catalog, lab].into_iter().chain(workers).collect();
+    Federation {
+        owner,
+        observer,
+        master,
+        campus,
+        _others,
+    }
+}
+
+/// Submits tasks that have a file in `running` until the file `go` exists.
+fn submit_gated(owner: &Host<'_>, options: &str) {
+    let home = owner.home.display();
+    fs::create_dir_all(owner.home.join("running")).unwrap();
+    let mark = format!("{home}/running/$MUSTER_TASK_ID");
+    let script = format!(
+        "touch {mark}; echo begun {{}}; until [ -e {home}/go ]; do sleep 0.1; done; rm {mark}"
+    );
+    owner.output(format!("submit --project p {options} -- {}", sh(&script)));
+}
+
+fn recorded(owner: &Host<'_>) -> BTreeSet<u64> {
+    let marks = fs::read_dir(owner.home.join("running")).unwrap().flatten();
+    marks
+        .map(|mark| mark.file_name().to_str().unwrap().parse().unwrap())
+        .collect()
+}
+
+/// Waits until each worker runs one task of four cores, and ones of one core in the rest.
+fn fill(federation: &Federation<'_>) -> BTreeSet<u64> {
+    let owner = &federation.owner;
+    submit_gated(owner, "--cores 4 --array 1-2");
+    until_true("the wide tasks run", LONG, || recorded(owner).len() == 2);
+    submit_gated(owner, "--array 1-20");
+    until_true("all cores are used", LONG, || recorded(owner).len() == 5);
+    until_true("the master knows it", SOON, || {
+        owner.status("p").unwrap()["phases"]["running"] == 5
+    });
+    recorded(owner)
+}
+
+#[test]
+fn each_view_counts_the_tasks_that_run_behind_a_nested_foreman() {
+    let hosts = Hosts::new();
+    let federation = start(&hosts);
+    let (owner, observer) = (&federation.owner, &federation.observer);
+    let running = fill(&federation);
+    owner.output("submit --project p --after 22 true");
+
+    let text = observer.output("status --project p");
+    assert!(
+        text.contains("1 waiting for tasks, 17 queued, 0 staging, 5 running, 0 done, 0 failed"),
+        "{text}"
+    );
+    let listed = observer
+        .run("status --project p --tasks phase=running --json")
+        .json_lines();
+    assert_eq!(
+        BTreeSet::from_iter(listed.iter().map(|it| it["task"].as_u64().unwrap())),
+        running
+    );
+    for task in &listed {
+        assert_eq!(
+            task["host"],
+            format!("w-{}", task["site"].as_str().unwrap()),
+            "{task}"
+        );
+        assert!(task["seconds"].as_f64() > Some(0.0), "{task}");
+    }
+    assert_eq!(
+        observer
+            .run("status --project p --tasks queued --json")
+            .json_lines()
+            .len(),
+        17
+    );
+    let workers = observer
+        .run("workers --project p --json")
+        .ended_with(0)
+        .json();
+    let facts = |it: &Value| json!([it["site"], it["worker"], it["used"]["cores"], it["running"]]);
+    let workers = Vec::from_iter(workers["workers"].as_array().unwrap().iter().map(facts));
+    assert_eq!(
+        workers,
+        [
+            json!(["campus", "w-campus", 5.0, 2]),
+            json!(["lab", "w-lab", 6.0, 3])
+        ]
+    );
+    check_pages(&Pages::serve(observer.muster("web --project p")));
+}
+
+/// Checks the pages and metrics of that project.
+fn check_pages(pages: &Pages) {
+    let metrics = pages.get("/metrics");
+    for line in [
+        r#"muster_tasks{project="p",state="running"} 5"#,
+        r#"muster_tasks{project="p",state="waiting"} 18"#,
+        r#"muster_tasks_by_phase{project="p",phase="queued"} 17"#,
+        r#"muster_site_running_tasks{project="p",site="lab"} 3"#,
+    ] {
+        assert!(
+            metrics.lines().any(|found| found == line),
+            "{line} in {metrics}"
+        );
+    }
+    let overview = pages.get("/");
+    assert!(
+        overview.contains(r#"aria-label="5 running""#) && overview.contains("11 of 11"),
+        "{overview}"
+    );
+    assert_eq!(overview.matches(r#"role="progressbar""#).count(), 3);
+    assert!(
+        pages
+            .get("/tasks?state=running&site=lab")
+            .contains("3 task(s)")
+    );
+    assert!(
+        pages
+            .get("/tasks?state=open&submit=3")
+            .contains("20 task(s)")
+    );
+    assert!(pages.get("/workers").contains("w-lab"));
+    until_true("the page of a task has its output", SOON, || {
+        pages.get("/task?id=2").contains("begun 2\n")
+    });
+}
+
+#[test]
+fn an_observer_gets_events_history_and_failures_also_after_a_restart() {
+    let hosts = Hosts::new();
+    let mut federation = start(&hosts);
+    let script = sh("sleep 0.5; [ {} -gt 3 ] || { echo no file {} >&2; exit 3; }");
+    federation
+        .owner
+        .run(format!(
+            "submit --project p --wait --array 1-12 -- {script}"
+        ))
+        .ended_with(1);
+    let followed = federation.observer.home.join("followed");
+    let mut follow = federation.observer.muster("events --project p --follow");
+    follow.stdout(fs::File::create(&followed).unwrap());
+    let _follow = Running::with_its_streams(follow);
+    until_true("the last sample is followed", SOON, || {
+        fs::read_to_string(&followed)
+            .unwrap()
+            .contains(r#""done":9"#)
+    });
+    federation.master.kill();
+    federation.master.start();
+    let (owner, observer) = (&federation.owner, &federation.observer);
+    owner.output("submit --project p --wait true");
+
+    let pages = Pages::serve(observer.muster("web"));
+
+    let overview = pages.get("/p/p/");
+    for words in [
+        "exit code 3",
+        "like=",
+        "lab",
+        "running, by site",
+        r#"aria-label="3 failed""#,
+    ] {
+        assert!(overview.contains(words), "{words} in {overview}");
+    }
+    assert!(
+        pages
+            .get("/p/p/tasks?state=failed&like=2")
+            .contains("3 task(s)")
+    );
+    let log = owner.master_dir("p").join("events.jsonl");
+    until_true("each line is printed once", LONG, || {
+        let (log, printed) = (
+            fs::read_to_string(&log).unwrap(),
+            observer.output("events p"),
+        );
+        log == printed && log == fs::read_to_string(&followed).unwrap()
+    });
+    observer.output("timeline p -o trace.json");
+    let trace = fs::read_to_string(observer.home.join("trace.json")).unwrap();
+    assert_eq!(trace.matches(r#""ph":"X""#).count(), 13);
+    assert!(observer.output("report p").contains("no file"));
+}
+
+#[test]
+fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
+    let hosts = Hosts::new();
+    let federation = start(&hosts);
+    let observer = &federation.observer;
+    fill(&federation);
+    let pages = Pages::serve(observer.muster("web --project p"));
+    let page = until("the catalog is shown", SOON, || {
+        Some(pages.get("/federation")).filter(|it| it.contains("leader"))
+    });
+    assert!(
+        page.contains("<p>None.</p>") && page.contains("1 workers, 6 of 6 cores"),
+        "{page}"
+    );
+
+    federation.campus.signal(Signal::STOP);
+
+    until_true("the page warns", SOON, || {
+        pages.get("/federation").contains("no answer for ")
+    });
+    let workers = observer.run("workers --project p").ended_with(3);
+    assert!(
+        workers.stderr.contains("no answer from campus"),
+        "{workers:?}"
+    );
+    let phases = until("the link is lost", LONG, || {
+        Some(observer.status("p")?["phases"].clone()).filter(|phases| phases["running"] == 0)
+    });
+    assert!(phases["unreachable"].as_u64() >= Some(5), "{phases}");
+    until_true("the page says it", SOON, || {
+        pages.get("/federation").contains("Site campus is silent")
+    });
+    federation.campus.signal(Signal::CONT);
+    until_true("they run again", LONG, || {
+        observer.status("p").unwrap()["phases"]["running"] == 5
+    });
+}
+
+#[test]
+fn a_paused_pool_is_a_warning_of_the_federation() {
+    let hosts = Hosts::new();
+    let federation = start(&hosts);
+    let owner = &federation.owner;
+    let pages = Pages::serve(federation.observer.muster("web --project p"));
+    owner.output("pool add local --name spare --site lab --max-workers 1");
+
+    owner.output("pool pause spare --site lab");
+
+    let is_warned = || {
+        pages
+            .get("/federation")
+            .contains("Pool spare of site lab is paused")
+    };
+    until_true("the page warns", LONG, is_warned);
+    owner.output("pool resume spare --site lab");
+    until_true("the warning ends", LONG, || !is_warned());
+}
+
+#[test]
+fn f6_a_project_sees_how_many_tasks_of_others_run_and_not_which() {
+    let hosts = Hosts::new();
+    let federation = start(&hosts);
+    let _other = federation.owner.start_registered("q");
+    fill(&federation);
+
+    let workers = until("q has the site", LONG, || {
+        let listed = federation.observer.run("workers --project q --json").json();
+        Some(listed["workers"].as_array()?.clone()).filter(|workers| workers.len() == 2)
+    });
+
+    assert!(
+        workers.iter().all(|worker| worker["tasks"] == json!([])),
+        "{workers:?}"
+    );
+    assert_eq!(workers[1]["tasks_of_other_projects"], 3);
+    assert_eq!(
+        federation.observer.status("q").unwrap()["activity"][1]["running"],
+        0
+    );
+}
