@@ -35,7 +35,7 @@ fn a_killed_run_at_a_standing_master_goes_on_without_running_tasks_twice() {
     let text = "set -- run -q --in-place --master $MASTER --joblog log
         task='until test -e gone; do sleep 0.02; done; echo {} >> ran; echo {}'
         $MUSTER \"$@\" \"$task\" ::: 1 2 3 4 5 6 &
-        until $MUSTER status --master $MASTER --tasks | grep -q ' 6 waiting'; do :; done
+        until $MUSTER status --master $MASTER --tasks | grep -q ' 6 queued'; do :; done
         kill -9 $!; touch gone
         $MUSTER \"$@\" --resume \"$task\" ::: 1 2 3 4 5 6 | sort
         sort ran; tail -n +2 log | wc -l";
@@ -128,7 +128,7 @@ fn failed_tasks_run_again_with_the_files_that_the_master_has_kept() {
         $MUSTER wait 1-3 --master $MASTER; rm -r d; touch good
         $MUSTER retry @fold --master $MASTER
         $MUSTER wait last --master $MASTER; cat out
-        $MUSTER status --master $MASTER --json | grep -o '\"failed\":.'
+        $MUSTER status --master $MASTER --json | grep -o '\"failed\":.' | tail -n 1
         $MUSTER retry --master $MASTER; $MUSTER retry 3 --master $MASTER
         $MUSTER wait last --master $MASTER | sort
         $MUSTER explain 1-3 --master $MASTER | grep -c 'exit code 1'

@@ -17,6 +17,7 @@ struct Federation<'a> {
     observer: Host<'a>,
     master: Process<'a>,
     campus: Process<'a>,
+    lab: Process<'a>,
     _others: Vec<Process<'a>>,
 }
 
@@ -46,12 +47,13 @@ fn start(hosts: &Hosts) -> Federation<'_> {
             .count()
             == 2
     });
-    let _others = [catalog, lab].into_iter().chain(workers).collect();
+    let _others = [catalog].into_iter().chain(workers).collect();
     Federation {
         owner,
         observer,
         master,
         campus,
+        lab,
         _others,
     }
 }
@@ -265,6 +267,67 @@ fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
     federation.campus.signal(Signal::CONT);
     until_true("they run again", LONG, || {
         observer.status("p").unwrap()["phases"]["running"] == 5
+    });
+}
+
+#[test]
+fn a_nested_site_has_its_own_workers_and_is_named_when_it_is_silent() {
+    let hosts = Hosts::new();
+    let federation = start(&hosts);
+    let observer = &federation.observer;
+    fill(&federation);
+    until_true("each site has one worker", SOON, || {
+        let status = observer.status("p").unwrap();
+        let pools = status["pools"].as_array().unwrap().iter();
+        pools
+            .map(|it| json!([it["site"], it["size"]["workers"]]))
+            .eq([json!(["campus", 1]), json!(["lab", 1])])
+    });
+
+    federation.lab.signal(Signal::STOP);
+
+    let workers = observer.run("workers --project p --csv").ended_with(3);
+    assert!(
+        workers.stderr.contains("no answer from lab/"),
+        "{workers:?}"
+    );
+    assert!(
+        workers.stdout.contains("w-campus,campus,") && workers.stdout.contains(",,,5,5,"),
+        "{workers:?}"
+    );
+    let count = |phase: &str| {
+        let line = format!("status --project p --tasks phase={phase} --json");
+        observer.run(line).json_lines().len()
+    };
+    assert_eq!(count("running"), 2);
+    assert!(count("unreachable") >= 3);
+}
+
+#[test]
+fn a_second_run_of_a_straggler_takes_nothing_from_the_queued_tasks() {
+    let hosts = Hosts::new();
+    let federation = start(&hosts);
+    let owner = &federation.owner;
+    owner.output("submit --project p --wait --category c --speculate --array 1-8 -- true");
+    submit_gated(owner, "--category c --speculate");
+    owner.output("submit --project p --gpus 1 --array 1-3 -- true");
+
+    let status = until("it runs twice", LONG, || {
+        let status = owner.status("p")?;
+        let sites = status["activity"].as_array()?.iter();
+        let runs: u64 = sites.filter_map(|site| site["running"].as_u64()).sum();
+        (runs == 2).then_some(status)
+    });
+
+    let phases = &status["phases"];
+    assert_eq!([&phases["running"], &phases["queued"]], [1, 3]);
+    assert!(
+        owner
+            .output("explain 10 --project p")
+            .contains("it asks for cores=1 gpus=1")
+    );
+    until_true("the report names the open tasks", SOON, || {
+        owner.run("report p").stderr.contains("4 tasks are open")
     });
 }
 

@@ -104,7 +104,7 @@ impl Foreman {
         };
         // A parent may see only the tasks that it has brought.
         let master = master.filter(|master| self.parents.brings(link, *master));
-        let mut page = activity
+        let mut known = activity
             .table
             .workers(now, master, after.as_ref(), &self.sched);
         if after.is_none() {
@@ -113,13 +113,20 @@ impl Foreman {
                 .iter()
                 .filter(|(key, _)| Some(key.master) == master);
             let phases = own.filter_map(|(key, lease)| Some((key.task, self.phase_here(lease)?)));
-            page.tasks_at_sites = phases.collect();
-            page.tasks_at_sites.sort_unstable_by_key(|(task, _)| *task);
+            known.page.tasks_at_sites = phases.collect();
+            known
+                .page
+                .tasks_at_sites
+                .sort_unstable_by_key(|(task, _)| *task);
         }
         let question = Question::Workers { master, after };
-        let foremen = activity.table.reporting_foremen();
-        self.queries
-            .ask_workers(now, link, (Inspect { ask, question }, page), foremen, out);
+        self.queries.ask_workers(
+            now,
+            link,
+            (Inspect { ask, question }, known),
+            &self.children,
+            out,
+        );
     }
 
     /// Returns this site and those below. Costs O(children + leases).

@@ -70,6 +70,13 @@ impl Master {
         Some(format!("gets {resources}: {why}"))
     }
 
+    /// Says, as the end of a sentence, what the submit of an open task asks for.
+    fn describe_request(&self, task: TaskId) -> Option<String> {
+        let template = self.state.open.get(&task)?.template;
+        let resources = self.state.templates.get(&template)?.template.resources;
+        Some(format!("; it asks for {resources}"))
+    }
+
     /// Says which tasks need a file, and where it stays.
     pub(crate) fn explain_file(&self, digest: Digest) -> String {
         let needed = match self.state.reference_count(digest) {
@@ -176,7 +183,8 @@ impl Master {
             Some(WaitReason::NothingFits {
                 nearest: Some(nearest),
             }) => {
-                format!("{task} waits: no worker is large enough; the nearest has {nearest}")
+                let needs = self.describe_request(task).unwrap_or_default();
+                format!("{task} waits: no worker is large enough; the nearest has {nearest}{needs}")
             }
             Some(WaitReason::NothingFits { nearest: None }) => {
                 format!("{task} waits: no worker offers resources")

@@ -47,7 +47,7 @@ impl Master {
                 let asked = (Inspect { ask, question }, own);
                 return self
                     .queries
-                    .ask_workers(now, link, asked, table.reporting_foremen(), out);
+                    .ask_workers(now, link, asked, &self.children, out);
             }
             Question::Tasks(range, phase) => LogQuestion::Tasks(self.records_in(range, phase)),
             Question::TasksQueuedWith((first, last), other) => {

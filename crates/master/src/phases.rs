@@ -33,12 +33,30 @@ impl Master {
             site.loads
                 .retain(|(master, _)| *master == self.state.master);
         }
+        let has_arriving = self.files.arriving_count() > 0;
+        for live in self.live_tasks.values().take_while(|_| has_arriving) {
+            if let TaskStage::Arriving { result, .. } = &live.stage
+                && let Some(peer) = self.children.peer_of(result.child)
+                && let Some(site) = sites.iter_mut().find(|site| site.site == peer.site)
+            {
+                let load = site.load_mut(self.state.master);
+                load.staging = load.staging.saturating_add(1);
+            }
+        }
         sites
     }
 
     pub(crate) fn count_phases(&self, sites: &[SiteActivity]) -> PhaseCounts {
-        let mut load = Load::of_sites(sites);
-        load.staging = load.staging.saturating_add(self.files.arriving_count());
+        // Two runs of one task, or a report of a moment ago, take no task from the master's queues.
+        let given =
+            self.sched.counts().leased + self.files.arriving_count() + self.ahead.len() as u64;
+        let active = Load::of_sites(sites).to_phases(given, 0);
+        let load = Load {
+            running: active.running,
+            staging: active.staging,
+            unreachable: active.unreachable,
+            ..Load::default()
+        };
         let open = load.to_phases(self.state.open.len() as u64, self.dependents.count());
         let ended = self.state.count_unsuccessful((TaskId(1), TaskId(u64::MAX)));
         PhaseCounts {

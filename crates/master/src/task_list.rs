@@ -296,7 +296,8 @@ impl Master {
             state: TaskState::Running,
             site,
             host,
-            attempts: live.map_or(0, LiveTask::begun_attempts),
+            // An attempt that was adopted after a restart has not begun in this process.
+            attempts: live.map_or(0, LiveTask::begun_attempts).max(1),
             ..record
         }
     }

@@ -92,11 +92,16 @@ impl ProjectFollower {
             trouble.get_or_insert_with(|| "no answer within 2 s".to_owned());
         } else if self.project().trouble.is_none() {
             let interval = self.project().status_interval();
-            // The first one is worth a short wait.
-            let patience = self
+            // The first one, also after a pause, is worth a short wait.
+            let is_recent = self
                 .status
                 .age()
-                .map_or(FIRST_STATUS_TIMEOUT, |_| Duration::ZERO);
+                .is_some_and(|age| age < interval + ANSWER_TIMEOUT);
+            let patience = if is_recent {
+                Duration::ZERO
+            } else {
+                FIRST_STATUS_TIMEOUT
+            };
             self.status.refresh(interval, patience).await;
         }
     }

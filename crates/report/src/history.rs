@@ -250,8 +250,18 @@ impl History {
         tasks.collect()
     }
 
+    /// Says which tasks the counts and tables lack.
+    pub fn notes(&self) -> Vec<String> {
+        let open = self.load.samples().last().map_or(0, |it| it.phases.open());
+        let open = open.min(self.submitted.saturating_sub(self.ended()));
+        let open = (open > 0).then(|| {
+            format!("{open} tasks are open: the curves include their runs, the counts and tables do not.")
+        });
+        open.into_iter().chain(self.note_on_dropped()).collect()
+    }
+
     /// Says how many ended tasks the log has dropped, if any.
-    pub fn note_on_dropped(&self) -> Option<String> {
+    fn note_on_dropped(&self) -> Option<String> {
         let all = self.load.samples().last()?.phases.ended();
         let dropped = all
             .checked_sub(self.ended())

@@ -3,7 +3,7 @@
 //! Leases do not say it: a child holds more tasks than it runs. Only for children of an earlier
 //! release, which report nothing, the running tasks are estimated from their leases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use muster_proto::limits::{ACTIVE_TASKS_MAX, PAUSED_POOLS_MAX, SITES_LISTED_MAX};
 use muster_proto::wire::{
@@ -12,7 +12,7 @@ use muster_proto::wire::{
 };
 use muster_proto::{LinkId, MasterId, Peer, Resources, Role, Span, Time};
 
-use crate::{ChildId, ChildRegistry, Scheduler};
+use crate::{ChildId, ChildRegistry, KnownWorkers, Scheduler};
 
 /// The last report of each connected child.
 #[derive(Debug, Default)]
@@ -157,7 +157,7 @@ impl ActivityTable {
         master: Option<MasterId>,
         after: Option<&WorkerKey>,
         sched: &Scheduler,
-    ) -> WorkerPage {
+    ) -> KnownWorkers {
         let foreman = self.foreman.as_ref().map_or("", |foreman| &foreman.name);
         let after = after.map(|key| (&*key.site, &*key.name, &*key.foreman));
         let mut workers: Vec<_> = (self.children.values())
@@ -187,13 +187,16 @@ impl ActivityTable {
             let peer = &child.peer;
             format!("{peer} is of an earlier release, which lists no workers")
         }));
-        page
-    }
-
-    /// Returns the links to the foremen that list their workers.
-    pub fn reporting_foremen(&self) -> BTreeSet<LinkId> {
-        let foremen = self.foremen().filter(|(_, child)| child.report.is_some());
-        foremen.map(|(link, _)| *link).collect()
+        let reporting = self.foremen().filter(|(_, child)| child.report.is_some());
+        let foremen = reporting.map(|(link, child)| {
+            let leases = sched.leases_of(child.child);
+            let own = leases.filter(|key| after.is_none() && Some(key.master) == master);
+            (*link, own.map(|key| key.task).collect())
+        });
+        KnownWorkers {
+            page,
+            foremen: foremen.collect(),
+        }
     }
 
     fn foremen(&self) -> impl Iterator<Item = (&LinkId, &ChildActivity)> {

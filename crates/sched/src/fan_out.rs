@@ -48,10 +48,10 @@ impl<T> Default for FanOut<T> {
 
 impl<T> FanOut<T> {
     /// Opens a request; `rows` are known already. The caller sends it to the returned links, which are all `children`
-    /// unless too many requests are open.
+    /// unless too many requests are open. The timeout runs from `from` on.
     pub fn open(
         &mut self,
-        now: Time,
+        from: Time,
         requester: LinkId,
         rows: Vec<T>,
         children: BTreeSet<LinkId>,
@@ -79,7 +79,7 @@ impl<T> FanOut<T> {
                 skipped: all - asked.len(),
                 missing: asked,
             },
-            until: now + FAN_OUT_TIMEOUT,
+            until: from + FAN_OUT_TIMEOUT,
         });
         links
     }

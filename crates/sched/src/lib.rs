@@ -78,4 +78,4 @@ pub use seq_map::{Numbered, SeqMap};
 pub use site_grace::SiteGrace;
 pub use small_map::SmallMap;
 pub use status::parent_link_status;
-pub use user_queries::{SiteReplies, UserAnswer, UserQueries};
+pub use user_queries::{KnownWorkers, SiteReplies, UserAnswer, UserQueries};

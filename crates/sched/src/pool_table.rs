@@ -62,13 +62,15 @@ impl PoolTable {
         self.has_changed = true;
     }
 
-    /// Replaces what the peer at `link` has reported. A foreman speaks for its own site only, and a user for no workers.
+    /// Replaces what the peer at `link` has reported. A foreman speaks only for its site and those below,
+    /// and a user for no workers.
     pub fn set_reported(&mut self, link: LinkId, mut frame: Pools, children: &ChildRegistry) {
         let foreman = children
             .child_at(link)
             .and_then(|child| children.peer_of(child));
         for pool in &mut frame.pools {
             match foreman {
+                Some(_) if children.link_to_site(&pool.site) == Some(link) => {}
                 Some(foreman) => pool.site.clone_from(&foreman.site),
                 None => pool.size = PoolSize::default(),
             }

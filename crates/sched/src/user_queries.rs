@@ -3,15 +3,16 @@
 //! A user asks a master, the master its foremen, and these theirs. Foremen that do not reply in time are left out of the
 //! answer and named in it: a view of most sites now is worth more than a view of all sites later.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use muster_proto::limits::{NOTES_MAX, NOTES_PER_SITE_MAX};
 use muster_proto::machine::{Deadline, Output};
+use muster_proto::phase::Phase;
 use muster_proto::wire::{
     Answer, Explain, ExplainReply, ExplainSubject, Frame, Inspect, InspectReply, OutputChunk,
     OutputUnavailable, ReadOutput, ReadOutputReply, SiteStatus, Status, StatusReply, WorkerPage,
 };
-use muster_proto::{Digest, LinkId, Span, Time};
+use muster_proto::{Digest, LinkId, Span, TaskId, Time};
 
 use crate::ChildRegistry;
 use crate::fan_out::{FanOut, Replies};
@@ -27,8 +28,17 @@ pub struct UserQueries {
     status: FanOut<StatusRow>,
     files: FanOut<String>,
     /// The first row has the number of the question.
-    workers: FanOut<(u64, WorkerPage)>,
+    workers: FanOut<(u64, KnownWorkers)>,
     output_reads: ForwardedRequests,
+}
+
+/// What a process knows of workers without asking.
+#[derive(Debug)]
+pub struct KnownWorkers {
+    /// Its own workers.
+    pub page: WorkerPage,
+    /// The foremen to ask, each with the tasks that are unreachable if it does not reply.
+    pub foremen: BTreeMap<LinkId, Vec<TaskId>>,
 }
 
 /// A part of a foreman's reply about its site and those below.
@@ -69,7 +79,9 @@ impl UserQueries {
         out: &mut Vec<Output<E, C>>,
     ) {
         let foremen = children.foreman_links();
-        let asked = self.status.open(now, link, Vec::new(), foremen);
+        let asked = self
+            .status
+            .open(after_nested(now, children), link, Vec::new(), foremen);
         out.extend(asked.into_iter().map(|link| send_now(link, Status {})));
     }
 
@@ -83,7 +95,9 @@ impl UserQueries {
         out: &mut Vec<Output<E, C>>,
     ) {
         let foremen = children.foreman_links();
-        let asked = self.files.open(now, link, vec![own], foremen);
+        let asked = self
+            .files
+            .open(after_nested(now, children), link, vec![own], foremen);
         let subject = ExplainSubject::File(digest);
         out.extend(
             asked
@@ -92,18 +106,20 @@ impl UserQueries {
         );
     }
 
-    /// Passes a question about workers on to `foremen`, for the user at `link`; `own` are those here.
+    /// Passes a question about workers on to foremen, for the user at `link`.
     pub fn ask_workers<E, C>(
         &mut self,
         now: Time,
         link: LinkId,
-        (inspect, own): (Inspect, WorkerPage),
-        foremen: BTreeSet<LinkId>,
+        (inspect, known): (Inspect, KnownWorkers),
+        children: &ChildRegistry,
         out: &mut Vec<Output<E, C>>,
     ) {
+        let foremen = known.foremen.keys().copied().collect();
+        let rows = vec![(inspect.ask, known)];
         let asked = self
             .workers
-            .open(now, link, vec![(inspect.ask, own)], foremen);
+            .open(after_nested(now, children), link, rows, foremen);
         out.extend(
             asked
                 .into_iter()
@@ -114,7 +130,13 @@ impl UserQueries {
     /// Adds a foreman's reply about its workers.
     pub fn add_workers(&mut self, link: LinkId, reply: InspectReply) {
         let page = if let Answer::Workers(page) = reply.answer {
-            Some((reply.ask, *page))
+            Some((
+                reply.ask,
+                KnownWorkers {
+                    page: *page,
+                    foremen: BTreeMap::new(),
+                },
+            ))
         } else {
             None
         };
@@ -209,12 +231,16 @@ impl UserQueries {
             answers.push((replies.requester, UserAnswer::Complete(reply.into())));
         }
         for replies in self.workers.take_finished(now) {
+            let leases = replies.rows.iter().flat_map(|(_, known)| &known.foremen);
+            let silent = leases.filter(|(link, _)| replies.missing.contains(link));
+            let silent = silent.flat_map(|(_, tasks)| tasks);
             let missing = WorkerPage {
                 notes: Vec::from_iter(note_missing(&replies, children)),
+                tasks_at_sites: silent.map(|task| (*task, Phase::Unreachable)).collect(),
                 ..WorkerPage::default()
             };
             let ask = replies.rows.first().map_or(0, |(ask, _)| *ask);
-            let pages = replies.rows.into_iter().map(|(_, page)| page);
+            let pages = replies.rows.into_iter().map(|(_, known)| known.page);
             let page = WorkerPage::merge([missing].into_iter().chain(pages).collect());
             let answer = Answer::Workers(Box::new(page));
             let reply = InspectReply { ask, answer };
@@ -237,6 +263,21 @@ impl UserQueries {
         deadlines.into_iter().flatten().min()
     }
 }
+
+/// Returns the time from which the timeout of a question runs. A foreman with sites below it gets
+/// longer than it waits for these, so that it can say which of them is silent.
+fn after_nested(now: Time, children: &ChildRegistry) -> Time {
+    let mut sites: BTreeMap<LinkId, u64> = BTreeMap::new();
+    for (_, link) in children.sites() {
+        *sites.entry(link).or_default() += 1;
+    }
+    let nested = sites.into_values().max().map_or(0, |sites| sites - 1);
+    now + Span(NESTED_SITE_WAIT.0 * nested.min(NESTED_SITES_MAX))
+}
+
+/// The further wait for each site below a foreman, and the most sites that count for it.
+const NESTED_SITE_WAIT: Span = Span(250_000);
+const NESTED_SITES_MAX: u64 = 4;
 
 fn summarize_sites(replies: Replies<StatusRow>, children: &ChildRegistry) -> SiteReplies {
     let missing = note_missing(&replies, children);

@@ -49,7 +49,7 @@ pub struct TimelineArgs {
 /// Writes a report.
 pub fn report(args: &ReportArgs) -> Result<ExitCode, CommandError> {
     let (name, history) = args.source.history()?;
-    if let Some(note) = history.note_on_dropped() {
+    for note in history.notes() {
         eprintln!(" {note}");
     }
     let prediction = args.predicted.as_deref().map(predict).transpose()?;

@@ -33,10 +33,15 @@ pub struct WorkersArgs {
 
 /// Prints the workers. The exit code says whether the list is complete.
 pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
-    let page = args
+    let (page, status) = args
         .master
         .with_runs()
-        .with_client(async |client| Ok(client.workers().await?))?;
+        .with_client(async |client| Ok(tokio::try_join!(client.workers(), client.status())?))?;
+    // A silent worker is listed with its last report until its link times out.
+    let silent = status
+        .notes
+        .iter()
+        .filter(|note| note.contains(": no answer for "));
     let page = page.ok_or(NotListed("workers"))?;
     let chosen = page.workers.iter().filter(|worker| {
         let pool = pool_of_worker(&worker.key.name);
@@ -52,11 +57,14 @@ pub fn workers(args: &WorkersArgs) -> Result<ExitCode, CommandError> {
             json!({ "schema": "muster.workers/1", "workers": workers, "notes": page.notes })
         )
     } else if args.csv {
-        tables::workers(chosen).csv()
+        tables::workers_csv(chosen)
     } else {
         escape_lines(&tables::workers(chosen).columns_plain())
     };
     let printed = print(&text)?;
+    for note in silent {
+        eprintln!(" the list may be outdated: {}", escape_control(note));
+    }
     for note in &page.notes {
         eprintln!(" the list is incomplete: {}", escape_control(note));
     }

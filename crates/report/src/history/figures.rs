@@ -85,7 +85,7 @@ pub fn over_time(history: &History, prediction: Option<&RunReport>) -> Panels {
 
 /// Returns the mean number of running tasks in each bucket. The ends of tasks give it exactly, but
 /// lack the runs that go on, were lost, or were dropped from the log. The samples have those.
-fn running(history: &History) -> Vec<f64> {
+pub(super) fn running(history: &History) -> Vec<f64> {
     let (buckets, samples) = (&history.buckets, history.load.samples());
     let steps = bucket_steps(history);
     let sampled = steps.all_running(samples);

@@ -22,11 +22,7 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&RunReport
             count(history.done)
         ),
     };
-    let lead = lead
-        + &history
-            .note_on_dropped()
-            .map(|note| format!(" {note}"))
-            .unwrap_or_default();
+    let lead = [vec![lead], history.notes()].concat().join(" ");
     let headline = |what: &str, number: String| Headline {
         what: what.to_owned(),
         number,

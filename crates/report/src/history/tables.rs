@@ -223,14 +223,16 @@ pub fn buckets_csv(history: &History) -> String {
         .map(str::to_owned)
         .to_vec();
     let buckets = &history.buckets;
-    let rows = (0_u64..).zip(&buckets.spans).map(|(number_of, bucket)| {
-        let begin_s = (number_of * buckets.span_ms) as f64 / 1e3;
+    let running = super::figures::running(history).into_iter().enumerate();
+    let rows = running.map(|(place, running)| {
+        let begin_s = (place as u64 * buckets.span_ms) as f64 / 1e3;
+        let bucket = buckets.spans.get(place).copied().unwrap_or_default();
         vec![
             begin_s.to_string(),
             bucket.submitted.to_string(),
             bucket.done.to_string(),
             bucket.not_done.to_string(),
-            number(bucket.running_ms as f64 / buckets.span_ms.max(1) as f64),
+            number(running),
         ]
     });
     csv::file([header].into_iter().chain(rows))

@@ -134,10 +134,19 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
         ],
     };
     let age_s = project.overview.at_ms.saturating_sub(steps.begin_ms) as f64 / 1e3;
+    let has_gap = samples.windows(2).any(|pair| {
+        let begin_ms = pair[1].begin_ms();
+        pair[0].phases.running > 0 && begin_ms > steps.begin_ms.max(pair[0].at_ms + GAP_MIN_MS)
+    });
+    let gap = if has_gap {
+        " Times in which the master was down are empty; tasks may have run."
+    } else {
+        ""
+    };
     Some(Panels {
         title: "Tasks over time.".to_owned(),
         description: format!(
-            "It begins {} ago. Running tasks are means over {}.",
+            "It begins {} ago. Running tasks are means over {}.{gap}",
             seconds(age_s.round()),
             seconds(steps.step_ms as f64 / 1e3)
         ),
@@ -149,3 +158,5 @@ pub fn figure(project: &LiveProject, window_ms: Option<u64>) -> Option<Panels> {
 
 /// The steps of the figure.
 const STEPS: usize = 120;
+/// Samples of a busy project follow each other more closely.
+const GAP_MIN_MS: u64 = 2_000;

@@ -105,6 +105,32 @@ pub fn workers<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> Table {
     table
 }
 
+/// Returns workers as comma-separated values, with plain numbers.
+pub fn workers_csv<'a>(workers: impl IntoIterator<Item = &'a WorkerInfo>) -> String {
+    let columns = "worker site host pool batch_job cores used_cores memory_bytes \
+        used_memory_bytes gpus used_gpus seconds_left running";
+    let mut table = Table::new("", columns.split(' '));
+    for worker in workers {
+        let (key, used, shape) = (&worker.key, &worker.used, &worker.shape);
+        let pool = pool_of_worker(&key.name).unwrap_or_default();
+        let names = [&key.name, &key.site, &worker.host, pool, &worker.batch_job];
+        let known = |amount: f64| (!worker.is_estimate).then_some(amount);
+        let numbers = [
+            Some(f64::from(shape.cores_milli) / 1e3),
+            known(f64::from(used.cores_milli) / 1e3),
+            Some(shape.memory_bytes as f64),
+            known(used.memory_bytes as f64),
+            Some(shape.gpus.into()),
+            known(used.gpus.into()),
+            worker.time_left.map(|left| left.as_secs_f64().floor()),
+            Some(worker.running().count() as f64),
+        ];
+        let numbers = numbers.map(|it| it.map(|it| it.to_string()).unwrap_or_default());
+        table.push(names.map(str::to_owned).into_iter().chain(numbers));
+    }
+    table.csv()
+}
+
 /// The column of [`workers`] with the tasks.
 pub const WORKER_TASKS_COLUMN: usize = 10;
 
@@ -265,15 +291,8 @@ const TASKS_NAMED_MAX: usize = 4;
 
 /// The workers of each site and pool, or those of one site.
 pub fn pools(status: &StatusReply, site: Option<&str>) -> Table {
-    let mut sites = status.activity.iter().flat_map(|it| &it.sites);
-    let is_nested = sites.any(|it| !it.parent_site.is_empty());
-    let below = if is_nested {
-        ", with the sites below"
-    } else {
-        ""
-    };
     let mut table = Table::new(
-        format!("Workers by site and pool{below}"),
+        "Workers by site and pool",
         ["site/pool", "workers", "hosts", "slots", "jobs queued"],
     );
     let pools = status.pools.iter();
@@ -338,7 +357,7 @@ fn foremen(status: &StatusReply, name: &str) -> impl Iterator<Item = Table> {
         let mut table = Table::new(format!("Foreman {}", site.peer.name), ["figure", "now"]);
         let mut row = |name: &str, value: String| table.push([name.to_owned(), value]);
         let cache = &site.cache;
-        row("workers", count(site.below));
+        row("linked workers and foremen", count(site.below));
         row("slots", count(site.slots));
         row("leased", count(site.leased));
         row("results on their way", count(site.results));

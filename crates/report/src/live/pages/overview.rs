@@ -1,5 +1,7 @@
 //! The overview: how far the project is, who works for it, and what is in the way.
 
+use muster_proto::phase::Phase;
+
 use super::sites::{links, site_table};
 use super::submits::submits;
 use super::{address, alert, choice, link, value_of};
@@ -164,6 +166,10 @@ fn reasons(project: &LiveProject) -> Markup {
             .queue
             .map(|task| task.0.to_string())
             .unwrap_or_default();
+        // No list has exactly the queued tasks that are in none of the queues above.
+        if reason.phase == Phase::Queued && queue.is_empty() && row > 0 {
+            continue;
+        }
         let state = reason.phase.as_str();
         table.link(
             (row, 1),
