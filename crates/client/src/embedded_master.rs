@@ -33,6 +33,8 @@ pub struct EmbeddedMasterOptions {
     pub keys_dir: PathBuf,
     /// The file in which it registers for this user's commands.
     pub register: Option<PathBuf>,
+    /// Whether it writes an event log.
+    pub keeps_event_log: bool,
     /// Addresses of the catalog's replicas; if empty, it does not register there.
     pub catalog: Vec<String>,
     /// Where processes of this host find its store.
@@ -51,7 +53,7 @@ impl EmbeddedMaster {
             site_grace: muster_node::daemon::SiteGrace::default(),
             output_cache_bytes: muster_proto::limits::OUTPUT_CACHE_BYTES,
             open_max: QueueSize::DEFAULT_MAX,
-            keeps_event_log: options.register.is_some(),
+            keeps_event_log: options.keeps_event_log,
             common: DaemonOptions {
                 listen_tcp: Vec::new(),
                 state_dir: options.state_dir,

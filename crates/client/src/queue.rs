@@ -11,6 +11,7 @@ mod checked_options;
 mod download;
 mod handle;
 mod inputs;
+mod keyed_tasks;
 mod live_output;
 mod new_task;
 mod outcome;
@@ -138,6 +139,7 @@ fn run(
         let mut position = SubmitPosition {
             log: SubmissionLog::none(),
             next_task: TaskId(1),
+            keyed: keyed_tasks::KeyedTasks::default(),
         };
         let numbering = client.numbering().await?;
         if options.master_use == MasterUse::Exclusive {

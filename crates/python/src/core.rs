@@ -13,10 +13,10 @@ use muster_client::queue::{
 use muster_client::{program, status_json};
 use muster_proto::TaskId;
 use muster_proto::task::SERVER_REFUSED;
-use muster_proto::wire::OutputSource;
+use muster_proto::wire::{LogPosition, OutputSource};
 use pyo3::prelude::*;
 
-use crate::errors::{to_python, value_error};
+use crate::errors::{MusterError, to_python, value_error};
 use crate::inputs::{Awaited, Input, parse_dependency, parse_input};
 use crate::options::Options;
 use crate::outcome::{Outcome, Written};
@@ -26,14 +26,18 @@ use crate::outputs::{Output, parse_output};
 #[pyclass(frozen, module = "muster._core")]
 pub struct Core(pub Arc<QueueHandle>);
 
-/// A command line, inputs, outputs, dependencies, and a note for a later process.
+/// A command line, inputs, outputs, dependencies, a note for a later process, and a key.
 type TaskParts = (
     Vec<String>,
     Vec<Input>,
     Vec<Output>,
     Vec<Awaited>,
     Option<String>,
+    Option<String>,
 );
+
+/// A position in the event log: an offset, and the length and the hash of the line before it.
+type Position = (u64, u32, u64);
 
 #[pymethods]
 impl Core {
@@ -107,7 +111,7 @@ impl Core {
         options: &Options,
         task: TaskParts,
     ) -> PyResult<()> {
-        let (command, inputs, outputs, awaited, note) = task;
+        let (command, inputs, outputs, awaited, note, key) = task;
         let task = NewTask {
             command,
             inputs: inputs
@@ -123,6 +127,7 @@ impl Core {
                 .map(parse_dependency)
                 .collect::<PyResult<_>>()?,
             note,
+            key,
         };
         let has_inputs = !task.inputs.is_empty() || options.0.options().has_inputs();
         let submit = || self.0.submit_with(number, &options.0, task);
@@ -194,6 +199,26 @@ impl Core {
     fn status(&self, py: Python<'_>) -> PyResult<String> {
         let status = self.request(py, QueueRequest::Status)?;
         Ok(status_json::status(None, &status).to_string())
+    }
+
+    /// Returns the lines of the event log behind a position, and the position of the next ones if
+    /// there are more.
+    fn events(&self, py: Python<'_>, after: Position) -> PyResult<(String, Option<Position>)> {
+        let (offset, line_bytes, line_hash) = after;
+        let position = LogPosition {
+            offset,
+            line_bytes,
+            line_hash,
+        };
+        let lines = self.request(py, |reply| QueueRequest::Events(position, reply))?;
+        let lines = lines.ok_or_else(|| MusterError::new_err("the master sends no events: its queue has no project, or it is of an earlier release (MU0318)"))?;
+        if lines.is_restart {
+            return Err(MusterError::new_err(
+                "the event log has dropped lines while they were read: read it again",
+            ));
+        }
+        let end = (lines.end.offset, lines.end.line_bytes, lines.end.line_hash);
+        Ok((lines.text, (!lines.is_last).then_some(end)))
     }
 
     /// Returns the history of a task, oldest event first.

@@ -280,6 +280,7 @@ impl QueueHandle {
             buffers,
             destinations,
             note: task.note,
+            key: task.key,
         })
     }
 

@@ -30,6 +30,9 @@ pub struct NewTask {
     pub dependencies: Vec<Dependency>,
     /// A note that a later process receives with the outcome.
     pub note: Option<String>,
+    /// Names the work. If an earlier process has submitted the same command with this key, and its
+    /// result has not been taken, that task is continued instead.
+    pub key: Option<String>,
 }
 
 /// An input of a task.

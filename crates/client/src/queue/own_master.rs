@@ -135,6 +135,7 @@ impl MasterSettings {
                 state_dir: state_dir.clone(),
                 keys_dir: keys.to_owned(),
                 register: self.register.clone(),
+                keeps_event_log: self.register.is_some() || self.kept.is_some(),
                 catalog: catalog.clone(),
                 share_dir: share_dir.clone(),
             });

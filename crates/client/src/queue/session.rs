@@ -15,13 +15,14 @@ use tokio::time::sleep;
 
 use super::awaited::awaited_by;
 use super::download::{Downloader, OutcomeToDownload};
+use super::keyed_tasks::{Earlier, KeyedTasks};
 use super::live_output::LiveOutputReader;
 use super::submission_log::SubmissionLog;
 use super::{
     PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, ReplySender,
 };
 use crate::url_inputs::UrlInputs;
-use crate::{Client, ClientError, MasterUse, OutcomeWatch, to_ranges};
+use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, to_ranges};
 
 /// A connected queue.
 pub(super) struct QueueSession<'a> {
@@ -38,6 +39,7 @@ pub(super) struct SubmitPosition {
     pub(super) log: SubmissionLog,
     /// The id that the next task gets. Only known, and only needed for the log, if the queue has the master to itself.
     pub(super) next_task: TaskId,
+    pub(super) keyed: KeyedTasks,
 }
 
 impl QueueSession<'_> {
@@ -95,6 +97,9 @@ impl QueueSession<'_> {
                     QueueRequest::Status(reply) => {
                         self.submit(&mut pending, &mut position).await?;
                         reply.send(self.client.status().await?).ok();
+                    }
+                    QueueRequest::Events(position, reply) => {
+                        reply.send(self.client.events(position).await?).ok();
                     }
                     QueueRequest::Explain(number, reply) => {
                         self.submit(&mut pending, &mut position).await?;
@@ -167,7 +172,7 @@ impl QueueSession<'_> {
         pending: &mut Vec<PendingTask>,
         position: &mut SubmitPosition,
     ) -> Result<(), QueueError> {
-        let (mut part, mut numbers) = (Vec::new(), BTreeSet::new());
+        let (mut part, mut numbers, mut replaced) = (Vec::new(), BTreeSet::new(), Vec::new());
         for mut task in std::mem::take(pending) {
             if awaited_by(&task.body).any(|number| numbers.contains(&number)) {
                 self.submit_part(&mut part, position).await?;
@@ -179,10 +184,39 @@ impl QueueSession<'_> {
                 self.release_buffers(task.buffers);
                 continue;
             }
+            if let Some(detail) = position.keyed.check(&self.client, self.state, &task) {
+                self.state
+                    .fail_task(task.number, "refused", detail.to_owned());
+                self.release_buffers(task.buffers);
+                continue;
+            }
+            match position.keyed.take_earlier(&self.client, &task).await? {
+                Earlier::Continued(id) if self.state.continue_earlier(task.number, id) => {
+                    self.client.rely_on(&[(id, id)].into_iter().collect());
+                    self.release_buffers(task.buffers);
+                    continue;
+                }
+                Earlier::Replaced(id) => replaced.push(id),
+                Earlier::Continued(_) | Earlier::None => {}
+            }
             numbers.insert(task.number);
             part.push(task);
         }
+        self.discard(replaced).await?;
         self.submit_part(&mut part, position).await
+    }
+
+    /// Cancels tasks of an earlier process that others replace. A queue with a master of its own
+    /// returns their outcomes, as all of an earlier process; otherwise they are dropped.
+    async fn discard(&self, mut tasks: Vec<TaskId>) -> Result<(), QueueError> {
+        tasks.sort_unstable();
+        for ranges in to_ranges(tasks.iter().copied()).chunks(RANGES_MAX) {
+            self.client.cancel(ranges.to_vec()).await?;
+        }
+        if self.master_use == MasterUse::Shared {
+            self.client.mark_delivered(&tasks).await?;
+        }
+        Ok(())
     }
 
     /// Submits tasks in groups with the same template.
@@ -215,11 +249,15 @@ impl QueueSession<'_> {
         let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
         let buffers: Vec<Digest> = batch.iter().flat_map(|task| task.buffers.clone()).collect();
         let bodies = batch.iter().map(|task| task.body.clone()).collect();
-        match self
-            .client
-            .submit(&self.client.in_own_submit(template), bodies)
-            .await
-        {
+        let keyed = position.keyed.rows_of(&batch);
+        let (template, rows) =
+            keyed.unwrap_or_else(|| (self.client.in_own_submit(template), Vec::new()));
+        let tasks = NewTasks {
+            bodies,
+            rows,
+            ..NewTasks::default()
+        };
+        match self.client.submit_rows(&template, tasks).await {
             Ok(ranges) => {
                 if let Some((_, last)) = ranges.last() {
                     position.next_task = TaskId(last.0 + 1);
@@ -340,13 +378,13 @@ impl QueueSession<'_> {
     }
 }
 
-/// Groups tasks by template, in the order of their first tasks.
+/// Groups tasks by template and by whether they have keys, in the order of their first tasks.
 fn group_by_template(tasks: Vec<PendingTask>) -> Vec<Vec<PendingTask>> {
-    let mut indexes: HashMap<*const Template, usize> = HashMap::new();
+    let mut indexes: HashMap<(*const Template, bool), usize> = HashMap::new();
     let mut groups: Vec<Vec<PendingTask>> = Vec::new();
     for task in tasks {
-        let template = Arc::as_ptr(&task.template);
-        let index = *indexes.entry(template).or_insert(groups.len());
+        let kind = (Arc::as_ptr(&task.template), task.key.is_some());
+        let index = *indexes.entry(kind).or_insert(groups.len());
         if index == groups.len() {
             groups.push(Vec::new());
         }

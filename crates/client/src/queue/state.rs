@@ -12,7 +12,7 @@ use muster_proto::diagnostic::Diagnostic;
 use muster_proto::numbering::TaskIdentity;
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::task_set::{TaskSet, tasks_of};
-use muster_proto::wire::{DrainChange, DrainWindow, StatusReply};
+use muster_proto::wire::{DrainChange, DrainWindow, EventLines, LogPosition, StatusReply};
 use muster_proto::{Digest, TaskId};
 use muster_transport::clock::wall_ms;
 use tokio::sync::Notify;
@@ -51,6 +51,8 @@ pub enum QueueRequest {
     Flush(ReplySender<()>),
     /// Reply with the master's status.
     Status(ReplySender<StatusReply>),
+    /// Reply with the lines of the event log behind a position; with none if the master sends none.
+    Events(LogPosition, ReplySender<Option<EventLines>>),
     /// Reply with a task's history.
     Explain(u64, ReplySender<Vec<String>>),
     /// Reply with those of these tasks that a worker or foreman has.
@@ -81,6 +83,8 @@ pub struct PendingTask {
     pub destinations: Vec<OutputDestination>,
     /// A note that a later process receives with the outcome.
     pub note: Option<String>,
+    /// See [`NewTask::key`](super::NewTask::key).
+    pub key: Option<String>,
 }
 
 /// A task without an outcome here.
@@ -265,6 +269,28 @@ impl QueueState {
         }
         drop(state);
         self.tasks_registered.notify_one();
+    }
+
+    /// Lets the task `number` stand for one that an earlier process has submitted. Returns false if
+    /// this queue has already received the outcome of that, as one of an earlier process.
+    pub(super) fn continue_earlier(&self, number: u64, task: TaskId) -> bool {
+        let mut state = self.lock();
+        if task > state.last_earlier {
+            state.unwatched.push((task, task));
+        } else if state.logged.remove(&task).is_some() {
+            state.earlier_open -= 1;
+            state.earlier_untaken -= 1;
+        } else {
+            return false;
+        }
+        state.numbers.insert(task, number);
+        state.awaited.register(number, task);
+        if let Some(open_task) = state.tasks.get_mut(&number) {
+            open_task.task = Some(task);
+        }
+        drop(state);
+        self.tasks_registered.notify_one();
+        true
     }
 
     /// Removes and returns the tasks that were registered or adopted since the last call.

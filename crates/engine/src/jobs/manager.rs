@@ -282,7 +282,7 @@ impl JobManager {
             inputs: inputs(job)?,
             outputs: outputs(job)?,
             dependencies: dependencies(job)?,
-            note: None,
+            ..NewTask::default()
         };
         let prepared = self.queue.prepare(number_of(job.number), &template, task);
         let mut prepared = prepared.map_err(command_error)?;

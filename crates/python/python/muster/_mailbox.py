@@ -79,7 +79,7 @@ class Mailbox:
             if reader is not None:
                 self._readers[number] = reader
         try:
-            self._core.submit(number, options, (*body, note))
+            self._core.submit(number, options, (*body, note, owner.key if isinstance(owner, Task) else None))
         except BaseException:
             # A signal may have arrived after it was submitted.
             if not self._core.holds(number):

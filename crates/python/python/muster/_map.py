@@ -26,7 +26,7 @@ _RESERVED = frozenset(
 #: Keywords that are options unless they are used as parameters. Released programs may have parameters of these names.
 _SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each"}) - {"self", "command"} - _RESERVED
 #: Those of them that take one value. With a list they are parameters.
-_SINGLE = _SHARED & set(_options.NAMES) - set(_options.REPEATED)
+_SINGLE = _SHARED & {"key", *_options.NAMES} - set(_options.REPEATED)
 
 #: The directory of outputs whose names are the same for all tasks.
 _OUTPUT_DIR = "muster-run/{#}"

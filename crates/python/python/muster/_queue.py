@@ -301,6 +301,16 @@ class Queue:
         """Returns the status: tasks, workers, sites, lost attempts."""
         return Stats(json.loads(self._core.status()))
 
+    def events(self) -> Iterator[dict[str, Any]]:
+        """Yields the events of the project so far, oldest first, as ``muster events`` prints them.
+
+        :raises MusterError: if the queue has no project, so that there is no event log.
+        """
+        position: tuple[int, int, int] | None = (0, 0, 0)
+        while position is not None:
+            text, position = self._core.events(position)
+            yield from (json.loads(line) for line in text.split("\n") if line)
+
     def explain(self, task: Task) -> list[str]:
         """Why a task is not running, or all that happened to it."""
         return [] if task.id is None else self._core.explain(task.id)

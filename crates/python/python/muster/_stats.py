@@ -20,6 +20,8 @@ class Stats:
         self.running: int = tasks["leased"]
         #: Tasks with an outcome.
         self.ended: int = tasks["accounted"]
+        #: The tasks in each phase, such as ``queued`` and ``running``, as the workers report it.
+        self.phases: dict[str, int] = status["phases"]
         #: Attempts begun.
         self.attempts: int = tasks["attempts"]
         #: Attempts lost, by cause.

@@ -124,6 +124,10 @@ class Task(_files.Maker):
     :param input_from: Outputs of other tasks, as ``(task, output)``, ``(task, output, new_name)`` or from :meth:`output`. This
         task waits for them.
     :param tag: Anything that helps you to recognise the task.
+    :param key: A unique name for this work, so that a program that is started again does not repeat it. If the master has your task of
+        the same key, category, command, variables and output names, and its result has not been taken, this task continues that one.
+        Inputs are not compared: put their version into the key. The earlier task is cancelled and replaced if it has failed, or if a
+        task that this one waits for runs again.
     :param inputs: Another name of ``input``, as ``outputs`` is of ``output``.
     """
 
@@ -173,6 +177,7 @@ class Task(_files.Maker):
         after_failure: Task | Iterable[Task] | Ensemble = (),
         input_from: MadeInput | Sequence[MadeInput] = (),
         tag: Any = None,
+        key: str | None = None,
         inputs: Inputs | None = None,
         outputs: Outputs | None = None,
     ) -> None:
@@ -218,6 +223,9 @@ class Task(_files.Maker):
         self.after_end = task_list(after_end)
         self.after_failure = task_list(after_failure)
         self.tag = tag
+        if key is not None and not isinstance(key, str):
+            raise TypeError(f"key is a text, not {type(key).__name__}")
+        self.key = key
         #: The task's number at its queue, once it is submitted.
         self.id: int | None = None
         #: The result, when the task has ended.
