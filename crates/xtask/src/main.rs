@@ -33,6 +33,7 @@ const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask package [PROCESSOR...]   archives of the program, by default for x86_64
        cargo xtask soak [--seeds N] [--rounds N]
        cargo xtask soak year       a federation in which 400 days pass
+       cargo xtask soak folding    Folding@Work on Slurm and HTCondor, with faults; as root
        cargo xtask compare [--tasks N] [--workers N]
        cargo xtask compare --python [--tasks N] [--calls N] [--rounds N]
        cargo xtask compare --files [--tasks N] [--shared-mib N] [--own-kib N] [--sites N] [--workers N]";
@@ -49,6 +50,7 @@ fn main() -> ExitCode {
         ["integrations", options @ ..] => suite::run_integrations(options),
         ["guest"] => guest::run(),
         ["soak", "year"] => soak::run_year(),
+        ["soak", "folding"] => soak::run_folding(),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),
         ["package", processors @ ..] => python::package(processors),

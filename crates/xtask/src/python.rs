@@ -50,6 +50,18 @@ pub fn test_selection(
     run_pytest(steps, "pytest", &venv, runner, selection)
 }
 
+/// Installs the packages, and runs a script that needs them.
+pub fn run_script(steps: &mut Steps, runner: &Runner, words: &[&str]) -> Result<(), Stop> {
+    let venv = install(steps, runner, "test")?;
+    let mut command = python(&venv);
+    steps.run(
+        "script",
+        command
+            .args(words)
+            .env("MUSTER_BIN", &runner.artifacts.muster),
+    )
+}
+
 /// Installs the tools and what cargo has built into the environment of this name.
 fn install(steps: &mut Steps, runner: &Runner, name: &str) -> Result<PathBuf, Stop> {
     let venv = environment(name)?;

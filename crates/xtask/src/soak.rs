@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::runner::Runner;
 use crate::steps::{Steps, Stop};
 use crate::suite::{self, Faults};
-use crate::{cargo, numbers};
+use crate::{cargo, numbers, python};
 
 /// Runs until something fails or all rounds are done.
 pub fn run(options: &[&str]) -> Result<ExitCode> {
@@ -38,6 +38,19 @@ pub fn run_year() -> Result<ExitCode> {
         &steps,
         &runner,
         ended.map(|()| "400 days have passed".to_owned()),
+    )
+}
+
+/// Runs Folding@Work on real batch systems, with faults. Root starts these, and gives each host a user.
+pub fn run_folding() -> Result<ExitCode> {
+    let runner = Runner::new()?;
+    let mut steps = Steps::default();
+    let ended = suite::build_artifacts(&mut steps)
+        .and_then(|()| python::run_script(&mut steps, &runner, &["-u", "tests/batch/folding.py"]));
+    suite::finish(
+        &steps,
+        &runner,
+        ended.map(|()| "both campaigns are right".to_owned()),
     )
 }
 

@@ -101,7 +101,7 @@ pub fn build_binary(steps: &mut Steps) -> Result<(), Stop> {
 }
 
 /// Builds the program, the extension for Python and the C libraries.
-fn build_artifacts(steps: &mut Steps) -> Result<(), Stop> {
+pub fn build_artifacts(steps: &mut Steps) -> Result<(), Stop> {
     let words = ["build", "--workspace", "--lib", "--bins", "--examples"];
     steps.run("build", &mut cargo::command(&words))
 }

@@ -1,0 +1,128 @@
+"""Folding@Work in a small form, and the commands of its tutorial."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from conftest import until
+
+np = pytest.importorskip("numpy")
+pytest.importorskip("openmm")
+mdtraj = pytest.importorskip("mdtraj")
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parents[2]
+EXAMPLE = ROOT / "examples/folding-at-work"
+SMALL = ["--runs", "1", "--clones", "2", "--frames", "4", "--frame-steps", "30"]
+
+
+def python(script: str, *words: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([sys.executable, "-B", EXAMPLE / script, *words], capture_output=True, text=True, timeout=300)
+
+
+def fold(*words: str) -> dict[str, str]:
+    """Runs a small campaign, and returns its table."""
+    done = python("fold.py", *SMALL, *words)
+    assert done.returncode == 0, done.stderr
+    return dict(re.findall(r"^([A-Z].*?) {2,}(\S+)$", done.stdout, re.MULTILINE))
+
+
+def test_the_driver_has_fewer_than_200_lines() -> None:
+    assert len((EXAMPLE / "fold.py").read_text().splitlines()) < 200
+
+
+def test_a_campaign_is_extended_and_repaired_and_its_check_finds_faults() -> None:
+    table = fold("--generations", "2")
+    assert (table["Results received"], table["Simulation time gathered (ns)"]) == ("4", "0.00192")
+    first = Path("campaign/run0/clone0/gen000.dcd").read_bytes()
+
+    assert fold("--generations", "3")["Results received"] == "6"
+
+    assert Path("campaign/run0/clone0/gen000.dcd").read_bytes() == first
+    frames = mdtraj.load(sorted(map(str, Path("campaign/run0/clone1").glob("*.dcd"))), top="campaign/topology.pdb")
+    assert (frames.n_frames, frames.n_atoms) == (12, 62)
+    assert Path("campaign/report.html").read_text().count("<img") == 3
+    for kind in ("dcd", "npz"):
+        shutil.copy(f"campaign/run0/clone0/gen001.{kind}", "campaign/run0/clone1")
+    checked = python("check.py")
+    assert checked.returncode == 1 and checked.stdout.count("does not start where its predecessor ended") == 2
+    # The generation and its successor are computed again.
+    assert fold("--generations", "3")["Results received"] == "8"
+    assert python("check.py").returncode == 0
+    refused = python("fold.py", *SMALL, "--temperature", "350")
+    assert refused.returncode == 1 and "another temperature" in refused.stderr
+
+
+def test_a_killed_driver_goes_on_from_checkpoints() -> None:
+    words = ["--generations", "2", "--frames", "300", "--ledger", str(Path("ledger").resolve()), "--checkpoint-every", "2s"]
+    driver = subprocess.Popen([sys.executable, "-B", EXAMPLE / "fold.py", *SMALL, *words], stdout=subprocess.DEVNULL)
+    until("a generation has come", lambda: any(Path("campaign").glob("run0/*/gen000.npz")), 200)
+    driver.send_signal(signal.SIGKILL)
+    driver.wait()
+
+    fold(*words)
+
+    assert python("check.py").stdout.startswith("1200 frames, 0 fault(s)")
+    events = [json.loads(line) for line in Path("campaign/events/local.jsonl").read_text().splitlines()]
+    assert sum(event["event"] == "task_ended" and event["state"] == "done" for event in events) >= 4
+
+
+def test_a_protein_of_the_user_is_simulated_and_a_wrong_file_is_refused() -> None:
+    fold("--generations", "1")
+    heavy = mdtraj.load("campaign/topology.pdb")
+    heavy.atom_slice(heavy.topology.select("not element H")).save("own.pdb")
+    Path("text.pdb").write_text("no atoms\n")
+
+    refused = python("fold.py", "own", *SMALL, "--pdb", "text.pdb")
+
+    assert refused.returncode == 1 and "Traceback" not in refused.stderr
+    assert fold("own", "--generations", "1", "--pdb", "own.pdb")["Results received"] == "2"
+
+
+def test_the_peptide_has_l_amino_acids_and_trans_bonds() -> None:
+    fold("--generations", "1")
+    frames = mdtraj.load("campaign/run0/clone0/gen000.dcd", top="campaign/topology.pdb")
+    alanines = [residue for residue in frames.topology.residues if residue.name == "ALA"]
+    centres = [[residue.atom(name).index for name in ("CA", "N", "C", "CB")] for residue in alanines]
+    # This improper dihedral is +35 degrees in L amino acids, and -35 in D.
+    assert len(alanines) == 5 and (np.degrees(mdtraj.compute_dihedrals(frames, centres)) > 15).all()
+    assert (np.abs(np.degrees(mdtraj.compute_omega(frames)[1])) > 130).all()
+
+
+#: Makes the campaigns small, and stands for the two clusters: their pools start workers on this host.
+STAND_INS = r"""trap 'kill $(jobs -p) 2> /dev/null || true' EXIT
+python() { if [ "$1" = fold.py ]; then set -- "$@" --runs 1 --frames 20 --frame-steps 30; fi
+    if [ $BASHPID = $$ ]; then command python -B "$@"; else exec python -B "$@"; fi; }
+venv-pack() { mkdir -p packed/bin; printf '#!/bin/sh\nexec %s "$@"\n' "$(which python)" > packed/bin/python
+    chmod +x packed/bin/python; tar -C packed -czf "${@: -1}" .; }
+"""
+
+
+def test_the_tutorial_runs_as_typed(home: Path) -> None:
+    if subprocess.run([sys.executable, HERE / "alone.py", "true"], capture_output=True).returncode != 0:
+        pytest.skip("network namespaces are refused")
+    shutil.copytree(EXAMPLE, ".", dirs_exist_ok=True)
+    script = ["set -e -o pipefail -x", STAND_INS]
+    for block in re.findall(r"```sh\n(.*?)```", (ROOT / "docs/tutorial.md").read_text(), re.DOTALL):
+        campus = "second" if block.startswith("# On the second campus") else "first"
+        (home / campus).mkdir(exist_ok=True)
+        block = re.sub(r"pool add (slurm|htcondor) --max-workers \d+", "pool add local --cores 1 --max-workers 1", block)
+        script += [f"export HOME={home / campus}", block.replace("head.example.org", "127.0.0.1")]
+    environment = {**os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+
+    with open("printed", "w") as printed:
+        line = [sys.executable, HERE / "alone.py", "bash", "-c", "\n".join(script)]
+        done = subprocess.run(line, env=environment, stdout=printed, stderr=printed, timeout=600)
+
+    text = Path("printed").read_text()
+    assert done.returncode == 0, text[-4_000:]
+    assert re.findall(r"^(\d+) frames, 0 fault", text, re.MULTILINE)[-1] == str(4 * 12 * 20)
+    assert " at south," in text

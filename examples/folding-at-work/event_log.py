@@ -1,0 +1,68 @@
+"""What Muster's event logs say of a campaign: its tasks, and its workers over time."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from campaign import Campaign
+
+
+class Work(NamedTuple):
+    """The tasks of a campaign, and the workers of their projects."""
+
+    assigned: int
+    #: The seconds of each generation that has succeeded, with those of its checkpoints.
+    run_times: list[float]
+    #: The workers that were there at the start, and those that came later.
+    workers: int
+    machines_at_once: int
+    #: The connected workers from each time on. Times are seconds, without the pauses in which no task was open.
+    workers_over_time: list[tuple[float, int]]
+    #: How often a worker has left while tasks were open.
+    departures: int
+
+
+def read_work(campaign: Campaign) -> Work:
+    """Reads the logs that the driver has saved, in the order of their use."""
+    assigned = workers = machines = departures = 0
+    run_times: list[float] = []
+    curve: list[tuple[float, int]] = []
+    for path in sorted((campaign.directory / "events").glob("*.jsonl"), key=lambda path: path.stat().st_mtime):
+        events = read_events(path, campaign.category)
+        pools: dict[tuple[str, str], dict[str, Any]] = {}
+        clock_s, last_ms, is_open, counted = curve[-1][0] if curve else 0.0, 0, False, 0
+        for at_ms, event, will_be_open in events:
+            clock_s += max(0, at_ms - last_ms) / 1e3 if is_open else 0.0
+            last_ms, was_open, is_open = at_ms, is_open, will_be_open
+            if event["event"] == "pool_changed":
+                pools[event["site"], event["pool"]] = event
+            elif event["event"] == "task_ended":
+                assigned += event["attempts"]
+                run_times += [event["wall"] / 1e6] if event["state"] == "done" else []
+            if was_open or is_open:
+                connected = sum(pool["workers"] for pool in pools.values())
+                workers, departures = workers + max(0, connected - counted), departures + max(0, counted - connected)
+                machines, counted = max(machines, sum(pool["hosts"] for pool in pools.values())), connected
+                curve.append((clock_s, connected))
+    return Work(assigned, run_times, workers, machines, curve, departures)
+
+
+def read_events(path: Path, category: str) -> list[tuple[int, dict[str, Any], bool]]:
+    """Returns the events of pools and of a category's tasks, each with its time and whether such tasks are open after it."""
+    with open(path, encoding="utf-8") as lines:
+        events = [json.loads(line) for line in lines]
+    own = {event["task"] for event in events if event["event"] == "task_ended" and event.get("category") == category}
+    found, at_ms, open_tasks = [], 0, set()
+    for event in events:
+        # A line that was logged again after a crash has no time.
+        at_ms = event.get("ended_ms") or event.get("at_ms") or event.get("submitted_ms") or at_ms
+        if event["event"] == "tasks_submitted":
+            open_tasks |= own.intersection(range(event["first"], event["first"] + event["count"]))
+        elif event["event"] == "task_ended" and event["task"] in own:
+            open_tasks.discard(event["task"])
+        elif event["event"] != "pool_changed":
+            continue
+        found.append((at_ms, event, bool(open_tasks)))
+    return found

@@ -1,0 +1,134 @@
+"""Folding@Work: many molecular dynamics trajectories of one protein, on Muster.
+
+A run is a starting conformation. Its clones differ in their velocities. Each clone is a chain of
+generations, and each generation is one task. The same command resumes a campaign, and greater
+numbers extend it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import hashlib
+import json
+import sys
+from pathlib import Path
+
+import muster
+from campaign import Campaign, CampaignError, Generation, Settings
+from prepare import prepare
+from report import write_report
+
+SIMULATE = Path(__file__).with_name("simulate.py")
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+    add = parser.add_argument
+    add("directory", nargs="?", type=Path, default=Path("campaign"), help="where the campaign is stored")
+    add("--runs", type=positive, default=2, help="starting conformations")
+    add("--clones", type=positive, default=4, help="trajectories of each run")
+    add("--generations", type=positive, default=4, help="tasks of each trajectory")
+    add("--frames", type=positive, default=50, help="frames of each generation")
+    add("--frame-steps", type=positive, default=250, help="steps of 4 fs between two frames")
+    add("--temperature", type=positive, default=300, help="of the thermostat, in kelvin")
+    add("--pdb", type=Path, help="your protein, instead of Ace-Ala5-Nme")
+    add("--on", metavar="PROJECT", help="run on this project's federation, instead of this computer")
+    add("--software", type=Path, metavar="FILE", help="a packed environment with OpenMM, for workers that do not see this one")
+    add("--checkpoint-every", metavar="TIME", default="15m", help="the most that a power cut costs a task")
+    add("--no-checkpoints", action="store_true", help="begin an interrupted generation again")
+    add("--scenario", type=Path, metavar="FILE", help="your prediction for the report, instead of one from the measured means")
+    add("--ledger", metavar="FILE", help="a file on a shared disk in which all attempts record the time that they compute")
+    return parser.parse_args()
+
+
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
+    return int(text)
+
+
+def make_task(campaign: Campaign, generation: Generation, before: muster.Task | None, given: argparse.Namespace) -> muster.Task:
+    """Returns the task of a generation. ``before`` is that of its predecessor, unless that is finished."""
+    settings, program = campaign.settings, SIMULATE.read_bytes()
+    start = before.output("end.npz") if before is not None else campaign.start_of(generation)
+    python = "python" if given.software else sys.executable
+    return muster.Task(
+        [python, SIMULATE.name, str(settings.frames), str(settings.frame_steps), str(settings.temperature)],
+        input={SIMULATE.name: program, "system.xml": campaign.system, "start.npz": start},
+        output={"frames.dcd": campaign.trajectory(generation), "end.npz": campaign.end_of(generation)},
+        software=given.software,
+        checkpoint=() if given.no_checkpoints else "progress.npz",
+        checkpoint_every=None if given.no_checkpoints else given.checkpoint_every,
+        env={"FOLD_LEDGER": given.ledger} if given.ledger else None,
+        category=campaign.category,
+        retries=2,
+        tag=str(generation),
+        # With the key, a driver that is started again goes on with the tasks of the one before it.
+        key=f"{generation}/{hashlib.sha256(program).hexdigest()}",
+    )
+
+
+def submit_missing(queue: muster.Queue, campaign: Campaign, given: argparse.Namespace) -> list[muster.Task]:
+    """Submits each generation that is not finished, all first generations first."""
+    finished = {(run, clone): campaign.count_finished(run, clone) for run in range(given.runs) for clone in range(given.clones)}
+    latest: dict[tuple[int, int], muster.Task] = {}
+    tasks = []
+    for number in range(given.generations):
+        for chain, count in finished.items():
+            if number >= count:
+                latest[chain] = queue.submit(make_task(campaign, Generation(*chain, number), latest.get(chain), given))
+                tasks.append(latest[chain])
+    queue.flush()
+    return tasks
+
+
+def await_tasks(queue: muster.Queue, tasks: list[muster.Task]) -> bool:
+    """Waits for the tasks, whose files come by themselves. Returns whether all have succeeded."""
+    own, ended = {task.id for task in tasks}, 0
+    # A queue on this computer also returns what the driver before it has left.
+    for result in queue.as_completed():
+        if result.id not in own:
+            continue
+        ended += 1
+        if result.ok:
+            print(f"{ended}/{len(tasks)} {result.tag}: {result.seconds:.1f} s at {result.site}, {result.attempts} attempt(s)", flush=True)
+        elif result.status != "dependency":
+            print(f"{result.tag} has failed: {result.error}\n{result.stderr[-1000:]}", file=sys.stderr, flush=True)
+    return all(task.result is not None and task.result.ok for task in tasks)
+
+
+def run_campaign(campaign: Campaign, given: argparse.Namespace) -> bool:
+    """Computes what is missing, and saves the event log. Returns whether the campaign is complete."""
+    prepare(campaign, given.pdb, given.runs)
+    queue = muster.connect(given.on, patience=900) if given.on else muster.Federation.local(project=campaign.category)
+    with queue:
+        for _ in range(3):
+            # The files are checked again after the tasks: only a complete chain of them counts.
+            tasks = submit_missing(queue, campaign, given)
+            if not await_tasks(queue, tasks) or not tasks:
+                break
+        with campaign.replacing(campaign.event_log(given.on)) as file:
+            file.writelines(f"{json.dumps(event)}\n".encode() for event in queue.events())
+    return not tasks
+
+
+def main() -> int:
+    given = parse_arguments()
+    try:
+        protein = hashlib.sha256(given.pdb.read_bytes()).hexdigest() if given.pdb else "Ace-Ala5-Nme"
+        with Campaign.open(given.directory, Settings(protein, given.frames, given.frame_steps, given.temperature)) as campaign:
+            if not run_campaign(campaign, given):
+                print("the campaign is not complete; the same command goes on with it", file=sys.stderr)
+                return 1
+            print(write_report(campaign, given.scenario))
+    except (CampaignError, OSError, ValueError, muster.MusterError) as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 1
+    except KeyboardInterrupt:
+        print("interrupted; the same command goes on with the campaign", file=sys.stderr)
+        return 130
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
