@@ -261,6 +261,8 @@ fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
         Some(observer.status("p")?["phases"].clone()).filter(|phases| phases["running"] == 0)
     });
     assert!(phases["unreachable"].as_u64() >= Some(5), "{phases}");
+    let workers = observer.run("workers --project p").ended_with(3);
+    assert!(workers.stderr.contains("its link is lost"), "{workers:?}");
     until_true("the page says it", SOON, || {
         pages.get("/federation").contains("Site campus is silent")
     });
@@ -328,6 +330,28 @@ fn a_second_run_of_a_straggler_takes_nothing_from_the_queued_tasks() {
     );
     until_true("the report names the open tasks", SOON, || {
         owner.run("report p").stderr.contains("4 tasks are open")
+    });
+}
+
+#[test]
+fn cancelled_tasks_are_no_lost_attempts_and_retried_ones_count_as_submitted() {
+    let hosts = Hosts::new();
+    let federation = start(&hosts);
+    let owner = &federation.owner;
+    fill(&federation);
+
+    owner.output("cancel all --project p");
+    owner.output("retry cancelled --project p");
+    owner.output("cancel all --project p");
+
+    assert_eq!(owner.status("p").unwrap()["losses"], json!({}));
+    assert!(!owner.output("events p").contains("attempt_repeated"));
+    let page = owner.home.join("report.html");
+    until_true("the report has all tasks", SOON, || {
+        owner.output(format!("report p -o {}", page.display()));
+        fs::read_to_string(&page)
+            .unwrap()
+            .contains("44 of 44 tasks have ended")
     });
 }
 

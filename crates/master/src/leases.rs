@@ -252,9 +252,12 @@ impl Master {
         self.sched.note_loss(now, key, loss);
         // Not `forget`: the scheduler remembers how often the task was aborted.
         self.sched.remove(key);
-        self.attempts.add_loss(loss);
-        let cause = loss.as_str();
-        self.log(LogEvent::Repeated { task, cause }, out);
+        // A task that is returned because it is being cancelled is not repeated.
+        if !self.cancellations.is_stopping(task) {
+            self.attempts.add_loss(loss);
+            let cause = loss.as_str();
+            self.log(LogEvent::Repeated { task, cause }, out);
+        }
         self.history
             .add(now, task, TaskEvent::Lost(attempt_no, loss));
         // Inputs that do not count may be the cause.

@@ -40,6 +40,10 @@ pub struct History {
     pub failed: u64,
     /// Tasks that were cancelled.
     pub cancelled: u64,
+    /// Those of them that had no attempt.
+    pub cancelled_unassigned: u64,
+    /// The number after the last task of a submit.
+    next_task: u64,
     /// Attempts at the tasks that have ended.
     pub attempts: u64,
     /// Those of them that another followed, by reason.
@@ -135,14 +139,19 @@ impl History {
         match event {
             Event::TaskEnded(record) => self.add_ended(record),
             Event::TasksSubmitted {
+                first,
                 count,
                 submitted_ms,
                 ..
             } => {
-                self.submitted += count;
-                if let Some(at_ms) = submitted_ms {
-                    self.buckets.add_submitted(*at_ms, *count);
-                }
+                let next = first.map_or(0, |first| first.0.saturating_add(*count));
+                self.next_task = self.next_task.max(next);
+                self.add_submitted(*count, *submitted_ms);
+            }
+            Event::TasksRetried { tasks, retried_ms } => {
+                // Those that a command has submitted again are counted already.
+                let repeated = tasks.iter().filter(|(_, new)| new.0 >= self.next_task);
+                self.add_submitted(repeated.count() as u64, *retried_ms);
             }
             Event::AttemptRepeated { cause, .. } => {
                 *bounded(&mut self.repeated, cause.clone(), CAUSES_MAX) += 1;
@@ -177,8 +186,14 @@ impl History {
             Event::SlotsChanged { .. }
             | Event::PoolChanged { .. }
             | Event::TasksStarted { .. }
-            | Event::TasksRetried { .. }
             | Event::Other => {}
+        }
+    }
+
+    fn add_submitted(&mut self, count: u64, at_ms: Option<u64>) {
+        self.submitted += count;
+        if let Some(at_ms) = at_ms {
+            self.buckets.add_submitted(at_ms, count);
         }
     }
 
@@ -196,7 +211,10 @@ impl History {
         match record.state {
             TaskState::Done => self.done += 1,
             TaskState::Failed => self.failed += 1,
-            TaskState::Cancelled => self.cancelled += 1,
+            TaskState::Cancelled => {
+                self.cancelled += 1;
+                self.cancelled_unassigned += u64::from(record.attempts == 0);
+            }
             TaskState::Waiting | TaskState::Running => return,
         }
         if let Some(ended_ms) = record.ended_ms {

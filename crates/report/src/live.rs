@@ -159,9 +159,11 @@ impl LiveProject {
         format!("{rate} tasks a second{}", end.unwrap_or_default())
     }
 
-    /// Returns the seconds until all tasks have ended, at the present rate.
+    /// Returns the seconds until all tasks have ended, at the present rate. None while tasks are
+    /// open and none is at a worker or site: they may wait for ever.
     pub fn expected_s(&self) -> Option<f64> {
-        let rate = self.rate().filter(|rate| *rate > 0.0)?;
+        let is_working = self.overview.status.tasks.leased > 0 || self.phases().running > 0;
+        let rate = self.rate().filter(|rate| *rate > 0.0 && is_working)?;
         Some(self.phases().open() as f64 / rate)
     }
 

@@ -12,7 +12,7 @@ use muster_proto::wire::{
     Answer, Explain, ExplainReply, ExplainSubject, Frame, Inspect, InspectReply, OutputChunk,
     OutputUnavailable, ReadOutput, ReadOutputReply, SiteStatus, Status, StatusReply, WorkerPage,
 };
-use muster_proto::{Digest, LinkId, Span, TaskId, Time};
+use muster_proto::{Digest, LinkId, Role, Span, TaskId, Time};
 
 use crate::ChildRegistry;
 use crate::fan_out::{FanOut, Replies};
@@ -235,7 +235,10 @@ impl UserQueries {
             let silent = leases.filter(|(link, _)| replies.missing.contains(link));
             let silent = silent.flat_map(|(_, tasks)| tasks);
             let missing = WorkerPage {
-                notes: Vec::from_iter(note_missing(&replies, children)),
+                notes: note_missing(&replies, children)
+                    .into_iter()
+                    .chain(notes_of_lost(children))
+                    .collect(),
                 tasks_at_sites: silent.map(|task| (*task, Phase::Unreachable)).collect(),
                 ..WorkerPage::default()
             };
@@ -310,6 +313,17 @@ fn output_reply(
 ) -> (LinkId, Frame) {
     let ask = requester.request;
     (requester.link, ReadOutputReply { ask, seen }.into())
+}
+
+/// Names the foremen whose links are lost while their tasks may still run.
+fn notes_of_lost(children: &ChildRegistry) -> impl Iterator<Item = String> {
+    let lost = children
+        .disconnected()
+        .filter_map(|(child, _)| children.peer_of(child));
+    let foremen = lost
+        .filter(|peer| peer.role == Role::Foreman)
+        .take(NAMED_MAX);
+    foremen.map(|peer| format!("no answer from {peer}: its link is lost"))
 }
 
 /// Says in a sentence which foremen have not replied, if any.

@@ -113,7 +113,7 @@ fn status_table(project: &str, status: &StatusReply) -> String {
     let phases = status.phases();
     text += &format!("tasks  {}\n", describe_phases(&phases));
     text += &format!(
-        "total  {} submitted, {} ended ({} delivered), {} attempts\n",
+        "total  {} submitted, {} ended ({} delivered), {} attempts in this epoch\n",
         tasks.submitted, tasks.accounted, tasks.delivered, tasks.attempts
     );
     if status.failed > 0 {

@@ -126,7 +126,10 @@ pub fn attempts(history: &History) -> Table {
     };
     row("results".to_owned(), history.done);
     row("failed for good".to_owned(), history.failed);
-    row("cancelled".to_owned(), history.cancelled);
+    row(
+        "cancelled".to_owned(),
+        history.cancelled - history.cancelled_unassigned,
+    );
     for (cause, attempts) in &history.repeated {
         row(format!("repeated: {}", describe_cause(cause)), *attempts);
     }
@@ -156,7 +159,7 @@ pub fn attempts(history: &History) -> Table {
 }
 
 /// Says in words why an attempt was followed by another.
-fn describe_cause(cause: &str) -> &str {
+pub(crate) fn describe_cause(cause: &str) -> &str {
     match cause {
         "failed" => "it failed, and --retries allowed another",
         "too_little" => "it needed more memory, disk or another processor",
@@ -167,6 +170,7 @@ fn describe_cause(cause: &str) -> &str {
         "fast_abort" => "it took too long",
         "no_space" => "the disk was full",
         "not_staged" => "an input did not arrive",
+        "no_directory" => "a site or worker could not run it, and returned it",
         other => other,
     }
 }

@@ -106,3 +106,19 @@ fn stragglers_begin_at_three_times_the_mean() {
     let history = History::read(log().as_bytes()).expect("memory can be read");
     assert_eq!(figures::run_times(&history).limits, [30.0]);
 }
+
+#[test]
+fn a_retried_task_counts_once_whoever_has_submitted_it() {
+    let mut history = History::default();
+
+    for line in [
+        r#"{"event":"tasks_submitted","first":1,"count":2}"#,
+        r#"{"event":"tasks_submitted","first":3,"count":1}"#,
+        r#"{"event":"tasks_retried","tasks":[[1,3]]}"#,
+        r#"{"event":"tasks_retried","tasks":[[2,4]]}"#,
+    ] {
+        history.add_line(line);
+    }
+
+    assert_eq!(history.submitted, 4);
+}

@@ -49,6 +49,7 @@ fn projects(federation: &Federation<'_>) -> Table {
         Phase::Queued,
         Phase::Staging,
         Phase::Running,
+        Phase::Unreachable,
         Phase::Done,
         Phase::Failed,
     ];
@@ -131,10 +132,12 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
             );
         }
         if busy.count() == 0 {
-            table.push(
-                own.into_iter()
-                    .chain(["none", "0", "0", "0.0 %"].map(str::to_owned)),
-            );
+            let cells = if site.shares.is_empty() || summary.is_silent {
+                ["none that hears it", "\u{2013}", "\u{2013}", "\u{2013}"]
+            } else {
+                ["none", "0", "0", "0.0 %"]
+            };
+            table.push(own.into_iter().chain(cells.map(str::to_owned)));
         }
     }
     let projects = federation.projects.iter();

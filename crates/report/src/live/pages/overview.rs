@@ -6,7 +6,7 @@ use super::sites::{links, site_table};
 use super::submits::submits;
 use super::{address, alert, choice, link, value_of};
 use crate::amounts::{about, count, number};
-use crate::history::tables::cut;
+use crate::history::tables::{cut, describe_cause};
 use crate::live::{FORGOTTEN, LiveProject, stream, tables};
 use crate::markup::{Markup, all, tag, text};
 use crate::outcome::describe_failure;
@@ -185,7 +185,7 @@ fn reasons(project: &LiveProject) -> Markup {
 
 fn losses(project: &LiveProject) -> Markup {
     let mut table = Table::new(
-        "Attempts without a result, which were repeated",
+        "Attempts without a result, since the master has started",
         ["cause", "attempts"],
     );
     for (cause, lost) in project
@@ -195,7 +195,7 @@ fn losses(project: &LiveProject) -> Markup {
         .iter()
         .filter(|(_, lost)| *lost > 0)
     {
-        table.push([cause.clone(), count(*lost)]);
+        table.push([describe_cause(cause).to_owned(), count(*lost)]);
     }
     if table.rows.is_empty() {
         Markup::default()
