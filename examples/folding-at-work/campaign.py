@@ -4,6 +4,8 @@
     run0/start.npz
     run0/clone1/gen002.dcd     the frames
     run0/clone1/gen002.npz     their steps and energies, and the state from which gen003 starts
+    incoming/                  what tasks return, until it is seen to continue its trajectory
+    superseded/                generations that no longer continue theirs
 """
 
 from __future__ import annotations
@@ -53,8 +55,8 @@ class Campaign:
         stored = json.loads((directory / "campaign.json").read_text())
         self.directory = directory
         self.settings = Settings(**stored["settings"])
-        #: Tells the tasks of this campaign from others in the same project.
-        self.category: str = stored["category"]
+        #: Tells the tasks of this campaign from others in the same project, also from those of its copies.
+        self.category = "fold-" + hashlib.sha256(stored["category"].encode() + bytes(directory)).hexdigest()[:12]
         self.system = directory / "system.xml"
         self.topology = directory / "topology.pdb"
 
@@ -101,30 +103,63 @@ class Campaign:
             return self.directory / f"run{generation.run}" / "start.npz"
         return self.end_of(generation._replace(number=generation.number - 1))
 
-    def event_log(self, project: str | None) -> Path:
-        """Returns the place for the events of a project; without one, for those of this computer."""
-        name = "local" if project is None else "on-" + "".join(letter if letter.isalnum() else "_" for letter in project)
-        return self.directory / "events" / f"{name}.jsonl"
+    def incoming(self, path: Path) -> Path:
+        """Returns where a task returns a file. No task writes to a trajectory, so one of an earlier driver cannot damage any."""
+        return self.directory / "incoming" / path.relative_to(self.directory)
+
+    def accept(self, generation: Generation) -> None:
+        """Moves a returned generation to its place if it continues its trajectory there, and so the later ones."""
+        while True:
+            places = (self.trajectory(generation), self.end_of(generation))
+            if places[1].exists() or not self.continues(generation, *map(self.incoming, places)):
+                return
+            for place in places:
+                place.parent.mkdir(exist_ok=True)
+                self.incoming(place).replace(place)
+            generation = generation._replace(number=generation.number + 1)
+
+    def repair(self) -> Iterator[str]:
+        """Ends each trajectory at its first generation that is not finished, and says where the files after that are now."""
+        aside = self.directory / "superseded" / secrets.token_hex(4)
+        for run, clone in self.clones():
+            first = Generation(run, clone, self.count_finished(run, clone))
+            later = [path for path in self.end_of(first).parent.glob("gen*[0-9].???") if int(path.stem[3:]) >= first.number]
+            for path in later:
+                (aside / path.relative_to(self.directory)).parent.mkdir(parents=True, exist_ok=True)
+                path.replace(aside / path.relative_to(self.directory))
+            if later:
+                yield f"{first} is missing, damaged or from another trajectory; its files and the later ones are now in {aside}"
+
+    def save_events(self, lines: list[str]) -> None:
+        """Stores the event log of a master. Its first line tells it from the logs of other masters."""
+        if any(self.category in line for line in lines):
+            name = f"{self.category}.{hashlib.sha256(lines[0].encode()).hexdigest()[:12]}.jsonl"
+            with self.replacing(self.directory / "events" / name) as file:
+                file.writelines(f"{line}\n".encode() for line in lines)
 
     def count_finished(self, run: int, clone: int) -> int:
         """Counts the generations of a clone up to the first that is missing, damaged, or does not continue the one before."""
         number = 0
-        while self.is_finished(Generation(run, clone, number)):
+        while self.continues(generation := Generation(run, clone, number), self.trajectory(generation), self.end_of(generation)):
             number += 1
         return number
 
-    def is_finished(self, generation: Generation) -> bool:
+    def continues(self, generation: Generation, frames: Path, state: Path) -> bool:
+        """Whether these two files are whole, and were computed from the present start of ``generation``."""
         try:
-            with np.load(self.end_of(generation)) as end:
+            with np.load(state) as end:
                 recorded = [str(end[name]) for name in ("system_sha256", "start_sha256", "frames_sha256")]
-            files = (self.system, self.start_of(generation), self.trajectory(generation))
+            files = (self.system, self.start_of(generation), frames)
             return recorded == [hashlib.sha256(file.read_bytes()).hexdigest() for file in files]
         except (FileNotFoundError, EOFError, KeyError, ValueError, zipfile.BadZipFile):
             return False
 
+    def clones(self) -> list[tuple[int, int]]:
+        """Returns the run and the number of each clone that has a directory."""
+        return sorted((int(path.parent.name[3:]), int(path.name[5:])) for path in self.directory.glob("run*[0-9]/clone*[0-9]"))
+
     def chains(self) -> Iterator[list[Generation]]:
         """Yields the finished generations of each clone that has some."""
-        clones = sorted((int(path.parent.name[3:]), int(path.name[5:])) for path in self.directory.glob("run*[0-9]/clone*[0-9]"))
-        for run, clone in clones:
+        for run, clone in self.clones():
             if count := self.count_finished(run, clone):
                 yield [Generation(run, clone, number) for number in range(count)]

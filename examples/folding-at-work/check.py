@@ -39,6 +39,7 @@ class Checked(NamedTuple):
     def __str__(self) -> str:
         judged = "" if self.equilibrated >= FRAMES_MIN else f"; fewer than {FRAMES_MIN}, so it is not judged"
         temperature = f"mean temperature {self.kelvin:.1f} K in {self.equilibrated} equilibrated frames{judged}"
+        temperature = temperature if self.equilibrated else "no frame is equilibrated yet"
         return "\n".join([f"{self.frames} frames, {len(self.faults)} fault(s); {temperature}", *self.faults])
 
 

@@ -28,9 +28,10 @@ def read_work(campaign: Campaign) -> Work:
     """Reads the logs that the driver has saved, in the order of their use."""
     assigned = workers = machines = departures = 0
     run_times: list[float] = []
+    seen: set[tuple[int, int]] = set()
     curve: list[tuple[float, int]] = []
     for path in sorted((campaign.directory / "events").glob("*.jsonl"), key=lambda path: path.stat().st_mtime):
-        events = read_events(path, campaign.category)
+        events = read_events(path, path.name.split(".")[0])
         pools: dict[tuple[str, str], dict[str, Any]] = {}
         clock_s, last_ms, is_open, counted = curve[-1][0] if curve else 0.0, 0, False, 0
         for at_ms, event, will_be_open in events:
@@ -38,7 +39,9 @@ def read_work(campaign: Campaign) -> Work:
             last_ms, was_open, is_open = at_ms, is_open, will_be_open
             if event["event"] == "pool_changed":
                 pools[event["site"], event["pool"]] = event
-            elif event["event"] == "task_ended":
+            elif event["event"] == "task_ended" and (event["task"], at_ms) not in seen:
+                # A log that has dropped its beginning is stored beside its earlier copy.
+                seen.add((event["task"], at_ms))
                 assigned += event["attempts"]
                 run_times += [event["wall"] / 1e6] if event["state"] == "done" else []
             if was_open or is_open:

@@ -37,7 +37,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--checkpoint-every", metavar="TIME", default="15m", help="the most that a power cut costs a task")
     add("--no-checkpoints", action="store_true", help="begin an interrupted generation again")
     add("--scenario", type=Path, metavar="FILE", help="your prediction for the report, instead of one from the measured means")
-    add("--ledger", metavar="FILE", help="a file on a shared disk in which all attempts record the time that they compute")
+    add("--ledger", type=Path, metavar="FILE", help="a file on a shared disk in which all attempts record the time that they compute")
     return parser.parse_args()
 
 
@@ -55,14 +55,14 @@ def make_task(campaign: Campaign, generation: Generation, before: muster.Task | 
     return muster.Task(
         [python, SIMULATE.name, str(settings.frames), str(settings.frame_steps), str(settings.temperature)],
         input={SIMULATE.name: program, "system.xml": campaign.system, "start.npz": start},
-        output={"frames.dcd": campaign.trajectory(generation), "end.npz": campaign.end_of(generation)},
+        output={"frames.dcd": campaign.incoming(campaign.trajectory(generation)), "end.npz": campaign.incoming(campaign.end_of(generation))},
         software=given.software,
         checkpoint=() if given.no_checkpoints else "progress.npz",
         checkpoint_every=None if given.no_checkpoints else given.checkpoint_every,
-        env={"FOLD_LEDGER": given.ledger} if given.ledger else None,
+        env={"FOLD_LEDGER": str(given.ledger.resolve())} if given.ledger else None,
         category=campaign.category,
         retries=2,
-        tag=str(generation),
+        tag=generation,
         # With the key, a driver that is started again goes on with the tasks of the one before it.
         key=f"{generation}/{hashlib.sha256(program).hexdigest()}",
     )
@@ -70,7 +70,10 @@ def make_task(campaign: Campaign, generation: Generation, before: muster.Task | 
 
 def submit_missing(queue: muster.Queue, campaign: Campaign, given: argparse.Namespace) -> list[muster.Task]:
     """Submits each generation that is not finished, all first generations first."""
-    finished = {(run, clone): campaign.count_finished(run, clone) for run in range(given.runs) for clone in range(given.clones)}
+    chains = [(run, clone) for run in range(given.runs) for clone in range(given.clones)]
+    for chain in chains:
+        campaign.accept(Generation(*chain, campaign.count_finished(*chain)))
+    finished = {chain: campaign.count_finished(*chain) for chain in chains}
     latest: dict[tuple[int, int], muster.Task] = {}
     tasks = []
     for number in range(given.generations):
@@ -82,15 +85,11 @@ def submit_missing(queue: muster.Queue, campaign: Campaign, given: argparse.Name
     return tasks
 
 
-def await_tasks(queue: muster.Queue, tasks: list[muster.Task]) -> bool:
-    """Waits for the tasks, whose files come by themselves. Returns whether all have succeeded."""
-    own, ended = {task.id for task in tasks}, 0
-    # A queue on this computer also returns what the driver before it has left.
-    for result in queue.as_completed():
-        if result.id not in own:
-            continue
-        ended += 1
+def await_tasks(queue: muster.Queue, campaign: Campaign, tasks: list[muster.Task]) -> bool:
+    """Waits for the tasks, and accepts their files. Returns whether all have succeeded."""
+    for ended, result in enumerate(queue.as_completed(tasks), 1):
         if result.ok:
+            campaign.accept(result.tag)
             print(f"{ended}/{len(tasks)} {result.tag}: {result.seconds:.1f} s at {result.site}, {result.attempts} attempt(s)", flush=True)
         elif result.status != "dependency":
             print(f"{result.tag} has failed: {result.error}\n{result.stderr[-1000:]}", file=sys.stderr, flush=True)
@@ -100,15 +99,16 @@ def await_tasks(queue: muster.Queue, tasks: list[muster.Task]) -> bool:
 def run_campaign(campaign: Campaign, given: argparse.Namespace) -> bool:
     """Computes what is missing, and saves the event log. Returns whether the campaign is complete."""
     prepare(campaign, given.pdb, given.runs)
+    for note in campaign.repair():
+        print(f"warning: {note}", file=sys.stderr)
     queue = muster.connect(given.on, patience=900) if given.on else muster.Federation.local(project=campaign.category)
     with queue:
         for _ in range(3):
             # The files are checked again after the tasks: only a complete chain of them counts.
             tasks = submit_missing(queue, campaign, given)
-            if not await_tasks(queue, tasks) or not tasks:
+            if not await_tasks(queue, campaign, tasks) or not tasks:
                 break
-        with campaign.replacing(campaign.event_log(given.on)) as file:
-            file.writelines(f"{json.dumps(event)}\n".encode() for event in queue.events())
+        campaign.save_events([json.dumps(event) for event in queue.events()])
     return not tasks
 
 
@@ -120,7 +120,7 @@ def main() -> int:
             if not run_campaign(campaign, given):
                 print("the campaign is not complete; the same command goes on with it", file=sys.stderr)
                 return 1
-            print(write_report(campaign, given.scenario))
+            print(write_report(campaign, given.scenario, not given.no_checkpoints))
     except (CampaignError, OSError, ValueError, muster.MusterError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 1

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import zipfile
 from pathlib import Path
 
 import numpy as np
@@ -15,6 +16,8 @@ Vector = NDArray[np.float64]
 
 #: Amber99SB-ILDN with implicit water.
 FORCE_FIELD = ("amber99sbildn.xml", "amber99_obc.xml")
+#: Longer than any bond of a protein. OpenMM joins the ends of a missing loop.
+BOND_MAX_NM = 0.25
 
 
 def prepare(campaign: Campaign, pdb: Path | None, runs: int) -> None:
@@ -23,10 +26,13 @@ def prepare(campaign: Campaign, pdb: Path | None, runs: int) -> None:
         write_system(campaign, pdb)
     for run in range(runs):
         path = campaign.start_of(Generation(run, 0, 0))
-        if not path.exists():
-            positions = starting_positions(campaign, run)
-            with campaign.replacing(path) as file:
-                np.savez(file, positions=positions, step=0)
+        if path.exists() and zipfile.is_zipfile(path):
+            continue
+        if any(path.parent.glob("clone*/gen*")):
+            raise CampaignError(f"{path} is missing or damaged: restore it, or delete {path.parent} to compute that run again")
+        positions = starting_positions(campaign, run)
+        with campaign.replacing(path) as file:
+            np.savez(file, positions=positions, step=0)
 
 
 def write_system(campaign: Campaign, pdb: Path | None) -> None:
@@ -39,9 +45,14 @@ def write_system(campaign: Campaign, pdb: Path | None) -> None:
         # Heavy hydrogens and their constraints allow steps of 4 fs.
         system = field.createSystem(model.topology, constraints=app.HBonds, hydrogenMass=3 * unit.amu)
     except Exception as error:  # OpenMM raises errors of many types for a file that it cannot use.
-        raise CampaignError(f"{pdb} is no complete protein of standard residues; PDBFixer repairs such files ({error})") from error
+        raise CampaignError(f"{pdb} must be a plain PDB file of a complete protein, without ions or ligands; try PDBFixer ({error})") from error
     if system.getNumParticles() == 0:
         raise CampaignError(f"{pdb} has no protein")
+    positions = np.array(model.positions.value_in_unit(unit.nanometer))
+    for one, other in model.topology.bonds():
+        if np.linalg.norm(positions[one.index] - positions[other.index]) > BOND_MAX_NM:
+            residues = " and ".join(f"{atom.residue.name} {atom.residue.id}" for atom in (one, other))
+            raise CampaignError(f"{pdb} has a gap between {residues}; PDBFixer adds missing residues")
     model.topology.setPeriodicBoxVectors(None)
     text = io.StringIO()
     app.PDBFile.writeFile(model.topology, model.positions, text)

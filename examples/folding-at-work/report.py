@@ -20,8 +20,11 @@ from event_log import Work, read_work
 from matplotlib.figure import Figure
 from simulate import STEP_PS
 
+#: The simulator has no checkpoints. With a generation in so many tasks, an eviction costs as little.
+PIECES = 20
 
-def write_report(campaign: Campaign, scenario: Path | None) -> str:
+
+def write_report(campaign: Campaign, scenario: Path | None, has_checkpoints: bool) -> str:
     """Writes report.html, and returns its table as text.
 
     :raises CampaignError: if the trajectories fail their check.
@@ -32,7 +35,8 @@ def write_report(campaign: Campaign, scenario: Path | None) -> str:
     rows = table(work, checked.frames * campaign.settings.frame_steps * STEP_PS / 1e3)
     figures = protein_figures(campaign)
     if work.run_times:
-        figures = {"Workers over time": workers_figure(work, predict(scenario or write_scenario(campaign, work))), **figures}
+        scenario = scenario or write_scenario(campaign, work, PIECES if has_checkpoints else 1)
+        figures = {"Workers over time": workers_figure(work, predict(scenario)), **figures}
     cells = "".join(f"<tr><th>{name}</th><td>{value}</td></tr>" for name, value in rows)
     images = "".join(f'<h2>{title}</h2><img alt="{title}" src="{data_url(figure)}">' for title, figure in figures.items())
     page = f"{PAGE_HEAD}<h1>Folding@Work: {html.escape(campaign.directory.name)}</h1><table>{cells}</table><p>{checked}</p>{images}"
@@ -54,15 +58,15 @@ def table(work: Work, nanoseconds: float) -> list[tuple[str, str]]:
     ]
 
 
-def write_scenario(campaign: Campaign, work: Work) -> Path:
-    """Describes the campaign to the simulator by five measured means. It models neither chains nor checkpoints."""
+def write_scenario(campaign: Campaign, work: Work, pieces: int) -> Path:
+    """Describes the campaign to the simulator by five measured means. Each generation is ``pieces`` tasks without an order."""
     curve = work.workers_over_time
     most = max([1, *(workers for _, workers in curve)])
     busy_s = sum((end - begin) * workers for (begin, workers), (end, _) in zip(curve, curve[1:]))
     absent_s = most * (curve[-1][0] if curve else 0.0) - busy_s
-    mean = statistics.mean(work.run_times)
-    lines = ['about = "The measured means of a campaign."', '[[master]]\nname = "fold"', f'[[work]]\ncategory = "md"\ntasks = {len(work.run_times)}']
-    lines.append(f'run = {{ gamma = {{ mean = "{mean:.3f}s", sd = "{max(statistics.pstdev(work.run_times), mean / 100):.3f}s" }} }}')
+    mean, deviation = statistics.mean(work.run_times) / pieces, statistics.pstdev(work.run_times) / pieces**0.5
+    lines = ['about = "The measured means of a campaign."', '[[master]]\nname = "fold"', f'[[work]]\ncategory = "md"\ntasks = {pieces * len(work.run_times)}']
+    lines.append(f'run = {{ gamma = {{ mean = "{mean:.6f}s", sd = "{max(deviation, mean / 100):.6f}s" }} }}')
     lines.append(f'[[pool]]\nname = "workers"\nmachines = {most}\nat_once = {most}\nstays = "1000d"')
     lines.append(f'queue = {{ exponential = {{ mean = "{max(absent_s / max(work.workers, 1), 0.01):.3f}s" }} }}')
     if work.departures:
@@ -112,6 +116,8 @@ def protein_figures(campaign: Campaign) -> dict[str, Figure]:
         labelled.add(run)
     lines.set(xlabel="simulated time (ps)", ylabel="radius of gyration (nm)")
     radius.legend(loc="outside upper right", ncols=10)
+    if not counts.any():
+        return {"Radius of gyration": radius}
     plot = angles.subplots()
     angles.colorbar(plot.pcolormesh(edges, edges, np.ma.masked_equal(counts.T, 0), norm="log"), label="residues in frames")
     plot.set(xlabel="phi (degrees)", ylabel="psi (degrees)", xticks=edges[::18], yticks=edges[::18], aspect="equal")

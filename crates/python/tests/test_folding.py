@@ -56,7 +56,7 @@ def test_a_campaign_is_extended_and_repaired_and_its_check_finds_faults() -> Non
     assert checked.returncode == 1 and checked.stdout.count("does not start where its predecessor ended") == 2
     # The generation and its successor are computed again.
     assert fold("--generations", "3")["Results received"] == "8"
-    assert python("check.py").returncode == 0
+    assert python("check.py").returncode == 0 and len(list(Path("campaign/superseded").rglob("*.dcd"))) == 2
     refused = python("fold.py", *SMALL, "--temperature", "350")
     assert refused.returncode == 1 and "another temperature" in refused.stderr
 
@@ -71,8 +71,27 @@ def test_a_killed_driver_goes_on_from_checkpoints() -> None:
     fold(*words)
 
     assert python("check.py").stdout.startswith("1200 frames, 0 fault(s)")
-    events = [json.loads(line) for line in Path("campaign/events/local.jsonl").read_text().splitlines()]
+    events = [json.loads(line) for line in next(Path("campaign/events").glob("*.jsonl")).read_text().splitlines()]
     assert sum(event["event"] == "task_ended" and event["state"] == "done" for event in events) >= 4
+
+
+def test_tasks_of_an_earlier_driver_and_of_a_copy_leave_finished_generations_alone(monkeypatch: pytest.MonkeyPatch, home: Path) -> None:
+    words = ["--clones", "1", "--generations", "3", "--frames", "100"]
+    driver = subprocess.Popen([sys.executable, "-B", EXAMPLE / "fold.py", *SMALL, *words], stdout=subprocess.DEVNULL)
+    until("a generation has come", Path("campaign/run0/clone0/gen000.npz").exists, 200)
+    driver.send_signal(signal.SIGINT)
+    driver.wait()
+    shutil.copytree("campaign", "copy")
+    with monkeypatch.context() as elsewhere:
+        elsewhere.setenv("MUSTER_STATE", str(home / "another computer"))
+        table = fold(*words)
+    finished = {path: path.read_bytes() for path in Path("campaign").glob("run0/clone0/*")}
+
+    fold("copy", *words)
+    again = fold(*words, "--clones", "2")
+
+    assert len(finished) == 6 and finished == {path: path.read_bytes() for path in finished}
+    assert int(again["Results received"]) >= int(table["Results received"]) + 3
 
 
 def test_a_protein_of_the_user_is_simulated_and_a_wrong_file_is_refused() -> None:
@@ -84,6 +103,8 @@ def test_a_protein_of_the_user_is_simulated_and_a_wrong_file_is_refused() -> Non
     refused = python("fold.py", "own", *SMALL, "--pdb", "text.pdb")
 
     assert refused.returncode == 1 and "Traceback" not in refused.stderr
+    heavy.atom_slice(heavy.topology.select("not element H and not resid 3")).save("gap.pdb")
+    assert "has a gap between ALA" in python("fold.py", "own", *SMALL, "--pdb", "gap.pdb").stderr
     assert fold("own", "--generations", "1", "--pdb", "own.pdb")["Results received"] == "2"
 
 

@@ -76,6 +76,19 @@ def test_another_command_is_another_task(open_queue: Callable[[], muster.Queue])
         assert queue.wait_for(queue.submit("echo new", key="same", category="c"), 60).stdout == "new\n"
 
 
+def test_a_task_with_corrected_options_replaces_the_earlier_one(open_queue: Callable[[], muster.Queue]) -> None:
+    command = f"until [ -e {Path('go').resolve()} ]; do sleep 0.05; done; echo ran"
+    with open_queue() as queue:
+        queue.submit(command, key="same", category="c", time_limit=600)
+
+    with open_queue() as queue:
+        corrected = queue.submit(command, key="same", category="c", time_limit=900)
+        queue.flush()
+        Path("go").touch()
+        assert queue.wait_for(corrected, 60).stdout == "ran\n"
+        assert queue.stats().phases["cancelled"] == 1
+
+
 def test_two_open_tasks_cannot_share_a_key(federation: muster.Federation) -> None:
     federation.submit("sleep 600", key="same")
     second = federation.wait_for(federation.submit("sleep 600", key="same"), 60)

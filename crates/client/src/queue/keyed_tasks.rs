@@ -10,7 +10,7 @@ use muster_proto::submit::SubmitKey;
 use muster_proto::task::Template;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::KnownState;
-use muster_proto::{TaskId, tagged};
+use muster_proto::{Capabilities, TaskId, tagged};
 
 use super::{PendingTask, QueueState};
 use crate::{Client, ClientError};
@@ -20,13 +20,14 @@ use crate::{Client, ClientError};
 pub(super) struct KeyedTasks {
     submits: BTreeMap<SubmitKey, KeyedSubmit>,
     /// The number of this queue's last task with each key.
-    numbers: BTreeMap<(u64, SubmitKey), u64>,
+    numbers: BTreeMap<(String, SubmitKey), u64>,
 }
 
 #[derive(Debug, Default)]
 struct KeyedSubmit {
-    /// The tasks of earlier processes whose results have not been taken, by digest.
-    earlier: BTreeMap<u64, (TaskId, KnownState)>,
+    /// The tasks of earlier processes whose results have not been taken, each with its digest, by
+    /// the part of that which stands for the key.
+    earlier: BTreeMap<u64, (u64, TaskId, KnownState)>,
     next_row: u64,
 }
 
@@ -37,7 +38,7 @@ pub(super) enum Earlier {
     None,
     /// It goes on with this one.
     Continued(TaskId),
-    /// It replaces this one, which has failed or has followed an earlier run of a predecessor.
+    /// It replaces this one, which has failed, has other options, or has followed an earlier run of a predecessor.
     Replaced(TaskId),
 }
 
@@ -49,13 +50,13 @@ impl KeyedTasks {
         state: &QueueState,
         task: &PendingTask,
     ) -> Option<&'static str> {
-        let name = (digest_of(task)?, submit_key(&task.template));
+        let name = (task.key.clone()?, submit_key(&task.template));
         if !client.keeps_submits() {
             return Some("the master is of an earlier release, which keeps no keys of tasks");
         }
         let holder = self.numbers.entry(name).or_insert(task.number);
         if *holder != task.number && state.has_open_task(*holder) {
-            return Some("another open task of this queue has the same key and command");
+            return Some("another open task of this queue has the same key");
         }
         *holder = task.number;
         None
@@ -77,7 +78,7 @@ impl KeyedTasks {
                 new.insert(submit)
             }
         };
-        let Some((id, state)) = submit.earlier.remove(&digest) else {
+        let Some((its_digest, id, state)) = submit.earlier.remove(&(digest >> OPTION_BITS)) else {
             return Ok(Earlier::None);
         };
         // Task numbers only grow, so a predecessor with a greater one has been submitted again.
@@ -87,7 +88,7 @@ impl KeyedTasks {
             .iter()
             .all(|awaited| awaited.last < id);
         let is_usable = [KnownState::Open, KnownState::Done].contains(&state);
-        Ok(if is_current && is_usable {
+        Ok(if is_current && is_usable && its_digest == digest {
             Earlier::Continued(id)
         } else {
             Earlier::Replaced(id)
@@ -138,9 +139,11 @@ impl KeyedSubmit {
                 let found = states.get(states.partition_point(|it| it.range.1 < task));
                 let untaken = found.filter(|it| it.is_undelivered || it.state == KnownState::Open);
                 match (digests.get(&row), untaken) {
-                    (Some(digest), Some(found)) => earlier.extend([(*digest, (task, found.state))]),
+                    (Some(digest), Some(found)) => {
+                        earlier.extend([(digest >> OPTION_BITS, (*digest, task, found.state))])
+                    }
                     (Some(digest), None) => {
-                        earlier.remove(digest);
+                        earlier.remove(&(digest >> OPTION_BITS));
                     }
                     (None, _) => {}
                 }
@@ -165,23 +168,38 @@ fn submit_key(template: &Template) -> SubmitKey {
     SubmitKey(key)
 }
 
-/// Returns what identifies a task with a key: that, its command, its variables and the names of its
-/// outputs. Its inputs are left out, because an output of a predecessor may be a file by now.
+/// Returns what identifies a task with a key. The high bits stand for the key, the low ones for the
+/// command and all options. Inputs are left out, because an output of a predecessor may be a file by now.
 fn digest_of(task: &PendingTask) -> Option<u64> {
-    let (template, body, mut bytes) = (&task.template, &task.body, Vec::new());
-    tagged::append(
-        &(task.key.as_ref()?, &template.environment, &template.outputs),
-        &mut bytes,
-    );
-    tagged::append(
-        &(template.command.listed(&body.argv), &body.outputs),
-        &mut bytes,
-    );
-    let mut digest = [0; 8];
-    blake3::Hasher::new()
-        .update(&bytes)
-        .finalize_xof()
-        .fill(&mut digest);
+    let (key, body) = (task.key.as_ref()?, &task.body);
+    let options = Template {
+        inputs: Vec::new(),
+        body_needs: Capabilities::default(),
+        // Each process marks its directory anew.
+        in_place: None,
+        software: None,
+        ..Template::clone(&task.template)
+    };
+    let software = body.software.as_ref().or(task.template.software.as_ref());
+    let software = software.map(|software| software.file.digest);
+    let is_in_place = task.template.in_place.is_some();
+    let mut bytes = Vec::new();
+    tagged::append(&(key, options, is_in_place), &mut bytes);
+    tagged::append(&(&body.argv, &body.outputs, software), &mut bytes);
+    let digest = hash(key.as_bytes()) << OPTION_BITS | hash(&bytes) >> (u64::BITS - OPTION_BITS);
     // Zero stands for no digest.
-    Some(u64::from_le_bytes(digest).max(1))
+    Some(digest.max(1))
 }
+
+fn hash(bytes: &[u8]) -> u64 {
+    let mut first = [0; 8];
+    blake3::Hasher::new()
+        .update(bytes)
+        .finalize_xof()
+        .fill(&mut first);
+    u64::from_le_bytes(first)
+}
+
+/// The bits of a digest that stand for the options. Two keys with the same other bits only make a
+/// task run again.
+const OPTION_BITS: u32 = 28;

@@ -125,9 +125,10 @@ class Task(_files.Maker):
         task waits for them.
     :param tag: Anything that helps you to recognise the task.
     :param key: A unique name for this work, so that a program that is started again does not repeat it. If the master has your task of
-        the same key, category, command, variables and output names, and its result has not been taken, this task continues that one.
-        Inputs are not compared: put their version into the key. The earlier task is cancelled and replaced if it has failed, or if a
-        task that this one waits for runs again.
+        the same key and category, and its result has not been taken, this task continues that one. The earlier task is cancelled and
+        replaced instead if it has failed, if its command, variables, output names, software or options differ, or if a task that this
+        one waits for runs again. Inputs, the directory of ``in_place`` and predecessors that you no longer name are not compared: put
+        their version into the key.
     :param inputs: Another name of ``input``, as ``outputs`` is of ``output``.
     """
 
