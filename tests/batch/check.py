@@ -17,7 +17,7 @@ from typing import Callable
 
 from federation import ROOT, Host, Site, batch_system, until
 
-MANUAL = (ROOT / "docs" / "manual.md").read_text()
+MANUAL = (ROOT / "docs" / "batch-jobs.md").read_text()
 TASKS = 12
 
 

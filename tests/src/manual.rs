@@ -1,4 +1,4 @@
-//! Runs the commands of the README and the manual as typed: each page is one session of a shell on a host of its own, so that
+//! Runs the commands of the README and the book as typed: each page is one session of a shell on a host of its own, so that
 //! daemons can use their default ports.
 
 use std::fs;
@@ -10,13 +10,12 @@ use crate::fixture::{Fixture, finished};
 use crate::net;
 use crate::wait::LONG;
 
-/// Stands for what takes minutes or needs the sources, and for a batch system. `cargo run` builds and runs the program under test.
+/// Stands for what takes minutes or needs the sources, and for a batch system. The program under test is installed.
 const STAND_INS: &str = r#"trap 'kill $(jobs -p) 2> /dev/null || true' EXIT
 sbatch() { bash "$1" & }
 cargo() {
     case "$*" in
-    "run --release -- "*) shift 3; muster "$@" --rounds 3 ;;
-    "xtask test") ;;
+    "install --locked --path crates/muster" | "xtask test") ;;
     *) echo "unexpected: cargo $*" >&2; return 1 ;;
     esac
 }
@@ -67,14 +66,66 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
     Some(finished(command, LONG).ended_with(0).stdout)
 }
 
-#[test]
-fn the_readme_runs_as_typed() {
-    run_page_or_skip(include_str!("../../README.md"), ".");
+/// Runs a page, and checks that its commands print the `count` blocks of text that it shows.
+fn check_answers_or_skip(page: &str, directory: &str, count: usize) {
+    let Some(printed) = run_page_or_skip(page, directory) else {
+        return;
+    };
+    let answers = page.split("\n```text\n").skip(1);
+    let answers: Vec<&str> = answers
+        .filter_map(|text| text.split("\n```").next())
+        .collect();
+    assert_eq!(answers.len(), count);
+    for answer in answers {
+        assert!(printed.contains(answer), "not {answer}\nbut {printed}");
+    }
 }
 
 #[test]
-fn the_manual_runs_as_typed() {
-    run_page_or_skip(include_str!("../../docs/manual.md"), "examples/first-steps");
+fn the_readme_prints_what_it_shows() {
+    check_answers_or_skip(include_str!("../../README.md"), ".", 1);
+}
+
+#[test]
+fn the_first_run_prints_what_its_page_shows() {
+    check_answers_or_skip(
+        include_str!("../../docs/first-run.md"),
+        "examples/first-steps",
+        3,
+    );
+}
+
+#[test]
+fn the_page_about_several_computers_runs_as_typed() {
+    run_page_or_skip(
+        include_str!("../../docs/several-computers.md"),
+        "examples/first-steps",
+    );
+}
+
+#[test]
+fn the_guides_about_local_runs_run_as_typed() {
+    let pages = concat!(
+        include_str!("../../docs/run.md"),
+        include_str!("../../docs/task-limits.md"),
+        include_str!("../../docs/failures.md"),
+    );
+    run_page_or_skip(pages, "examples/first-steps");
+}
+
+/// The later pages use the master that the first one starts.
+#[test]
+fn the_guides_about_a_running_master_run_as_typed() {
+    let submit = include_str!("../../docs/submit.md");
+    let (begin, end) = submit
+        .split_once("This ends the processes")
+        .expect("its end");
+    let maintenance = include_str!("../../docs/maintenance.md");
+    let jobs = include_str!("../../docs/batch-jobs.md");
+    run_page_or_skip(
+        &[begin, maintenance, jobs, end].concat(),
+        "examples/first-steps",
+    );
 }
 
 #[test]
@@ -104,16 +155,5 @@ fn the_page_about_the_simulator_runs_as_typed() {
 /// The answers that the page shows are those that its commands give.
 #[test]
 fn the_questions_about_planning_have_the_answers_of_the_page() {
-    let page = include_str!("../../docs/planning.md");
-    let Some(printed) = run_page_or_skip(page, ".") else {
-        return;
-    };
-    let answers = page.split("\n```text\n").skip(1);
-    let answers: Vec<&str> = answers
-        .filter_map(|text| text.split("\n```").next())
-        .collect();
-    assert_eq!(answers.len(), 4);
-    for answer in answers {
-        assert!(printed.contains(answer), "not {answer}\nbut {printed}");
-    }
+    check_answers_or_skip(include_str!("../../docs/planning.md"), ".", 4);
 }

@@ -9,6 +9,7 @@ mod commands;
 mod defaults;
 mod error;
 mod examples;
+mod help;
 mod host_capacity;
 mod log_repeats;
 mod logging;
@@ -244,13 +245,14 @@ impl Command {
 
 /// Returns the commands and options with their examples.
 fn command_line() -> clap::Command {
-    examples::add_examples(Muster::command())
+    help::group_commands(examples::add_examples(Muster::command()))
 }
 
 /// Parses the arguments of this process.
 fn parse_arguments() -> Result<Muster, clap::Error> {
     let arguments = old_names::arguments(env::args_os().collect());
-    Muster::from_arg_matches(&command_line().try_get_matches_from(arguments)?)
+    let command = help::shorten(command_line(), &arguments);
+    Muster::from_arg_matches(&command.try_get_matches_from(arguments)?)
 }
 
 fn main() -> process::ExitCode {

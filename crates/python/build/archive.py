@@ -1,4 +1,4 @@
-"""Packs the program and the C libraries for hosts without Rust and Python: ``cargo xtask package``."""
+"""Packs the program and the C libraries for hosts without Rust and Python: ``cargo xtask release``."""
 
 from __future__ import annotations
 
@@ -20,13 +20,11 @@ COMPLETIONS = {
 }
 
 
-def pack(program: Path, processor: str, target: Path, compiler: list[str]) -> Path:
+def pack(program: Path, processor: str, packages: Path, compiler: list[str]) -> Path:
     """Writes an archive with the program, its manual pages and completions, and the libraries beside it; returns where it is."""
     package = subprocess.run(["cargo", "pkgid", "--package", "muster"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
     version = re.split("[#@]", package.strip())[-1]
     name = f"muster-{version}-{processor}-linux"
-    packages = target / "packages"
-    packages.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as temporary:
         place = Path(temporary)
         describe(program, processor, place)
@@ -38,8 +36,11 @@ def pack(program: Path, processor: str, target: Path, compiler: list[str]) -> Pa
         with tarfile.open(archive, "w:gz") as packed:
             packed.add(program, f"{name}/bin/muster", filter=of_root)
             packed.add(place, name, filter=of_root)
-            for document in ["README.md", "CHANGELOG.md", "LICENSE-MIT", "LICENSE-APACHE"]:
+            for document in ["README.md", "CHANGELOG.md", "SECURITY.md", "LICENSE-MIT", "LICENSE-APACHE", "docs"]:
                 packed.add(ROOT / document, f"{name}/share/doc/muster/{document}", filter=of_root)
+            for file in sorted((ROOT / "examples" / "first-steps").iterdir()):
+                if file.is_file() and file.suffix != ".out":
+                    packed.add(file, f"{name}/share/doc/muster/first-steps/{file.name}", filter=of_root)
     return archive
 
 

@@ -2,7 +2,7 @@
 
 An embedded federation needs the binary for its foremen and workers, so the wheel carries it. ``MUSTER_BIN`` and
 ``MUSTER_EXTENSION`` name a binary and an extension that are built already, and nothing is compiled then; ``cargo xtask test``
-and :mod:`wheels` set them. maturin writes the metadata, and links an editable installation.
+sets them. maturin writes the metadata, and links an editable installation.
 """
 
 from __future__ import annotations
@@ -43,13 +43,13 @@ def build_wheel(directory: str, config_settings: Any = None, metadata_directory:
     if not binary or not extension:
         built_binary, built_extension = compile_all()
         binary, extension = binary or built_binary, extension or built_extension
-    _place(binary)
+    place_binary(binary)
     return pack(extension, directory)
 
 
 def build_editable(directory: str, config_settings: Any = None, metadata_directory: str | None = None) -> str:
     """As :func:`build_wheel`, for an installation that refers to the sources."""
-    _place(os.environ.get("MUSTER_BIN") or compile_all()[0])
+    place_binary(os.environ.get("MUSTER_BIN") or compile_all()[0])
     return str(_build_editable(directory, config_settings, metadata_directory))
 
 
@@ -63,10 +63,7 @@ def compile_all() -> tuple[str, str]:
         count = count_packages()
         print(f"muster: compiling {count} packages; this takes some minutes, and less the next time", file=terminal, flush=True)
         arguments = [CARGO, "build", "--release", *SELECTION, "--message-format=json-render-diagnostics"]
-        # What only debuggers read is left out of a wheel in any case. Optimisation across the units of a crate is a quarter of
-        # the work of compiling it.
-        environment = {"CARGO_PROFILE_RELEASE_DEBUG": "false", "CARGO_PROFILE_RELEASE_LTO": "off", **os.environ}
-        with subprocess.Popen(arguments, cwd=HERE, env=environment, stdout=subprocess.PIPE, text=True) as cargo:
+        with subprocess.Popen(arguments, cwd=HERE, stdout=subprocess.PIPE, text=True) as cargo:
             assert cargo.stdout is not None
             said, done = begun, set()
             for line in cargo.stdout:
@@ -111,7 +108,7 @@ def _terminal() -> Iterator[TextIO]:
         yield terminal
 
 
-def _place(binary: str) -> None:
+def place_binary(binary: str) -> None:
     """Puts the binary into the package."""
     BINARY.parent.mkdir(exist_ok=True)
     draft = BINARY.with_name(".muster.new")
@@ -155,9 +152,9 @@ def pack(extension: str, directory: str, platform: str | None = None) -> str:
         record = f"{info.name}/RECORD"
         files.pop(record, None)
         lines = []
-        # One that is unpacked at once is not compressed.
-        compression = zipfile.ZIP_STORED if platform is None else zipfile.ZIP_DEFLATED
-        with zipfile.ZipFile(Path(directory) / name, "w", compression) as wheel:
+        # Tests install a large debug build many times, and compressing that takes long.
+        is_for_tests = "MUSTER_EXTENSION" in os.environ
+        with zipfile.ZipFile(Path(directory) / name, "w", zipfile.ZIP_STORED if is_for_tests else zipfile.ZIP_DEFLATED) as wheel:
             for place, path in sorted(files.items()):
                 digest = base64.urlsafe_b64encode(hashlib.sha256(path.read_bytes()).digest()).rstrip(b"=").decode()
                 lines.append(f"{place},sha256={digest},{path.stat().st_size}\n")

@@ -74,14 +74,8 @@ pub async fn sbatch(words: &[String]) -> Result<u8> {
     let directives = if given.wrap.is_some() {
         Vec::new()
     } else {
-        directives(&os_text::encode(&script))?
+        read_directives(&script)?
     };
-    let of_script: Args = crate::parse(&[&words[..1], &directives].concat())?;
-    ensure!(
-        of_script.script.is_empty(),
-        "Invalid directive found in batch script: {}",
-        of_script.script[0]
-    );
     let args: Args = crate::parse(
         &[
             &words[..1],
@@ -287,6 +281,21 @@ fn read_script(args: &Args) -> Result<Vec<u8>> {
         "Batch script contains DOS line breaks: convert it with dos2unix"
     );
     Ok(script)
+}
+
+/// Returns the options that the `#SBATCH` lines of a script give.
+///
+/// # Errors
+/// They are no valid options of `sbatch`.
+pub fn read_directives(script: &[u8]) -> Result<Vec<String>> {
+    let directives = directives(&os_text::encode(script))?;
+    let of_script: Args = crate::parse(&[&["sbatch".to_owned()], &directives[..]].concat())?;
+    ensure!(
+        of_script.script.is_empty(),
+        "Invalid directive found in batch script: {}",
+        of_script.script[0]
+    );
+    Ok(directives)
 }
 
 /// Returns the words of the `#SBATCH` lines before the first command.

@@ -1,4 +1,4 @@
-//! The developer commands of this workspace: `cargo xtask tidy|test|integrations|soak|compare|package`.
+//! The developer commands of this workspace: `cargo xtask tidy|test|integrations|soak|fuzz|compare|release`.
 //!
 //! `tidy` checks what neither the compiler nor clippy can see: dependencies between crates, IO in crates without IO, and documents
 //! that must match the code. It is also a test. `test` runs every check, as the continuous integration does, or with a crate's name
@@ -14,23 +14,27 @@ use std::process::ExitCode;
 mod cargo;
 mod clock;
 mod compare;
+mod fuzz;
 mod guest;
 mod python;
 mod runner;
 mod skips;
+mod slow_tests;
 mod soak;
 mod steps;
 mod suite;
 mod tidy;
 
 const USAGE: &str = "usage: cargo xtask tidy
-       cargo xtask test            every check
+       cargo xtask test            formatting, linters, and all tests but the slow ones
+       cargo xtask test --slow     the slow tests and the book
        cargo xtask test CRATE      the checks that a change in one crate needs, in a minute
        cargo xtask rust-tests ARGUMENT...   some Rust tests, such as `-p muster-tests disk_full`
        cargo xtask pytest ARGUMENT...       some Python tests, such as `crates/capi/tests -k lua`
        cargo xtask integrations [PYTEST_OPTION...]   Snakemake, Toil, Parsl and others on Muster
        cargo xtask guest           cgroup v2 and `muster service` under systemd, in an emulated Debian
-       cargo xtask package [PROCESSOR...]   archives of the program, by default for x86_64
+       cargo xtask release [PROCESSOR...]   tested archives, wheels and checksums in target/dist
+       cargo xtask fuzz [TARGET...] [--seconds N]
        cargo xtask soak [--seeds N] [--rounds N]
        cargo xtask soak year       a federation in which 400 days pass
        cargo xtask soak folding    Folding@Work on Slurm and HTCondor, with faults; as root
@@ -53,7 +57,8 @@ fn main() -> ExitCode {
         ["soak", "folding"] => soak::run_folding(),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),
-        ["package", processors @ ..] => python::package(processors),
+        ["fuzz", words @ ..] => fuzz::run(words),
+        ["release" | "package", processors @ ..] => python::release(processors),
         _ => {
             eprintln!("{USAGE}");
             return ExitCode::from(2);

@@ -7,7 +7,8 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::cargo;
 use crate::runner::Runner;
-use crate::steps::{Report, Steps, Stop};
+use crate::slow_tests::Selection;
+use crate::steps::{Report, Steps, Stop, exit_code};
 
 /// The packages of this workspace, from its root.
 const PACKAGES: [&str; 2] = ["crates/python", "crates/python/compat"];
@@ -15,11 +16,19 @@ const PACKAGES: [&str; 2] = ["crates/python", "crates/python/compat"];
 /// The arguments of pip for the pinned packages that builds and tests need.
 const TOOLS: [&str; 2] = ["--requirement", "tests/requirements.txt"];
 
+/// The tests of the packages, of the C libraries, of Slurm's commands, and of the whole system.
+pub const SUITES: [&str; 4] = [
+    "crates/python/tests",
+    "crates/capi/tests",
+    "integrations/tests/test_commands.py",
+    "tests",
+];
+
 /// Tests at once. Most of them wait for processes.
 const TESTS_AT_ONCE: &str = "4";
 
 /// Installs the packages from what cargo has built, checks their types and runs their tests. Returns the line that sums these up.
-pub fn test(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
+pub fn test(steps: &mut Steps, runner: &Runner, selection: Selection) -> Result<String, Stop> {
     let venv = install(steps, runner, "test")?;
     steps.run(
         "python: linter",
@@ -36,8 +45,13 @@ pub fn test(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
         "plug-ins: types",
         python(&venv).args(["-m", "mypy", "--config-file", "integrations/mypy.ini"]),
     )?;
-    let words = ["--numprocesses", TESTS_AT_ONCE, "crates/python/tests"];
-    run_pytest(steps, "python", &venv, runner, &words)
+    run_suite(
+        steps,
+        "python",
+        runner,
+        TESTS_AT_ONCE,
+        selection.python_arguments(SUITES[0]),
+    )
 }
 
 /// Installs the packages, and runs the tests that pytest's arguments select.
@@ -78,35 +92,65 @@ fn install(steps: &mut Steps, runner: &Runner, name: &str) -> Result<PathBuf, St
 }
 
 /// Installs the C libraries from what cargo has built, and runs programs in C, Perl and Lua against them.
-pub fn test_libraries(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
-    let venv = environment("test")?;
-    steps.run("libraries: tools", pip_install(&venv).args(TOOLS))?;
-    run_pytest(steps, "libraries", &venv, runner, &["crates/capi/tests"])
+pub fn test_libraries(
+    steps: &mut Steps,
+    runner: &Runner,
+    selection: Selection,
+) -> Result<String, Stop> {
+    run_suite(
+        steps,
+        "libraries",
+        runner,
+        "0",
+        selection.python_arguments(SUITES[1]),
+    )
 }
 
 /// Runs `sbatch` and the other commands against a master.
-pub fn test_slurm_commands(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
-    let venv = environment("test")?;
-    steps.run("slurm: tools", pip_install(&venv).args(TOOLS))?;
-    let words = [
-        "--numprocesses",
+pub fn test_slurm_commands(
+    steps: &mut Steps,
+    runner: &Runner,
+    selection: Selection,
+) -> Result<String, Stop> {
+    run_suite(
+        steps,
+        "slurm",
+        runner,
         TESTS_AT_ONCE,
-        "integrations/tests/test_commands.py",
-    ];
-    run_pytest(steps, "slurm", &venv, runner, &words)
+        selection.python_arguments(SUITES[2]),
+    )
 }
 
 /// Runs the Python tests in `tests`: the pages in a browser, pools of EC2 and PBS, and the plug-in for skips.
-pub fn test_system(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
-    let venv = environment("test")?;
-    steps.run("system: tools", pip_install(&venv).args(TOOLS))?;
-    run_pytest(
+pub fn test_system(
+    steps: &mut Steps,
+    runner: &Runner,
+    selection: Selection,
+) -> Result<String, Stop> {
+    run_suite(
         steps,
         "system",
-        &venv,
         runner,
-        &["--numprocesses", "2", "tests"],
+        "2",
+        selection.python_arguments(SUITES[3]),
     )
+}
+
+/// Installs the tools, and runs `tests` in so many further processes.
+fn run_suite(
+    steps: &mut Steps,
+    name: &'static str,
+    runner: &Runner,
+    processes: &str,
+    tests: Option<Vec<&str>>,
+) -> Result<String, Stop> {
+    let Some(tests) = tests else {
+        return Ok(format!("{name}: none selected"));
+    };
+    let venv = environment("test")?;
+    steps.run(&format!("{name}: tools"), pip_install(&venv).args(TOOLS))?;
+    let words = [&["--numprocesses", processes], &tests[..]].concat();
+    run_pytest(steps, name, &venv, runner, &words)
 }
 
 /// Installs workflow systems and the plug-ins for them, and runs workflows.
@@ -167,24 +211,15 @@ fn summary(name: &str, lines: &[String]) -> String {
     )
 }
 
-/// Builds archives of the program for hosts without Rust, for each of these processors.
-pub fn package(processors: &[&str]) -> Result<ExitCode> {
-    let script = cargo::root().join(PACKAGES[0]).join("build/wheels.py");
-    let processors = if processors.is_empty() {
-        &["x86_64"]
-    } else {
-        processors
-    };
-    let status = Command::new("python3")
-        .arg(script)
-        .arg("--program")
-        .args(processors)
-        .status()
-        .context("python3 cannot be started")?;
-    Ok(match status.success() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    })
+/// Builds and tests archives and wheels for these processors, by default for this host's.
+pub fn release(processors: &[&str]) -> Result<ExitCode> {
+    let mut command = Command::new("python3");
+    command
+        .arg(cargo::root().join(PACKAGES[0]).join("build/release.py"))
+        .args(processors);
+    cargo::plain(&mut command);
+    let status = command.status().context("python3 cannot be started")?;
+    Ok(exit_code(status))
 }
 
 /// Measures the packages beside others of their kind, as far as these can be installed. The extension is built as for a user.

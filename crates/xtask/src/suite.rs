@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use crate::cargo;
 use crate::python;
 use crate::runner::Runner;
+use crate::slow_tests::Selection;
 use crate::steps::{Report, Steps, Stop};
 use crate::tidy::dependencies::Graph;
 
@@ -25,13 +26,14 @@ const LIBRARIES: &str = "muster-capi";
 /// The package of `sbatch` and the other commands of Slurm.
 const SLURM_COMMANDS: &str = "muster-slurm";
 
-/// Runs all steps, or those for the one crate that is named, and ends with a summary of the tests.
+/// Runs the quick steps, the slow ones, or those for the one crate that is named, and ends with a summary of the tests.
 pub fn run(names: &[&str]) -> Result<ExitCode> {
     check_tools()?;
     match names {
-        [] => run_steps(test_workspace),
+        [] => run_steps(test_quickly),
+        ["--slow"] => run_steps(test_slowly),
         [name] => run_steps(|steps, runner| test_crate(steps, runner, name)),
-        _ => bail!("name one crate, or none for everything"),
+        _ => bail!("name one crate, or --slow, or nothing"),
     }
 }
 
@@ -133,19 +135,38 @@ pub fn run_tests(
     }
 }
 
-fn test_workspace(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
+fn test_quickly(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
     steps.run("fmt", &mut cargo::command(&["fmt", "--all", "--check"]))?;
     run_clippy(steps, &["--workspace"])?;
-    let words = ["build", "--workspace", "--lib", "--bins", "--tests"];
-    steps.run("build", &mut cargo::command(&words))?;
-    let rust = run_tests(steps, &["--workspace"], runner, Faults::Short)?;
+    let summary = test_workspace(steps, runner, Selection::Quick)?;
+    Ok(format!(
+        "{summary}\n`cargo xtask test --slow` runs the tests of .config/slow-tests.txt, and builds the book."
+    ))
+}
+
+fn test_slowly(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
+    let summary = test_workspace(steps, runner, Selection::Slow)?;
     let words = ["test", "--workspace", "--doc", "--quiet"];
     steps.run("doc tests", &mut cargo::command(&words))?;
+    let mut book = Command::new("mdbook");
+    steps.run("mdbook", book.arg("build").current_dir(cargo::root()))?;
+    Ok(summary)
+}
+
+fn test_workspace(
+    steps: &mut Steps,
+    runner: &Runner,
+    selection: Selection,
+) -> Result<String, Stop> {
+    let words = ["build", "--workspace", "--lib", "--bins", "--tests"];
+    steps.run("build", &mut cargo::command(&words))?;
+    let words = [vec!["--workspace"], selection.rust_arguments()].concat();
+    let rust = run_tests(steps, &words, runner, Faults::Short)?;
     let summaries = [
-        python::test(steps, runner)?,
-        python::test_libraries(steps, runner)?,
-        python::test_slurm_commands(steps, runner)?,
-        python::test_system(steps, runner)?,
+        python::test(steps, runner, selection)?,
+        python::test_libraries(steps, runner, selection)?,
+        python::test_slurm_commands(steps, runner, selection)?,
+        python::test_system(steps, runner, selection)?,
         rust,
     ];
     Ok(summaries.join("\n"))
@@ -163,15 +184,15 @@ fn test_crate(steps: &mut Steps, runner: &Runner, name: &str) -> Result<String, 
     if package == EXTENSION || package == LIBRARIES {
         build_artifacts(steps)?;
         if package == EXTENSION {
-            return python::test(steps, runner);
+            return python::test(steps, runner, Selection::All);
         }
         run_tests(steps, &selection, runner, Faults::Short)?;
-        return python::test_libraries(steps, runner);
+        return python::test_libraries(steps, runner, Selection::All);
     }
     if package == SLURM_COMMANDS {
         build_binary(steps)?;
         run_tests(steps, &selection, runner, Faults::Short)?;
-        return python::test_slurm_commands(steps, runner);
+        return python::test_slurm_commands(steps, runner, Selection::All);
     }
     if package == PROCESS_TESTS {
         build_binary(steps)?;

@@ -18,6 +18,7 @@ mod commands;
 pub mod dependencies;
 mod documents;
 mod guarantees;
+mod links;
 mod skips;
 mod sources;
 
@@ -101,6 +102,7 @@ fn findings() -> Result<Vec<Finding>> {
     findings.extend(files.iter().flat_map(commands::check));
     findings.extend(documents::check(&files, &graph.outside));
     findings.extend(guarantees::check(&files));
+    findings.extend(links::check(&files, &cargo::root()));
     findings.sort();
     findings.dedup();
     Ok(findings)

@@ -42,7 +42,11 @@ pub struct TaskArgs {
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND", value_parser = os_text_parser())]
     command: Vec<String>,
     /// Create a task for each number, such as 1-1000, 0-100:5 or 1,5,9; with %10 at most ten run at once
-    #[arg(long, value_name = "FIRST-LAST[:STEP]", help_heading = "Arguments")]
+    #[arg(
+        long,
+        value_name = "FIRST-LAST[:STEP]",
+        help_heading = "Sources of arguments"
+    )]
     array: Option<String>,
     /// Create a task for each line; - is standard input
     #[arg(
@@ -51,23 +55,23 @@ pub struct TaskArgs {
         visible_alias = "arg-file",
         value_name = "FILE",
         value_parser = os_text_parser(),
-        help_heading = "Arguments"
+        help_heading = "Sources of arguments"
     )]
     each_line: Option<String>,
     /// Create a task for each row; {column} refers to the names in the first line
-    #[arg(long, value_name = "FILE", value_parser = os_text_parser(), help_heading = "Arguments")]
+    #[arg(long, value_name = "FILE", value_parser = os_text_parser(), help_heading = "Sources of arguments")]
     from_csv: Option<String>,
     /// Entries of lists end with NUL, as find -print0 writes them
-    #[arg(short = '0', long = "null", help_heading = "Arguments")]
+    #[arg(short = '0', long = "null", help_heading = "Sources of arguments")]
     is_null_separated: bool,
     /// Divide each entry of a list into several arguments at this text
-    #[arg(short = 'C', long = "colsep", value_name = "TEXT", value_parser = parse_separator, help_heading = "Arguments")]
+    #[arg(short = 'C', long = "colsep", value_name = "TEXT", value_parser = parse_separator, help_heading = "Sources of arguments")]
     separator: Option<String>,
     /// The first entry of each list names its arguments; the value is :
-    #[arg(long, value_name = ":", value_parser = parse_header, help_heading = "Arguments")]
+    #[arg(long, value_name = ":", value_parser = parse_header, help_heading = "Sources of arguments")]
     header: Option<bool>,
     /// Link all sources: a task for the first arguments of each, one for the second ones and so on
-    #[arg(long, visible_alias = "xapply", help_heading = "Arguments")]
+    #[arg(long, visible_alias = "xapply", help_heading = "Sources of arguments")]
     link: bool,
     /// Number of arguments that a task takes from a list
     #[arg(
@@ -77,7 +81,7 @@ pub struct TaskArgs {
         alias = "max-lines",
         value_name = "COUNT",
         value_parser = clap::value_parser!(u16).range(1..),
-        help_heading = "Arguments"
+        help_heading = "Sources of arguments"
     )]
     arguments_per_task: Option<u16>,
     /// Input file or directory, optionally under another name; a quoted pattern such as 'nt.*' names several

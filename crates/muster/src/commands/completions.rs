@@ -1,5 +1,7 @@
 //! `muster completions` and `muster man`: what shells and `man` read about the command line.
 
+mod markdown;
+
 use std::fs;
 use std::io;
 use std::path::PathBuf;
@@ -23,6 +25,9 @@ pub struct CompletionsArgs {
 pub struct ManArgs {
     /// Directory for the pages; it is created if it is missing
     dir: PathBuf,
+    /// Write Markdown instead, as in the book
+    #[arg(long)]
+    markdown: bool,
 }
 
 /// Prints the script that completes `command`.
@@ -36,6 +41,12 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) -> Result<ExitC
 pub fn man(args: &ManArgs, command: Command) -> Result<ExitCode, CommandError> {
     let failed = |source: io::Error| FileError::new(&args.dir, source);
     fs::create_dir_all(&args.dir).map_err(failed)?;
-    clap_mangen::generate_to(command, &args.dir).map_err(failed)?;
+    if args.markdown {
+        for (name, page) in markdown::pages(command) {
+            fs::write(args.dir.join(name), page).map_err(failed)?;
+        }
+    } else {
+        clap_mangen::generate_to(command, &args.dir).map_err(failed)?;
+    }
     Ok(ExitCode::Success)
 }

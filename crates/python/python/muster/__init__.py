@@ -2,7 +2,8 @@
 
 >>> import muster
 >>> with muster.Federation.local(workers=2) as federation:
-...     result = federation.submit(["/bin/echo", "hello"]) and federation.wait()
+...     task = federation.submit(["/bin/echo", "hello"])
+...     result = federation.wait()
 ...     result.stdout
 'hello\\n'
 """

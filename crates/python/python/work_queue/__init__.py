@@ -1,4 +1,4 @@
-"""A drop-in for the module ``work_queue`` of that system, on Muster.
+"""A drop-in for the module ``work_queue`` of the Cooperative Computing Tools (CCTools), on Muster.
 
 Its classes, methods and constants are here under their names. What Muster cannot offer raises
 :class:`Unsupported` with the reason; what it does in another way says so by a warning, once.

@@ -1,4 +1,4 @@
-"""The constants, by name. Numbers are those of the last release of that system; scripts go by the names."""
+"""The constants, by name. Numbers are those of the last release of Work Queue; scripts go by the names."""
 
 from __future__ import annotations
 

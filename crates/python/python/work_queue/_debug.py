@@ -1,4 +1,4 @@
-"""Debug messages, by the functions that the C library of that system has for them."""
+"""Debug messages, by the functions that the C library of Work Queue has for them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The functions of that system's C library, as its scripts of ``from work_queue import *`` use them.
+"""The functions of Work Queue's C library, as its scripts of ``from work_queue import *`` use them.
 
 Each is the method of the same meaning: ``work_queue_submit(q, t)`` is ``q.submit(t)``.
 """

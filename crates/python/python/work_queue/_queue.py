@@ -264,7 +264,7 @@ class WorkQueue(Settings):
         A function that needs two arguments gets two.
         """
         if env is not None:
-            raise refuse("an environment file", "the workers' own python3 is used; see MUSTER_PYTHON in the manual")
+            raise refuse("an environment file", "the workers' own python3 is used, or the program in their MUSTER_PYTHON")
         pairs = list(itertools.product(seq1, seq2))
         if _needs_two(fn):
             return list(self._muster_functions().map(fn, *zip(*pairs), chunksize=chunksize)) if pairs else []

@@ -44,7 +44,7 @@ pub struct AlignArgs {
 /// How reads are aligned.
 #[derive(Args, Clone, Debug)]
 pub struct AlignmentArgs {
-    /// sw: the best of any parts; ps: the end of one on the start of the other; banded: the same, near the common piece
+    /// sw: Smith-Waterman local alignment; ps: the end of one on the start of the other; banded: the same, near the common piece
     #[arg(short = 'a', long, value_name = "KIND", default_value = "banded")]
     alignment: KindArg,
     /// Least length of an overlap, for ps

@@ -1,0 +1,63 @@
+//! The reference of commands in the book, made from their help.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use clap::Command;
+
+use crate::help::GROUPS;
+
+/// Returns an index and a page for each command, by their file names.
+pub fn pages(command: Command) -> BTreeMap<String, String> {
+    let mut command = command.term_width(100);
+    command.build();
+    let mut pages = BTreeMap::new();
+    let mut index = "# Commands\n\nThese pages are what `muster COMMAND --help` prints. \
+        `muster man --markdown DIR` writes them.\n"
+        .to_owned();
+    for (group, commands) in GROUPS {
+        write!(index, "\n## {group}\n\n| command | purpose |\n|---|---|\n")
+            .expect("a string grows");
+        for (name, summary) in commands.iter().filter(|(name, _)| *name != "help") {
+            writeln!(index, "| [{name}]({name}.md) | {summary} |").expect("a string grows");
+            let page = command.find_subcommand(name).map(|it| section(it, "#"));
+            pages.insert(format!("{name}.md"), page.unwrap_or_default());
+        }
+    }
+    pages.insert("README.md".to_owned(), index);
+    pages
+}
+
+/// Returns the help of a command and of all below it.
+fn section(command: &Command, level: &str) -> String {
+    let name = command.get_bin_name().unwrap_or_default();
+    // The values of variables differ from host to host.
+    let mut plain = command.clone().mut_args(|arg| arg.hide_env_values(true));
+    let help = plain.render_long_help().to_string();
+    let lines: Vec<&str> = help.lines().map(str::trim_end).collect();
+    let own = format!("{level} {name}\n\n```text\n{}\n```\n", lines.join("\n"));
+    let below = command.get_subcommands();
+    let below = below.filter(|it| !it.is_hide_set() && it.get_name() != "help");
+    below.fold(own, |page, it| format!("{page}\n{}", section(it, "##")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    #[test]
+    fn the_book_has_the_present_help() {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/commands");
+
+        let pages = super::pages(crate::command_line());
+
+        let advice = "run `cargo run -- man --markdown docs/commands`";
+        let stored = fs::read_dir(&directory).expect("the reference").count();
+        assert_eq!(stored, pages.len(), "{advice}, and delete other pages");
+        for (name, page) in pages {
+            let stored = fs::read_to_string(directory.join(&name)).unwrap_or_default();
+            assert!(stored == page, "{name} is outdated: {advice}");
+        }
+    }
+}

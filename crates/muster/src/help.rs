@@ -1,0 +1,240 @@
+//! Arranges the help: commands in groups, and a short help for commands with many options.
+
+use std::ffi::OsString;
+use std::fmt::Write as _;
+
+use clap::Command;
+
+/// Lists the commands by group, in place of clap's one list.
+pub fn group_commands(command: Command) -> Command {
+    let style = *command.get_styles().get_header();
+    let mut list = String::new();
+    for (group, commands) in GROUPS {
+        writeln!(list, "{style}{group}:{style:#}").expect("a string grows");
+        for (name, summary) in *commands {
+            writeln!(list, "  {name:<12} {summary}").expect("a string grows");
+        }
+        list.push('\n');
+    }
+    command.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{list}{style}Options:{style:#}\n{{options}}\n\n\
+         To begin:  muster run echo hello {{}} ::: world\n\
+         More:      muster COMMAND --help"
+    ))
+}
+
+/// If `arguments` ask for it by `-h`, reduces the help of `run` and `submit` to one screen.
+/// Only the help changes; all options are still accepted.
+pub fn shorten(command: Command, arguments: &[OsString]) -> Command {
+    let flag = arguments.iter().find(|it| *it == "-h" || *it == "--help");
+    if flag.is_none_or(|flag| flag != "-h") {
+        return command;
+    }
+    command
+        .mut_subcommand("run", keep_common_options)
+        .mut_subcommand("submit", keep_common_options)
+}
+
+fn keep_common_options(command: Command) -> Command {
+    let name = command.get_name().to_owned();
+    let mut examples = command.get_after_help().unwrap_or_default().to_string();
+    examples.truncate(examples.rfind('\n').unwrap_or(0));
+    let template = format!(
+        "Usage: muster {name} [OPTIONS] -- COMMAND [::: ARGUMENTS]\n\n\
+         One task runs for each argument. {{}} stands for it, {{.}} for it without extension.\n\n\
+         {{options}}{{after-help}}"
+    );
+    let command = command.mut_args(|arg| {
+        let takes_value = arg.get_action().takes_values();
+        let mut common = (0..).zip(COMMON_OPTIONS);
+        match common.find(|(_, (long, _))| arg.get_long() == Some(long)) {
+            Some((place, (_, help))) => arg
+                .help(help)
+                .help_heading(None)
+                .display_order(place)
+                .hide_default_value(takes_value)
+                .hide_env(true),
+            None => arg.hide_short_help(true),
+        }
+    });
+    command.help_template(template).after_help(examples)
+}
+
+/// The options of the short help, each with a text that fits 80 columns.
+const COMMON_OPTIONS: [(&str, &str); 14] = [
+    ("output", "Bring this file or directory back"),
+    ("input", "Send a file that the command does not name"),
+    ("in-place", "Run in this directory; copy nothing"),
+    ("from-csv", "One task for each row; {name} is a column"),
+    ("cores", "Cores of each task"),
+    ("memory", "Memory of each task, such as 4G"),
+    ("time-limit", "Run time limit of each task, such as 2h"),
+    ("jobs", "Tasks at once"),
+    ("retries", "How often to repeat a failed task"),
+    ("resume-failed", "Run only what has not succeeded yet"),
+    ("on", "Run on the clusters of this project"),
+    ("project", "The project to submit to"),
+    ("wait", "Wait for the tasks, and take their results"),
+    ("dry-run", "Print the commands without running them"),
+];
+
+/// All commands by purpose, the everyday ones first, each with a summary that fits 80 columns.
+pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
+    (
+        "Run programs",
+        &[
+            (
+                "run",
+                "Run a program for many inputs, and wait for the results",
+            ),
+            ("exec", "Run one command as if it ran here"),
+            ("demo", "Run an example project on this computer"),
+        ],
+    ),
+    (
+        "Use a running project",
+        &[
+            ("submit", "Submit tasks, and print their numbers"),
+            ("wait", "Wait for tasks, and bring their outputs back"),
+            ("status", "Show tasks, workers and sites"),
+            ("logs", "Print what a task has written"),
+            (
+                "explain",
+                "Say why a task waits, or what an error code means",
+            ),
+            ("cancel", "Cancel tasks"),
+            ("retry", "Submit failed tasks again"),
+            ("shell", "Open a shell in the directory of a task"),
+        ],
+    ),
+    (
+        "Monitor",
+        &[
+            ("top", "Show a project in the terminal"),
+            ("web", "Show a project and its federation in the browser"),
+            ("workers", "List the workers at all sites"),
+            ("report", "Write a report with charts"),
+            ("timeline", "Write all runs as a timeline"),
+            ("events", "Print the event log"),
+            ("usage", "Sum up who has used the sites of this host"),
+        ],
+    ),
+    (
+        "Operate a cluster",
+        &[
+            (
+                "master",
+                "Run the master of a project; backup, restore, standby",
+            ),
+            ("foreman", "Run the foreman of a site"),
+            ("worker", "Run a worker on this host"),
+            (
+                "pool",
+                "Start workers on Slurm, PBS, HTCondor and others on demand",
+            ),
+            ("service", "Keep a daemon running after logout and reboot"),
+            ("drain", "Start no more tasks at a host or site"),
+            ("undrain", "End a drain"),
+            ("journal", "Check or print the journal of a daemon"),
+        ],
+    ),
+    (
+        "Connect campuses",
+        &[
+            ("key", "Invite and revoke hosts and people; back up the key"),
+            ("join", "Join a federation by an invitation"),
+            ("site", "Add a site, stop it, or show its rules"),
+            ("data", "Bring files to sites before tasks need them"),
+            ("net", "Find out why a host cannot be reached"),
+            (
+                "catalog",
+                "Run and administer the catalog of projects and sites",
+            ),
+            ("projects", "List the projects in the catalog"),
+            ("sites", "List the sites in the catalog"),
+        ],
+    ),
+    (
+        "Run workflows",
+        &[
+            ("makeflow", "Run a Makeflow workflow"),
+            (
+                "allpairs",
+                "Compare each file of one set with each of another",
+            ),
+            (
+                "wavefront",
+                "Compute a table in which cells depend on their neighbours",
+            ),
+            ("sand", "Find overlaps of a genome's reads"),
+            (
+                "links",
+                "Make commands such as sbatch and makeflow that run on Muster",
+            ),
+        ],
+    ),
+    (
+        "Other",
+        &[
+            ("sim", "Simulate a project before you run it"),
+            ("bench", "Measure Muster on this host"),
+            ("completions", "Print completions for a shell"),
+            ("man", "Write manual pages"),
+            ("version", "Print the version"),
+            ("help", "Print the help of a command"),
+        ],
+    ),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command_line;
+
+    #[test]
+    fn each_command_is_in_one_group() {
+        let mut command = command_line();
+        command.build();
+        let shown = command.get_subcommands().filter(|it| !it.is_hide_set());
+        let mut shown: Vec<&str> = shown.map(Command::get_name).collect();
+        let grouped = GROUPS.iter().flat_map(|(_, commands)| *commands);
+        let mut grouped: Vec<&str> = grouped.map(|(name, _)| *name).collect();
+
+        shown.sort_unstable();
+        grouped.sort_unstable();
+
+        assert_eq!(grouped, shown);
+    }
+
+    #[test]
+    fn the_short_help_fits_a_screen_and_the_long_one_has_the_rest() {
+        for name in ["run", "submit"] {
+            let (short, long) = (help_of(&[name, "-h"]), help_of(&[name, "--help"]));
+
+            assert!(short.lines().count() < 24, "{short}");
+            assert!(
+                short.contains("--output <") && short.contains("--help"),
+                "{short}"
+            );
+            assert!(!short.contains("--checkpoint") && long.contains("--checkpoint"));
+        }
+    }
+
+    #[test]
+    fn a_task_may_have_the_flag_of_the_short_help() {
+        let words = ["muster", "run", "--tag", "--", "du", "-h"].map(OsString::from);
+
+        let parsed = shorten(command_line(), &words).try_get_matches_from(&words);
+
+        let parsed = parsed.expect("hidden options are accepted");
+        assert_eq!(parsed.subcommand_name(), Some("run"));
+    }
+
+    /// Returns the help as a terminal of 80 columns shows it.
+    fn help_of(words: &[&str]) -> String {
+        let words: Vec<OsString> = ["muster"].iter().chain(words).map(Into::into).collect();
+        let command = shorten(command_line().term_width(80), &words);
+        let help = command.try_get_matches_from(words);
+        help.expect_err("the help").to_string()
+    }
+}

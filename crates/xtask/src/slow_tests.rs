@@ -1,0 +1,78 @@
+//! Divides the tests into those of `cargo xtask test` and those of `cargo xtask test --slow`.
+
+/// Parts of the names of Rust tests, and pytest's names of files or tests.
+const LIST: &str = include_str!("../../../.config/slow-tests.txt");
+
+/// The tests that a command runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Selection {
+    /// Both of the following.
+    All,
+    /// Those that the list does not name.
+    Quick,
+    /// Those that it names.
+    Slow,
+}
+
+impl Selection {
+    /// Returns the last arguments of `cargo test` or of nextest.
+    pub fn rust_arguments(self) -> Vec<&'static str> {
+        let slow = entries().filter(|entry| !entry.contains(".py"));
+        match self {
+            Selection::All => Vec::new(),
+            Selection::Quick => ["--"]
+                .into_iter()
+                .chain(slow.flat_map(|name| ["--skip", name]))
+                .collect(),
+            Selection::Slow => ["--"].into_iter().chain(slow).collect(),
+        }
+    }
+
+    /// Returns the arguments of pytest for the tests at `path`. None if it has no selected test.
+    pub fn python_arguments(self, path: &str) -> Option<Vec<&str>> {
+        let slow = entries().filter(|entry| entry.contains(".py") && entry.starts_with(path));
+        let arguments: Vec<&str> = match self {
+            Selection::All => vec![path],
+            Selection::Quick if entries().any(|entry| entry == path) => Vec::new(),
+            Selection::Quick => slow
+                .flat_map(|name| ["--deselect", name])
+                .chain([path])
+                .collect(),
+            Selection::Slow => slow.collect(),
+        };
+        (!arguments.is_empty()).then_some(arguments)
+    }
+}
+
+fn entries() -> impl Iterator<Item = &'static str> {
+    let lines = LIST.lines().map(str::trim);
+    lines.filter(|line| !line.is_empty() && !line.starts_with('#'))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_entry_is_left_out_of_the_quick_tests_and_is_one_of_the_slow_ones() {
+        let arguments = |selection: Selection| {
+            let python = crate::python::SUITES
+                .iter()
+                .filter_map(|path| selection.python_arguments(path));
+            python
+                .flatten()
+                .chain(selection.rust_arguments())
+                .collect::<Vec<_>>()
+        };
+        let (quick, slow) = (arguments(Selection::Quick), arguments(Selection::Slow));
+
+        for entry in entries() {
+            let uses = quick.windows(2).filter(|pair| pair[1] == entry);
+            assert!(
+                uses.map(|pair| pair[0]).all(|it| it.starts_with("--")),
+                "{entry}"
+            );
+            assert!(slow.contains(&entry), "{entry}");
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! Fuzzes frames from peers.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| muster_fuzz::frames(input));

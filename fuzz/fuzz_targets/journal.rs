@@ -1,0 +1,4 @@
+//! Fuzzes the files of a journal.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| muster_fuzz::journal(input));

@@ -1,0 +1,4 @@
+//! Fuzzes `#SBATCH` lines.
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|input: &[u8]| muster_fuzz::sbatch(input));

@@ -1,0 +1,110 @@
+//! Targets for binary formats.
+
+use std::fmt::Debug;
+use std::fs;
+use std::path::Path;
+
+use muster_proto::machine::Record;
+use muster_proto::wire::{Frame, Header};
+use muster_store::journal::{Journal, Limits};
+
+/// A frame of any released version is refused, or arrives unchanged when it is passed on.
+pub fn frames(input: &[u8]) {
+    for version in [1, 8, 9] {
+        let Some(frame) = decode_frame(version, input) else {
+            continue;
+        };
+        let mut bytes = Vec::new();
+        frame.encode(&mut bytes);
+        assert_eq!(decode_frame(9, &bytes), Some(frame));
+    }
+}
+
+/// Decodes all that follows the header as the payload. A mutation then need not mend the length.
+fn decode_frame(version: u16, input: &[u8]) -> Option<Frame> {
+    let (header, payload) = input.split_first_chunk()?;
+    let header = Header {
+        bytes: payload.len().try_into().ok()?,
+        ..Header::read(*header).ok()?
+    };
+    Frame::decode_from(version, header, payload).ok()
+}
+
+/// A record is refused, or is unchanged when a compaction has written it again.
+pub fn records(input: &[u8]) {
+    record::<muster_master::MasterEvent>(input);
+    record::<muster_foreman::SpoolEvent>(input);
+    record::<muster_catalog::CatalogRecord>(input);
+}
+
+fn record<R: Record + Debug + PartialEq>(input: &[u8]) {
+    if let Ok(record) = R::decode(input) {
+        let mut bytes = Vec::new();
+        record.encode(&mut bytes);
+        assert_eq!(R::decode(&bytes).ok(), Some(record));
+    }
+}
+
+/// A damaged journal is refused, or has the first of its records and takes further ones.
+///
+/// The first line of the input has five bytes for each damage. Each further line is a record.
+pub fn journal(input: &[u8]) {
+    let mut lines = input.split(|byte| *byte == b'\n');
+    let damages = lines.next().unwrap_or_default();
+    let written: Vec<Vec<u8>> = lines.take(RECORDS_MAX).map(Vec::from).collect();
+    let directory = tempfile::tempdir().expect("a directory");
+    let (mut journal, _) = open(directory.path()).expect("a new journal");
+    for record in &written {
+        journal.append(record);
+        if record.len() % 2 == 0 {
+            journal.commit().expect("a commit");
+        }
+    }
+    journal.commit().expect("a commit");
+    drop(journal);
+    for damage in damages.as_chunks().0.iter().take(DAMAGES_MAX) {
+        apply(directory.path(), *damage);
+    }
+
+    let Some((mut journal, mut read)) = open(directory.path()) else {
+        return;
+    };
+
+    assert!(written.starts_with(&read), "{read:?}");
+    journal.append(b"more");
+    journal.commit().expect("a commit after the recovery");
+    drop(journal);
+    read.push(b"more".to_vec());
+    assert_eq!(open(directory.path()).map(|(_, all)| all), Some(read));
+}
+
+fn open(directory: &Path) -> Option<(Journal, Vec<Vec<u8>>)> {
+    let (mut records, limits) = (Vec::new(), Limits { segment_bytes: 256 });
+    let opened = Journal::open(directory, limits, |_, record| records.push(record.to_vec()));
+    Some((opened.ok()?.0, records))
+}
+
+/// Changes one file of a journal.
+fn apply(directory: &Path, [file, kind, low, high, value]: [u8; 5]) {
+    let entries = fs::read_dir(directory).expect("a directory");
+    let mut paths: Vec<_> = entries.map(|it| it.expect("an entry").path()).collect();
+    paths.sort();
+    let path = &paths[usize::from(file) % paths.len()];
+    let mut bytes = fs::read(path).expect("a file");
+    let at = usize::from(u16::from_le_bytes([low, high])) % (bytes.len() + 1);
+    let end = bytes.len().min(at + usize::from(value));
+    match kind % 5 {
+        0 => bytes[at..]
+            .iter_mut()
+            .take(1)
+            .for_each(|byte| *byte ^= value),
+        1 => bytes.truncate(at),
+        2 => bytes[at..end].fill(0),
+        3 => drop(bytes.drain(at..end)),
+        _ => bytes.extend_from_within(at..end),
+    }
+    fs::write(path, bytes).expect("a write");
+}
+
+const RECORDS_MAX: usize = 16;
+const DAMAGES_MAX: usize = 4;

@@ -1,0 +1,99 @@
+//! Targets for what users write.
+
+use muster_client::arguments::{
+    ArgumentSources, Column, CommandPattern, Group, PlaceholderText, find_misspelt, plain_text,
+    split_words, words_in_scripts,
+};
+use muster_proto::os_text;
+use muster_workflow::makeflow::jx::{Decimals, External, Variables, evaluate};
+use muster_workflow::makeflow::{Graph, Makeflow, from_json, parse};
+
+/// A workflow in JX is refused, or can be put in order.
+pub fn jx(input: &[u8]) {
+    let text = String::from_utf8_lossy(input);
+    let value = evaluate(
+        &text,
+        &Variables::new(),
+        &SameText(&text),
+        Decimals::AsMakeflow,
+    );
+    match value.map(|value| from_json(&value)) {
+        Ok(Ok(workflow)) => order(&workflow),
+        Ok(Err(error)) => assert!(!error.to_string().is_empty()),
+        Err(error) => assert!(!error.to_string().is_empty()),
+    }
+}
+
+/// A file system in which each file has the same text.
+struct SameText<'a>(&'a str);
+
+impl External for SameText<'_> {
+    fn read(&self, _: &str) -> Result<String, String> {
+        Ok(self.0.to_owned())
+    }
+
+    fn list(&self, directory: &str) -> Result<Vec<String>, String> {
+        Ok(vec![directory.to_owned(), "file".to_owned()])
+    }
+}
+
+/// A workflow in Make syntax is refused, or can be put in order.
+pub fn makeflow(input: &[u8]) {
+    let process = |name: &str| (name == "HOME").then(|| "a $B \"c".to_owned());
+    match parse(&String::from_utf8_lossy(input), &process) {
+        Ok(workflow) => order(&workflow),
+        Err(error) => assert!(!error.to_string().is_empty()),
+    }
+}
+
+/// Checks that the order of a workflow without cycles has each rule once.
+fn order(workflow: &Makeflow) {
+    if let Ok(graph) = Graph::of(workflow) {
+        let mut order = graph.order();
+        order.sort_unstable();
+        assert!(order.into_iter().eq((0..).take(workflow.rules.len())));
+    }
+}
+
+/// The directives of a script are refused with a reason, or do not depend on its commands.
+pub fn sbatch(input: &[u8]) {
+    match muster_slurm::read_directives(input) {
+        Ok(options) => {
+            let longer = [input, b"\ntrue\n#SBATCH --no-such-option"].concat();
+            assert_eq!(muster_slurm::read_directives(&longer).ok(), Some(options));
+        }
+        Err(error) => assert!(!error.to_string().is_empty()),
+    }
+}
+
+/// Any command takes any arguments, and an argument that stands alone arrives unchanged.
+///
+/// The first line of the input is the command. The rest is read as each kind of source.
+pub fn placeholders(input: &[u8]) {
+    let text = os_text::encode(input);
+    let (line, rest) = text.split_once('\n').unwrap_or((&text, "a/b.c"));
+    let columns = [
+        Some(Column::parse_lines(&plain_text(rest.as_bytes()))),
+        Some(Column::parse_nul_ended(rest)),
+        Column::parse_array(rest).ok(),
+    ];
+    let groups = columns.into_iter().flatten().map(|it| Group::of(vec![it]));
+    let groups = groups.chain(Group::parse_table("table.csv", rest).ok());
+    for sources in groups.flat_map(|group| ArgumentSources::new(vec![group])) {
+        let words = split_words(line);
+        words_in_scripts(&words, false);
+        find_misspelt(line, &sources);
+        let patterns = [
+            CommandPattern::new(&words, &sources),
+            CommandPattern::shell_line(line, &sources),
+        ];
+        let places = [0, sources.len().saturating_sub(1)];
+        for row in places.into_iter().filter_map(|at| sources.row(at)) {
+            patterns.iter().for_each(|pattern| drop(pattern.fill(&row)));
+            PlaceholderText::new(line, &sources).fill_local(&row, &row);
+            if let [value] = &row.values[..] {
+                assert_eq!(PlaceholderText::new("{}", &sources).fill(&row), *value);
+            }
+        }
+    }
+}
