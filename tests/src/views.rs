@@ -308,24 +308,29 @@ fn a_nested_site_has_its_own_workers_and_is_named_when_it_is_silent() {
 #[test]
 fn a_second_run_of_a_straggler_takes_nothing_from_the_queued_tasks() {
     let hosts = Hosts::new();
-    let federation = start(&hosts);
-    let owner = &federation.owner;
-    owner.output("submit --project p --wait --category c --speculate --array 1-8 -- true");
+    let (owner, _catalog) = hosts.owner_with_catalog();
+    let master = owner.start_registered("p");
+    // One scheduler has both workers, and so all run times of the category.
+    let _workers = ["a", "b"].map(|name| {
+        let line = format!("worker {} --name {name} --cores 1", master.address);
+        owner.start(name, line)
+    });
+    let owner = &owner;
+    owner.output("submit --project p --wait --category c --speculate --array 1-12 -- true");
     submit_gated(owner, "--category c --speculate");
-    owner.output("submit --project p --gpus 1 --array 1-3 -- true");
-
-    let status = until("it runs twice", LONG, || {
-        let status = owner.status("p")?;
-        let sites = status["activity"].as_array()?.iter();
-        let runs: u64 = sites.filter_map(|site| site["running"].as_u64()).sum();
-        (runs == 2).then_some(status)
+    until_true("it runs twice", LONG, || {
+        let workers = owner.run("workers --project p --json").stdout;
+        workers.matches("\"task\":13").count() == 2
     });
 
+    owner.output("submit --project p --gpus 1 --array 1-3 -- true");
+
+    let status = owner.status("p").unwrap();
     let phases = &status["phases"];
     assert_eq!([&phases["running"], &phases["queued"]], [1, 3]);
     assert!(
         owner
-            .output("explain 10 --project p")
+            .output("explain 14 --project p")
             .contains("it asks for cores=1 gpus=1")
     );
     until_true("the report names the open tasks", SOON, || {
