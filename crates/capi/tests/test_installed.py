@@ -2,6 +2,7 @@
 
 import gzip
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -75,6 +76,27 @@ def test_a_program_of_work_queue_is_built_as_its_manual_says(prefix):
     assert named == ["work_queue_specify_debug_path", "work_queue_create", "work_queue_task_specify_coprocess"]
     assert gzip.decompress(Path("text.gz").read_bytes()) == b"some text\n"
     assert "TASK 3 DONE INPUT_MISS -1" in Path("transactions").read_text()
+
+
+@pytest.mark.parametrize("libraries", [SHARED, AS_WORK_QUEUE], ids=["shared", "static"])
+@pytest.mark.parametrize("count", ["list_size(cancelled)", "cancelled ? -1 : 2"], ids=["with_lists", "without_lists"])
+def test_all_tasks_are_cancelled_however_a_program_is_linked(libraries, count):
+    Path("cancel.c").write_text(f"""#include "work_queue.h"
+        int main(void) {{
+            struct work_queue *queue = work_queue_create(0);
+            for (int round = 0; round < 2; round++) work_queue_submit(queue, work_queue_task_create("true"));
+            struct list *cancelled = work_queue_cancel_all_tasks(queue);
+            printf("%d %d", {count}, work_queue_empty(queue));
+            work_queue_delete(queue);
+        }}""")
+    assert sh(f"cc cancel.c {libraries} && ./a.out").stdout == "2 1"
+
+
+def test_the_shared_library_has_each_call_of_its_headers(prefix):
+    headers = "".join((prefix / "include" / name).read_text() for name in ["muster.h", "cctools/work_queue.h"])
+    declared = set(re.findall(r"^\w.*?\b((?:muster|work_queue)_\w+)\(", headers, re.MULTILINE))
+    assert len(declared) > 130
+    assert declared <= set(sh("nm -D --defined-only -j $PREFIX/lib/libmuster.so").stdout.split())
 
 
 @pytest.mark.parametrize("seed", [1, 2])

@@ -1,0 +1,45 @@
+//! The one call of `work_queue.h` that returns a list.
+//!
+//! The list belongs to the `libdttools` that the program links: ours, or that of Work Queue. A program may also link neither.
+
+use std::arch::global_asm;
+use std::ffi::{c_int, c_void};
+use std::ptr;
+
+use super::queue::{work_queue, work_queue_cancel_oldest};
+
+/// Calls of `list.h`. Each is None if the program does not have it.
+#[repr(C)]
+struct ListCalls {
+    create: Option<extern "C" fn() -> *mut c_void>,
+    push_tail: Option<unsafe extern "C" fn(*mut c_void, *mut c_void) -> c_int>,
+}
+
+// Stable Rust has no weak references, and the assembler has.
+global_asm!(
+    ".weak cctools_list_create, cctools_list_push_tail",
+    ".pushsection .data.rel.ro, \"aw\"",
+    ".balign 8",
+    ".globl muster_list_calls",
+    ".hidden muster_list_calls",
+    "muster_list_calls: .dc.a cctools_list_create, cctools_list_push_tail",
+    ".popsection",
+);
+
+unsafe extern "C" {
+    #[link_name = "muster_list_calls"]
+    safe static LIST_CALLS: ListCalls;
+}
+
+/// Cancels all tasks and returns them. A program without lists cannot read one, and gets NULL.
+#[unsafe(no_mangle)]
+pub extern "C" fn work_queue_cancel_all_tasks(queue: Option<&work_queue>) -> *mut c_void {
+    let list = LIST_CALLS.create.map_or(ptr::null_mut(), |create| create());
+    while let Some(task) = work_queue_cancel_oldest(queue) {
+        if let Some(push_tail) = LIST_CALLS.push_tail {
+            // SAFETY: both calls are in one object file, so the list was created by the same library.
+            unsafe { push_tail(list, task.as_ptr().cast()) };
+        }
+    }
+    list
+}
