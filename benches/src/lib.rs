@@ -10,7 +10,7 @@ use anyhow::Result;
 /// The number of measurements, of which the shortest counts, because other load only adds time.
 const ROUNDS: usize = 5;
 
-/// Returns the shortest of [`ROUNDS`] times of `run`, without those of `prepare`.
+/// Returns the shortest of `ROUNDS` times of `run`, without those of `prepare`.
 ///
 /// # Errors
 /// The first of `prepare` or `run`.

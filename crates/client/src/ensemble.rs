@@ -2,7 +2,7 @@
 //!
 //! Tasks are computed in parts, so that an ensemble of any size needs little memory. Their input files are hashed on the
 //! way. An argument or word of the command that names an existing file makes it an input, so that the command finds the
-//! file in its sandbox; [`sandbox_name`] has the rules for names.
+//! file in its sandbox; `sandbox_name` has the rules for names.
 
 mod argument_names;
 pub(crate) mod directory_files;

@@ -113,7 +113,7 @@ impl LoadHistory {
 pub const OTHER_SITES: &str = "(others)";
 /// Sites that one sample tells apart.
 pub const SITES_MAX: usize = 16;
-/// Samples of a history: enough for a month in the resolution of [`PARTS`].
+/// Samples of a history: enough for a month in the resolution of `PARTS`.
 pub const SAMPLES_MAX: usize = 3_000;
 /// A merged sample is at most this part of its age.
 const PARTS: u64 = 100;

@@ -100,7 +100,7 @@ impl ValidationResult {
         self.simulated.makespan_s / self.real.makespan_s
     }
 
-    /// Tells whether the simulated makespan is within [`ERROR_MAX`] of the real one.
+    /// Tells whether the simulated makespan is within `ERROR_MAX` of the real one.
     pub fn is_near(&self) -> bool {
         (self.ratio() - 1.0).abs() <= ERROR_MAX
     }

@@ -22,7 +22,7 @@ pub fn run(words: &[&str]) -> Result<ExitCode> {
     );
     ensure!(
         cargo::answers(&["fuzz", "--version"]),
-        "cargo-fuzz is missing: install it with `cargo install cargo-fuzz`."
+        "cargo-fuzz is missing: install it with `cargo install --locked cargo-fuzz`."
     );
     let mut steps = Steps::default();
     let ended = TARGETS

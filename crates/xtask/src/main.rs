@@ -27,7 +27,7 @@ mod tidy;
 
 const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask test            formatting, linters, and all tests but the slow ones
-       cargo xtask test --slow     the slow tests and the book
+       cargo xtask test --slow     the slow tests, cargo doc and the book
        cargo xtask test CRATE      the checks that a change in one crate needs, in a minute
        cargo xtask rust-tests ARGUMENT...   some Rust tests, such as `-p muster-tests disk_full`
        cargo xtask pytest ARGUMENT...       some Python tests, such as `crates/capi/tests -k lua`

@@ -148,6 +148,8 @@ fn test_slowly(steps: &mut Steps, runner: &Runner) -> Result<String, Stop> {
     let summary = test_workspace(steps, runner, Selection::Slow)?;
     let words = ["test", "--workspace", "--doc", "--quiet"];
     steps.run("doc tests", &mut cargo::command(&words))?;
+    let mut doc = cargo::command(&["doc", "--workspace", "--no-deps"]);
+    steps.run("cargo doc", doc.env("RUSTDOCFLAGS", "-D warnings"))?;
     let mut book = Command::new("mdbook");
     steps.run("mdbook", book.arg("build").current_dir(cargo::root()))?;
     Ok(summary)

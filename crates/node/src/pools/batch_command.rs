@@ -43,7 +43,7 @@ impl Ran {
     }
 }
 
-/// Runs a command with these variables. It is given up after [`TIMEOUT`].
+/// Runs a command with these variables. It is given up after `TIMEOUT`.
 pub fn run_command(line: &CommandLine, environment: &BTreeMap<String, String>) -> Ran {
     let command = quote_line(&line.words);
     match try_run(line, environment) {

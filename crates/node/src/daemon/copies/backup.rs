@@ -1,6 +1,6 @@
 //! Backups of a running master: writes one to a file, checks it, and restores it.
 //!
-//! The file is [`MAGIC`] and the items of a snapshot, with a checksum at the end.
+//! The file is `MAGIC` and the items of a snapshot, with a checksum at the end.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
