@@ -83,6 +83,7 @@ static void threads_share_a_queue(void) {
 static void options_have_the_names_and_texts_of_the_command_line(void) {
     muster_task *first = muster_task_create("echo $MEMORY > made"), *second = muster_task_create("cat made");
     assert(muster_task_set_option(first, "colour", "red") == MUSTER_INVALID && muster_task_set_option(first, "memory", NULL) == MUSTER_INVALID);
+    assert(muster_task_set_option(first, "key", NULL) == MUSTER_INVALID);
     assert(!muster_task_set_option(first, "memory", "64") && !muster_task_set_option(first, "time_limit", "1:30"));
     assert(!muster_task_set_option(first, "output", "made") && !muster_task_set_option(first, "output-dir", "below"));
     char source[32];

@@ -166,19 +166,7 @@ async fn concurrent_streams_share_the_outcomes_and_all_end() {
 #[test]
 fn a_connected_queue_runs_tasks_and_reports_the_loss_of_its_master_once() {
     let dir = tempdir().unwrap();
-    let keys = dir.path().join("keys");
-    let mut settings = MasterSettings::private_below("test", dir.path().to_owned());
-    settings.keys = Some(keys.clone());
-    let master = QueueHandle::open(&settings, "test").unwrap();
-    let workers = LocalWorkers {
-        binary: built_program(),
-        sites: 0,
-        workers: 1,
-        cores: 1,
-        memory_bytes: None,
-    };
-    master.add_sites(workers).unwrap();
-    let options = ConnectOptions::default().keys(keys).scratch_dir(dir.path());
+    let (master, options) = master_with_a_worker(dir.path());
     let options = options.reconnect_timeout(Duration::from_secs(3));
     let queue = Queue::connect_with(&master.address().to_string(), options).unwrap();
     for _ in 0..2 {
@@ -200,9 +188,48 @@ fn a_connected_queue_runs_tasks_and_reports_the_loss_of_its_master_once() {
 }
 
 #[test]
+fn a_task_with_a_key_is_continued_by_the_next_queue() {
+    let dir = tempdir().unwrap();
+    let (master, options) = master_with_a_worker(dir.path());
+    let connect = || Queue::connect_with(&master.address().to_string(), options.clone()).unwrap();
+    let place = dir.path().display();
+    let line = format!(
+        "echo $MUSTER_TASK_ID >> {place}/runs; until [ -e {place}/go ]; do sleep 0.05; done; cat {place}/runs"
+    );
+    let first = connect();
+    first.submit(Task::shell(&line).key("step")).unwrap();
+    first.close().unwrap();
+
+    let second = connect();
+    second.submit(Task::shell(&line).key("step")).unwrap();
+    second.flush().unwrap();
+    fs::write(dir.path().join("go"), "").unwrap();
+
+    assert_eq!(second.wait().unwrap().unwrap().stdout().unwrap(), "1\n");
+    master.close(StopMode::Kill);
+}
+
+#[test]
 fn a_missing_program_is_named() {
     let error = Queue::local_with(LocalOptions::default().program("/no/muster")).unwrap_err();
     assert!(error.to_string().contains("/no/muster"), "{error}");
+}
+
+fn master_with_a_worker(dir: &Path) -> (QueueHandle, ConnectOptions) {
+    let keys = dir.join("keys");
+    let mut settings = MasterSettings::private_below("test", dir.to_owned());
+    settings.keys = Some(keys.clone());
+    let master = QueueHandle::open(&settings, "test").expect("the master starts");
+    let workers = LocalWorkers {
+        binary: built_program(),
+        sites: 0,
+        workers: 1,
+        cores: 1,
+        memory_bytes: None,
+    };
+    master.add_sites(workers).expect("the worker starts");
+    let options = ConnectOptions::default().keys(keys).scratch_dir(dir);
+    (master, options)
 }
 
 fn local_queue() -> (TempDir, Queue) {

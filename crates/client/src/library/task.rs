@@ -301,6 +301,16 @@ impl Task {
         self.with("category", text(name))
     }
 
+    /// Names the work, so that a program that is started again does not repeat it.
+    ///
+    /// If the master has your task of the same key and category, and its result has not been taken,
+    /// this task continues that one. It replaces that one instead if that has failed, if its command
+    /// or options differ, or if a predecessor runs again. Inputs are not compared: put their version
+    /// into the key.
+    pub fn key(self, key: &str) -> Task {
+        self.with("key", text(key))
+    }
+
     /// Aborts an attempt that runs longer than this multiple of its category's mean, and retries on
     /// another worker.
     pub fn fast_abort(self, multiple: f64) -> Task {
@@ -419,6 +429,11 @@ impl Task {
             ""
         };
         let (tasks, kind) = match name.replace('-', "_").as_str() {
+            "key" if given.is_empty() => return Err(CallError::invalid("key needs a text")),
+            "key" => {
+                self.body.key = Some(given.to_owned());
+                return Ok(());
+            }
             "after" => (given, DependencyKind::Succeeded),
             "after_end" => (given, DependencyKind::Ended),
             "after_failure" => (given, DependencyKind::Failed),
