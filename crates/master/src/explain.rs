@@ -159,7 +159,7 @@ impl Master {
             return format!("{task} waits for {awaited}");
         }
         if let Some(recovery) = self.recovery.as_ref().filter(|_| self.is_recovering(task)) {
-            return format!("{task} waits: {}", recovery.note());
+            return format!("{task} waits: {}", recovery.note(now));
         }
         if self.continuations.is_delayed(task) {
             return format!(
@@ -176,10 +176,19 @@ impl Master {
         ExplainReply::line(notes.fold(placement, |line, note| format!("{line}; {note}")))
     }
 
+    /// Says why no child can be given work.
+    fn describe_no_child(&self) -> &'static str {
+        if self.children.connected().next().is_some() {
+            "the connected sites offer no slots: they have no workers, or are stopped or draining"
+        } else {
+            "no worker or foreman is connected"
+        }
+    }
+
     /// Says why the scheduler does not place a task.
     fn explain_placement(&self, now: Time, task: TaskId) -> String {
         match self.sched.explain_wait(self.key(task)) {
-            Some(WaitReason::NoChild) => format!("{task} waits: no worker or foreman is connected"),
+            Some(WaitReason::NoChild) => format!("{task} waits: {}", self.describe_no_child()),
             Some(WaitReason::NothingFits {
                 nearest: Some(nearest),
             }) => {

@@ -43,11 +43,8 @@ impl Recovery {
     }
 
     /// Describes what the tasks wait for.
-    pub fn note(&self) -> String {
-        format!(
-            "restarted: waiting for {} child process(es) that may still run earlier tasks",
-            self.awaited.count()
-        )
+    pub fn note(&self, now: Time) -> String {
+        self.awaited.describe(now)
     }
 
     pub fn deadline(&self) -> Deadline {

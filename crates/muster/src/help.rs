@@ -40,7 +40,7 @@ fn keep_common_options(command: Command) -> Command {
     let mut examples = command.get_after_help().unwrap_or_default().to_string();
     examples.truncate(examples.rfind('\n').unwrap_or(0));
     let template = format!(
-        "Usage: muster {name} [OPTIONS] -- COMMAND [::: ARGUMENTS]\n\n\
+        "Usage: muster {name} [OPTIONS] [--] COMMAND [::: ARGUMENTS]\n\n\
          One task runs for each argument. {{}} stands for it, {{.}} for it without extension.\n\n\
          {{options}}{{after-help}}"
     );
@@ -61,7 +61,7 @@ fn keep_common_options(command: Command) -> Command {
 }
 
 /// The options of the short help, each with a text that fits 80 columns.
-const COMMON_OPTIONS: [(&str, &str); 14] = [
+const COMMON_OPTIONS: [(&str, &str); 15] = [
     ("output", "Bring this file or directory back"),
     ("input", "Send a file that the command does not name"),
     ("in-place", "Run in this directory; copy nothing"),
@@ -70,6 +70,7 @@ const COMMON_OPTIONS: [(&str, &str); 14] = [
     ("memory", "Memory of each task, such as 4G"),
     ("time-limit", "Run time limit of each task, such as 2h"),
     ("jobs", "Tasks at once"),
+    ("keep-order", "Print outputs in the order of the arguments"),
     ("retries", "How often to repeat a failed task"),
     ("resume-failed", "Run only what has not succeeded yet"),
     ("on", "Run on the clusters of this project"),

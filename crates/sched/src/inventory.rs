@@ -86,9 +86,23 @@ impl AwaitedInventories {
         self.peers.contains(peer)
     }
 
-    /// The number of inventories that are missing.
-    pub fn count(&self) -> usize {
-        self.peers.len()
+    /// Says whose inventories are missing, and for how long they are awaited.
+    pub fn describe(&self, now: Time) -> String {
+        let first = self
+            .peers
+            .first()
+            .map(|it| format!("{}/{}", it.site, it.name));
+        let more = self.peers.len().saturating_sub(1);
+        let more = if more > 0 {
+            format!(" and {more} more")
+        } else {
+            String::new()
+        };
+        format!(
+            "restarted: waiting at most {} s for {}{more}, which may still run earlier tasks",
+            self.until.since(now).0.div_ceil(1_000_000),
+            first.as_deref().unwrap_or("the last reports")
+        )
     }
 
     /// Whether all inventories have come, or the timeout has passed.
@@ -110,5 +124,29 @@ impl AwaitedInventories {
     pub fn absent(&self, children: &ChildRegistry) -> Vec<Peer> {
         let absent = self.peers.iter().filter(|peer| !children.contains(peer));
         absent.cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::{Role, Span};
+
+    use super::*;
+
+    #[test]
+    fn the_note_names_who_is_awaited_and_for_how_long() {
+        let peers = ["a", "b"].map(|site| Peer {
+            role: Role::Foreman,
+            site: site.to_owned(),
+            name: "head".to_owned(),
+        });
+        let awaited = AwaitedInventories::new(peers, Time(0) + Span::secs(46));
+
+        let note = awaited.describe(Time(0) + Span::secs(6));
+
+        assert!(
+            note.contains("at most 40 s for a/head and 1 more"),
+            "{note}"
+        );
     }
 }

@@ -128,7 +128,13 @@ fn status_table(project: &str, status: &StatusReply) -> String {
         );
     }
     for (cause, count) in status.losses.iter().filter(|(_, count)| *count > 0) {
-        text += &format!("lost   {count} {}\n", escape_control(cause));
+        let words = muster_report::history::tables::describe_cause(cause);
+        let words = if words == cause {
+            String::new()
+        } else {
+            format!(": {words}")
+        };
+        text += &format!("lost   {count} {}{words}\n", escape_control(cause));
     }
     for (protection, workers) in &status.protection {
         text += &format!("keys   {workers} worker(s) {}\n", protection.describe());
