@@ -115,11 +115,7 @@ fn a_run_leaves_a_report_whose_attempts_add_up() {
     );
     assert_eq!(fixture.read("done"), "1\n");
     let report = fixture.run("report last", SOON).ended_with(0).stdout;
-    for row in [
-        ["results", "3"],
-        ["failed for good", "1"],
-        ["= assigned", "5"],
-    ] {
+    for row in [["results", "3"], ["failed", "1"], ["= assigned", "5"]] {
         let found = report.lines().any(|line| {
             line.contains(row[0]) && line.split_whitespace().any(|cell| cell == row[1])
         });

@@ -243,7 +243,7 @@ fn a_silent_site_is_a_warning_and_its_tasks_are_not_counted_as_running() {
         Some(pages.get("/federation")).filter(|it| it.contains("leader"))
     });
     assert!(
-        page.contains("<p>None.</p>") && page.contains("1 workers, 6 of 6 cores"),
+        page.contains("<p>None.</p>") && page.contains("1 worker, 6 of 6 cores"),
         "{page}"
     );
 

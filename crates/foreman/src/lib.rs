@@ -178,7 +178,7 @@ impl Foreman {
             copies: MasterCopies::default(),
             children: ChildRegistry::default(),
             offers: ChildOffers::default(),
-            awaited: (awaited.count() > 0).then_some(awaited),
+            awaited: (!awaited.is_over(now)).then_some(awaited),
             pools: PoolTracker::default(),
             leases: LeaseMap::default(),
             successors: Successors::default(),

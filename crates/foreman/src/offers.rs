@@ -224,7 +224,8 @@ impl Foreman {
 
     /// Tells parents the pools of the site, if they do not know them.
     pub(crate) fn send_pools(&mut self, out: &mut Vec<Effect>) {
-        if self.pools.take_changed() || self.pools.has_table() && self.parents.needs_update() {
+        let is_needed = self.parents.take_needs_pools() && self.pools.has_table();
+        if self.pools.take_changed() || is_needed {
             let frame = Pools {
                 pools: self.pools.summaries(),
                 notes: self.pool_notes(),

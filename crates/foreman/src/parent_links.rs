@@ -17,8 +17,10 @@ pub(crate) struct ParentLinks {
     peer_by_link: BTreeMap<LinkId, Peer>,
     /// The link to the parent that brings a master's tasks, while it is connected.
     link_by_master: BTreeMap<MasterId, LinkId>,
-    /// Whether a parent may lack the site's present offer and pools.
+    /// Whether a parent may lack the site's present offer.
     needs_update: bool,
+    /// Whether a parent may lack the site's present pools.
+    needs_pools: bool,
     /// The record for which the last report of a refused task waits. Offers wait for it too: a
     /// parent gives the site no such task until the offer after that report.
     refusal_gate: Lsn,
@@ -47,7 +49,7 @@ impl ParentLinks {
         self.connected.insert(peer.clone(), parent);
         self.link_by_master
             .extend(masters.map(|master| (master, link)));
-        self.needs_update = true;
+        self.request_update();
     }
 
     /// Removes a link.
@@ -124,14 +126,19 @@ impl ParentLinks {
         self.connected.values().flat_map(|parent| &parent.demand)
     }
 
-    /// Returns whether a parent may lack the site's present offer and pools.
+    /// Returns whether a parent may lack the site's present offer.
     pub fn needs_update(&self) -> bool {
         self.needs_update
     }
 
-    /// Notes that the site's offer may have changed.
+    /// Returns whether a parent may lack the site's present pools. The caller sends them.
+    pub fn take_needs_pools(&mut self) -> bool {
+        std::mem::take(&mut self.needs_pools)
+    }
+
+    /// Notes that the site's offer or its pools may have changed.
     pub fn request_update(&mut self) {
-        self.needs_update = true;
+        (self.needs_update, self.needs_pools) = (true, true);
     }
 
     /// Makes the next offer go to all parents, even if it is the same as the last.

@@ -97,8 +97,8 @@ impl Foreman {
             .parents
             .connected()
             .map(|(peer, _)| parent_link_status(peer));
-        let notes = self
-            .restart_note()
+        let notes = (self.awaited.as_ref())
+            .map(|awaited| awaited.describe(now))
             .into_iter()
             .chain(self.full_disk_note())
             .chain(self.rules.note.clone())
@@ -123,14 +123,6 @@ impl Foreman {
             ..StatusReply::default()
         }
         .cut()
-    }
-
-    /// Says how many inventories are missing after a restart, if any.
-    fn restart_note(&self) -> Option<String> {
-        let count = self.awaited.as_ref()?.count();
-        Some(format!(
-            "restarted: waits for {count} child process(es) that may still run tasks"
-        ))
     }
 
     fn full_disk_note(&self) -> Option<String> {

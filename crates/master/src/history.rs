@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use muster_proto::failure_text::describe_failure;
 use muster_proto::features::PROCESSOR;
 use muster_proto::limits::HISTORY_MAX;
 use muster_proto::outcome::{Failure, Loss, Outcome, OutcomeKind, Resource};
@@ -175,9 +176,9 @@ pub(crate) fn describe_outcome(outcome: &Outcome) -> String {
         OutcomeKind::Ran { ran, .. } => match &ran.result {
             Ok(()) => format!("done at {} in {}", ran.worker, ran.measured.wall),
             Err(Failure::Cancelled) => "cancelled".to_owned(),
-            Err(failure) => format!("failed: {failure:?}"),
+            Err(failure) => format!("failed: it {}", describe_failure(failure)),
         },
-        OutcomeKind::GivenUp(failure) => format!("given up: {failure:?}"),
+        OutcomeKind::GivenUp(failure) => format!("failed: it {}", describe_failure(failure)),
         OutcomeKind::Cancelled => "cancelled".to_owned(),
     }
 }

@@ -73,6 +73,7 @@ impl Master {
             tasks: queue.count.into(),
             last: queue.last.task,
             reason: self.describe_state(now, queue.first.task),
+            is_blocked: (self.sched.explain_wait(queue.first)).is_some_and(|it| it.is_blocking()),
         });
         Overview {
             at_ms: self.wall_ms(now),

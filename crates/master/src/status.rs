@@ -6,7 +6,6 @@ use muster_proto::{LinkId, Role, TaskId, Time};
 use muster_sched::{SiteReplies, UserAnswer};
 
 use crate::leases::TaskStage;
-use crate::recovery::Recovery;
 use crate::{Effect, Master};
 
 impl Master {
@@ -90,7 +89,7 @@ impl Master {
         let notes = self
             .recovery
             .iter()
-            .map(Recovery::note)
+            .map(|recovery| recovery.note(now))
             .chain(self.full_disk_note())
             .chain(self.children.notes(now, &self.sched))
             .chain(self.recompute_note())

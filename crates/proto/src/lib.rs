@@ -17,6 +17,7 @@ pub mod diagnostic;
 mod digest;
 pub mod escape;
 pub mod event;
+pub mod failure_text;
 pub mod features;
 pub mod fit;
 pub mod glob;

@@ -134,7 +134,7 @@ impl RunResult {
             + outputs
             + self.checkpoint().map_or(0, Checkpoint::weight)
             + failure
-            + 308
+            + 320
     }
 
     /// Every file of the run: outputs, long streams and the checkpoint.
@@ -194,6 +194,8 @@ pub struct ResourceUsage {
     pub disk_bytes: u64,
     /// The level of the worker's processor, from 1 to 4 on x86-64; 0 if it has none or is not known.
     pub processor_level: u8,
+    /// Its end by the worker's clock, in milliseconds since 1970; 0 if it is not known.
+    pub ended_ms: u64,
 }
 
 tagged_fields!(ResourceUsage {
@@ -207,7 +209,7 @@ tagged_fields!(ResourceUsage {
         processor_level
     ],
     required: [],
-    ignorable: [],
+    ignorable: [ended_ms],
     json: crate::legacy::outcome::Measured,
 });
 

@@ -28,9 +28,12 @@ pub struct TaskRecord {
     /// The time of its submission in milliseconds since 1970, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub submitted_ms: Option<u64>,
-    /// The time of its end in milliseconds since 1970, if known.
+    /// The time at which the master has recorded its end, in milliseconds since 1970, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_ms: Option<u64>,
+    /// The end of its run by the worker's clock, if its result has reached the master much later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub run_ended_ms: Option<u64>,
     /// The time that it ran.
     #[serde(default)]
     pub wall: Span,
@@ -146,6 +149,7 @@ impl TaskRecord {
             host: String::new(),
             submitted_ms: None,
             ended_ms: None,
+            run_ended_ms: None,
             retried_as: None,
             mixed_input: None,
             wall: Span::ZERO,
@@ -187,6 +191,10 @@ impl TaskRecord {
             OutcomeKind::Ran { ran, .. } => {
                 record.host.clone_from(&ran.worker);
                 record.wall = ran.measured.wall;
+                let is_earlier = |run_ms: &u64| {
+                    *run_ms > 0 && ended_ms.is_none_or(|it| it.saturating_sub(*run_ms) >= LATE_MS)
+                };
+                record.run_ended_ms = Some(ran.measured.ended_ms).filter(is_earlier);
                 record.cpu = ran.measured.cpu;
                 record.memory_bytes = ran.measured.rss_bytes_max;
                 record.failure = ran.result.clone().err();
@@ -200,6 +208,11 @@ impl TaskRecord {
             OutcomeKind::Cancelled => {}
         }
         record
+    }
+
+    /// Returns the time at which its run has ended, as well as that is known.
+    pub fn end_of_run_ms(&self) -> Option<u64> {
+        self.run_ended_ms.or(self.ended_ms)
     }
 
     /// Returns its phase.
@@ -251,6 +264,9 @@ pub fn without_numbers(line: &str) -> String {
     }
     text
 }
+
+/// The delay from which a result counts as late. Clocks of hosts differ by less.
+const LATE_MS: u64 = 250;
 
 fn is_zero(bytes: &u64) -> bool {
     *bytes == 0

@@ -47,14 +47,6 @@ pub fn bytes(bytes: f64) -> String {
     format!("{} ZB", number(amount))
 }
 
-/// Formats bytes in powers of 1024, in the largest unit that leaves two digits.
-pub fn binary_bytes(bytes: u64) -> String {
-    let unit = ["B", "KiB", "MiB", "GiB"].iter().enumerate();
-    let fitting = unit.rev().find(|(power, _)| bytes >> (10 * power) >= 10);
-    let (power, unit) = fitting.unwrap_or((0, &"B"));
-    format!("{} {unit}", bytes >> (10 * power))
-}
-
 /// Formats a duration in a fitting unit.
 pub fn seconds(seconds: f64) -> String {
     let size = seconds.abs();
@@ -198,18 +190,5 @@ mod tests {
             assert_eq!(words, UNKNOWN);
         }
         assert_eq!(share(0.0, 0.0), 0.0);
-    }
-
-    #[test]
-    fn binary_bytes_have_at_least_two_digits() {
-        for (bytes, text) in [
-            (0, "0 B"),
-            (9, "9 B"),
-            (10_239, "10239 B"),
-            (10_240, "10 KiB"),
-            (50 << 30, "50 GiB"),
-        ] {
-            assert_eq!(binary_bytes(bytes), text);
-        }
     }
 }

@@ -42,6 +42,8 @@ pub struct History {
     pub cancelled: u64,
     /// Those of them that had no attempt.
     pub cancelled_unassigned: u64,
+    /// Failed tasks that no worker has had.
+    pub failed_unassigned: u64,
     /// The number after the last task of a submit.
     next_task: u64,
     /// Attempts at the tasks that have ended.
@@ -210,14 +212,17 @@ impl History {
         self.core_s += core_s;
         match record.state {
             TaskState::Done => self.done += 1,
-            TaskState::Failed => self.failed += 1,
+            TaskState::Failed => {
+                self.failed += 1;
+                self.failed_unassigned += u64::from(record.attempts == 0);
+            }
             TaskState::Cancelled => {
                 self.cancelled += 1;
                 self.cancelled_unassigned += u64::from(record.attempts == 0);
             }
             TaskState::Waiting | TaskState::Running => return,
         }
-        if let Some(ended_ms) = record.ended_ms {
+        if let Some(ended_ms) = record.end_of_run_ms() {
             let wall_ms = record.wall.0 / 1_000;
             let is_done = record.state == TaskState::Done;
             self.buckets.add_ended(ended_ms, wall_ms, is_done);
@@ -273,7 +278,10 @@ impl History {
         let open = self.load.samples().last().map_or(0, |it| it.phases.open());
         let open = open.min(self.submitted.saturating_sub(self.ended()));
         let open = (open > 0).then(|| {
-            format!("{open} tasks are open: the curves include their runs, the counts and tables do not.")
+            let tasks = if open == 1 { "task is" } else { "tasks are" };
+            format!(
+                "{open} {tasks} open: the curves include open tasks, the counts and tables do not."
+            )
         });
         open.into_iter().chain(self.note_on_dropped()).collect()
     }

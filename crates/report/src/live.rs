@@ -131,16 +131,17 @@ impl LiveProject {
     }
 
     /// Returns the tasks that end in a second: over the last minute, or over as much longer as it
-    /// took ten tasks to end. None while no task is open.
+    /// took ten tasks to end. Cancelled tasks do not count. None while no task is open.
     pub fn rate(&self) -> Option<f64> {
         let (now_ms, phases) = (self.overview.at_ms, self.phases());
+        let finished = |phases: &PhaseCounts| phases.ended().saturating_sub(phases.cancelled);
         let mut first = None;
         for sample in self.history.samples().iter().rev() {
             if sample.phases.open() == 0 {
                 break;
             }
             let age_ms = now_ms.saturating_sub(sample.at_ms);
-            let ended = phases.ended().saturating_sub(sample.phases.ended());
+            let ended = finished(&phases).saturating_sub(finished(&sample.phases));
             first = Some((age_ms, ended));
             if age_ms >= RATE_MS && ended >= RATE_TASKS {
                 break;
@@ -159,11 +160,14 @@ impl LiveProject {
         format!("{rate} tasks a second{}", end.unwrap_or_default())
     }
 
-    /// Returns the seconds until all tasks have ended, at the present rate. None while tasks are
-    /// open and none is at a worker or site: they may wait for ever.
+    /// Returns the seconds until all tasks have ended, at the present rate. None while tasks may
+    /// wait for ever: none is at a worker or site, or no worker can run some of them.
     pub fn expected_s(&self) -> Option<f64> {
         let is_working = self.overview.status.tasks.leased > 0 || self.phases().running > 0;
-        let rate = self.rate().filter(|rate| *rate > 0.0 && is_working)?;
+        let is_blocked = self.overview.queues.iter().any(|queue| queue.is_blocked);
+        let rate = self
+            .rate()
+            .filter(|rate| *rate > 0.0 && is_working && !is_blocked)?;
         Some(self.phases().open() as f64 / rate)
     }
 
@@ -172,6 +176,16 @@ impl LiveProject {
     pub fn expected_s_of(&self, submit: &SubmitProgress) -> Option<f64> {
         if submit.open > 0 && submit.open == self.phases().open() {
             return self.expected_s();
+        }
+        let mut blocked = self.overview.queues.iter().filter(|queue| queue.is_blocked);
+        let has = |task| {
+            submit
+                .ranges
+                .iter()
+                .any(|(first, last)| (*first..=*last).contains(&task))
+        };
+        if blocked.any(|queue| has(queue.last)) {
+            return None;
         }
         let ended = submit.done.saturating_add(submit.failed);
         let age_s = self.overview.at_ms.saturating_sub(submit.at_ms) as f64 / 1e3;

@@ -26,7 +26,7 @@ impl Timeline {
         let Some(Event::TaskEnded(record)) = parse_event(line) else {
             return;
         };
-        let Some(ended_ms) = record.ended_ms else {
+        let Some(ended_ms) = record.end_of_run_ms() else {
             return;
         };
         let details = json!({
@@ -84,6 +84,21 @@ impl Timeline {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_run_whose_result_was_late_is_at_its_own_time() {
+        let mut timeline = Timeline::default();
+        for times in [
+            r#""ended_ms":3000"#,
+            r#""ended_ms":9000,"run_ended_ms":3000"#,
+        ] {
+            timeline.add_line(&format!(
+                r#"{{"event":"task_ended","task":1,"state":"done",{times},"wall":2000000}}"#
+            ));
+        }
+        let written: Value = serde_json::from_str(&timeline.to_json()).expect("JSON");
+        assert_eq!(written["traceEvents"][2]["ts"], json!(0));
+    }
 
     #[test]
     fn runs_at_the_same_time_are_in_rows_of_their_own() {

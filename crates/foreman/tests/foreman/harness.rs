@@ -46,6 +46,12 @@ impl Harness {
         Harness::on(Time(0), Vec::new())
     }
 
+    /// Makes the foreman count its workers by pool.
+    pub fn with_pool_table(mut self) -> Harness {
+        self.foreman = self.foreman.with_pool_table();
+        self
+    }
+
     fn on(now: Time, journal: Vec<SpoolEvent>) -> Harness {
         let config = ForemanConfig {
             name: "f1".to_owned(),

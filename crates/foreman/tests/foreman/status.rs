@@ -152,3 +152,19 @@ fn a_result_that_is_acknowledged_twice_unpins_its_files_once() {
     };
     assert!(told.lines[0].contains("needed by 1 now"), "{told:?}");
 }
+
+#[test]
+fn a_parent_learns_of_the_workers_that_have_connected_before_it() {
+    let mut harness = Harness::new().with_pool_table();
+    harness.add_worker("w1", 4);
+
+    let master = harness.connect_parent("m1");
+    harness.tick();
+
+    let frames = harness.take_frames(master);
+    let Some(Frame::Pools(frame)) = frames.iter().find(|it| matches!(it, Frame::Pools(_))) else {
+        panic!("no pools: {frames:?}");
+    };
+    let workers = frame.pools.iter().map(|pool| pool.size.workers);
+    assert_eq!(workers.collect::<Vec<_>>(), [1]);
+}

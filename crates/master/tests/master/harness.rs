@@ -85,6 +85,12 @@ impl Harness {
         harness
     }
 
+    /// Makes the master count tasks by phase and site.
+    pub fn with_activity(mut self) -> Harness {
+        self.master = self.master.with_activity();
+        self
+    }
+
     /// Restarts the process after its journal was written.
     pub fn restart(self) -> Harness {
         let written = |event: &MasterEvent| {

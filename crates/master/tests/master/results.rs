@@ -372,3 +372,20 @@ fn a_task_that_takes_too_much_memory_gets_twice_as_much_once() {
     let outcomes = harness.outcomes();
     assert_eq!((outcomes.len(), outcomes[0].attempts), (1, 2));
 }
+
+#[test]
+fn a_task_whose_outputs_are_fetched_is_staging_in_the_total_and_at_its_site() {
+    let mut harness = Harness::new().with_activity();
+    harness.submit_tasks(template(0), 1);
+    let worker = harness.add_worker("w1", 1);
+    let attempt = harness.take_assigned(worker)[0];
+    let staging = |harness: &mut Harness| {
+        let activity = harness.status().activity.expect("it counts phases");
+        (activity.phases.staging, activity.sites[0].load().staging)
+    };
+
+    harness.finish(worker, attempt, &[1]);
+    assert_eq!(staging(&mut harness), (1, 1));
+    harness.finish_fetch(worker, 1, FetchResult::Stored);
+    assert_eq!(staging(&mut harness), (0, 0));
+}

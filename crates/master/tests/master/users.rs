@@ -297,7 +297,10 @@ fn the_history_of_a_task_outlives_the_delivery_of_its_outcome() {
     let user = harness.add_user();
     harness.deliver(user, &[1, 2]);
     let told = [1, 2].map(|task| harness.explain(task).concat());
-    assert!(told[0].contains("ended: failed: Exit(1)"), "{told:?}");
+    assert!(
+        told[0].contains("ended: failed: it ended with exit code 1"),
+        "{told:?}"
+    );
     assert!(told[1].contains("ended: done in"), "{told:?}");
 }
 

@@ -144,6 +144,14 @@ impl EventLog {
                 (TASKS_SUBMITTED, _, Some(first), Some(count)) => {
                     self.index.add_submit(first, count, found.submitted_ms);
                 }
+                (POOL_CHANGED, ..) => {
+                    if let Ok(Event::PoolChanged {
+                        site, pool, size, ..
+                    }) = serde_json::from_slice(&line)
+                    {
+                        self.pools.insert((site, pool), size);
+                    }
+                }
                 (TASKS_RETRIED, ..) => self.index.add_retried(&found.tasks, found.retried_ms),
                 // Of a later release.
                 _ => {}
@@ -193,7 +201,7 @@ impl EventLog {
                     if !self.logged_tasks.insert(task) {
                         continue;
                     }
-                    let record = ended.record(now_ms);
+                    let record = self.index.without_early_run(ended.record(now_ms));
                     self.summary.add_ended(&record);
                     let line = self.append(lsn, &Event::TaskEnded(Box::new(record)));
                     self.index.add_ended(task, &line);
@@ -380,6 +388,8 @@ const TASK_ENDED: &str = "task_ended";
 const TASKS_SUBMITTED: &str = "tasks_submitted";
 /// The event of failed tasks that run again.
 const TASKS_RETRIED: &str = "tasks_retried";
+/// The event of a pool that has more or fewer workers.
+const POOL_CHANGED: &str = "pool_changed";
 /// The event of a sample of the load.
 const LOAD_SAMPLED: &str = "load_sampled";
 /// The size of the log beyond which its older half is dropped.
@@ -524,6 +534,22 @@ mod tests {
         let samples = reopened.summary.history.samples();
         assert_eq!(samples.len(), 1);
         assert_eq!(samples[0].run_ms["campus"], 700);
+    }
+
+    #[test]
+    fn a_pool_that_has_left_while_the_master_was_down_is_logged_as_empty() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut pool = PoolSummary::default();
+        pool.size.workers = 2;
+        for pools in [vec![pool], Vec::new()] {
+            let mut log = EventLog::open(dir.path(), BYTES_MAX).expect("a log");
+            log.append_pools(1, &pools, Some(wall_ms()));
+            log.write().expect("a disk");
+        }
+
+        let text = fs::read_to_string(dir.path().join(FILE_NAME)).expect("the file");
+        let last = text.lines().nth(1).expect("a second line");
+        assert!(last.contains(r#""workers":0"#), "{text}");
     }
 
     #[test]

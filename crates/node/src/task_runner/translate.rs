@@ -327,6 +327,7 @@ fn resource_usage(finished: &FinishedRun) -> ResourceUsage {
         disk_bytes: finished.disk_bytes,
         // The worker's state machine sets it.
         processor_level: 0,
+        ended_ms: muster_transport::clock::wall_ms(),
     }
 }
 

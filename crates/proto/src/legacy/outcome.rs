@@ -278,6 +278,7 @@ impl From<RunResult> for Arc<model::RunResult> {
                 written_bytes: old.more.written_bytes,
                 disk_bytes: old.more.disk_bytes,
                 processor_level: old.more.processor_level,
+                ended_ms: 0,
             },
             stdout: old.stdout,
             stderr: old.stderr,

@@ -123,6 +123,8 @@ pub struct WaitingQueue {
     pub last: TaskId,
     /// The reason why the first of them waits, as `muster explain` gives it.
     pub reason: String,
+    /// Whether no present worker can run them.
+    pub is_blocked: bool,
 }
 
 /// The end of a line of the event log. It stays valid when the older half of the log is dropped.

@@ -386,6 +386,7 @@ impl Draw {
                 written_bytes: self.number(),
                 disk_bytes: self.number(),
                 processor_level: (self.small() % 5) as u8,
+                ended_ms: self.number(),
             },
             stdout: self.stream(),
             stderr: self.stream(),

@@ -85,6 +85,7 @@ fn answers() -> [Answer; 7] {
             tasks: 2,
             last: TaskId(9),
             reason: "t8 waits".to_owned(),
+            is_blocked: true,
         }],
     };
     let page = WorkerPage {

@@ -7,7 +7,7 @@ use muster_sim::run::RunReport;
 use super::{History, Work};
 use crate::amounts::{self, count, number, percent, seconds, share};
 use crate::csv;
-use crate::outcome::describe_failure;
+use crate::outcome::describe_group;
 use crate::table::Table;
 
 /// The figures of the whole project, beside those of a prediction.
@@ -125,7 +125,10 @@ pub fn attempts(history: &History) -> Table {
         }
     };
     row("results".to_owned(), history.done);
-    row("failed for good".to_owned(), history.failed);
+    row(
+        "failed".to_owned(),
+        history.failed - history.failed_unassigned,
+    );
     row(
         "cancelled".to_owned(),
         history.cancelled - history.cancelled_unassigned,
@@ -159,7 +162,7 @@ pub fn attempts(history: &History) -> Table {
 }
 
 /// Says in words why an attempt was followed by another.
-pub(crate) fn describe_cause(cause: &str) -> &str {
+pub fn describe_cause(cause: &str) -> &str {
     match cause {
         "failed" => "it failed, and --retries allowed another",
         "too_little" => "it needed more memory, disk or another processor",
@@ -193,11 +196,7 @@ pub fn failures(history: &History) -> Table {
     for (_, group) in groups {
         let first = &group.first;
         table.push([
-            first
-                .failure
-                .as_ref()
-                .map(describe_failure)
-                .unwrap_or_default(),
+            describe_group(first, group.count),
             count(group.count),
             first.task.0.to_string(),
             format!("{}/{}", first.site, first.host),
@@ -236,7 +235,7 @@ pub fn buckets_csv(history: &History) -> String {
             bucket.submitted.to_string(),
             bucket.done.to_string(),
             bucket.not_done.to_string(),
-            number(running),
+            format!("{running:.3}"),
         ]
     });
     csv::file([header].into_iter().chain(rows))

@@ -122,3 +122,33 @@ fn a_retried_task_counts_once_whoever_has_submitted_it() {
 
     assert_eq!(history.submitted, 4);
 }
+
+#[test]
+fn the_table_of_times_has_the_tasks_that_still_run_as_plain_numbers() {
+    let mut history = History::default();
+    history
+        .add_line(r#"{"event":"tasks_submitted","first":1,"count":20000,"submitted_ms":1000000}"#);
+    history.add_line(
+        r#"{"event":"load_sampled","at_ms":1060000,"span_ms":60000,"phases":{"waiting":0,"queued":8000,"staging":0,"running":12000,"unreachable":0,"done":0,"failed":0,"cancelled":0,"forgotten":0},"run_ms":{"a":720000000}}"#,
+    );
+
+    let table = tables::buckets_csv(&history);
+
+    let running = table.lines().skip(1).map(|row| row.rsplit(',').next());
+    assert_eq!(
+        std::collections::BTreeSet::from_iter(running),
+        [Some("12000.000")].into()
+    );
+}
+
+#[test]
+fn a_task_that_never_ran_is_no_attempt() {
+    let mut history = History::default();
+    history.add_line(r#"{"event":"task_ended","task":1,"state":"failed","attempts":1}"#);
+    history.add_line(r#"{"event":"task_ended","task":2,"state":"failed","attempts":0}"#);
+
+    let rows = tables::attempts(&history).rows;
+
+    assert_eq!(rows.len(), 2, "{rows:?}");
+    assert_eq!(rows[0][..2], ["failed", "1"]);
+}

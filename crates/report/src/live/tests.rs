@@ -1,7 +1,7 @@
 //! Tests of the live pages and metrics, with hostile names and large federations.
 
 use muster_proto::wire::{
-    ActivitySummary, LinkStatus, Load, StandbyState, StandbyStatus, StatusReply,
+    ActivitySummary, LinkStatus, Load, StandbyState, StandbyStatus, StatusReply, WaitingQueue,
 };
 use muster_proto::{MasterId, Peer, Role, Span};
 
@@ -55,6 +55,29 @@ fn the_rate_and_the_expected_end_follow_the_last_minute() {
     }
     assert_eq!(project.rate(), Some(90.0));
     assert_eq!(project.expected_s(), Some(6_000.0));
+
+    project.overview.queues.push(WaitingQueue {
+        tasks: 1,
+        last: TaskId(1),
+        reason: String::new(),
+        is_blocked: true,
+    });
+    assert_eq!(project.expected_s(), None);
+}
+
+#[test]
+fn cancelled_tasks_do_not_count_towards_the_rate() {
+    let mut project = LiveProject::default();
+    for second in 0..5 {
+        let mut activity = ActivitySummary::default();
+        (activity.phases.queued, activity.phases.cancelled) = (10 - second, second);
+        let status = StatusReply {
+            activity: Some(Box::new(activity)),
+            ..StatusReply::default()
+        };
+        project.add(second * 1_000, status);
+    }
+    assert_eq!(project.rate(), Some(0.0));
 }
 
 #[test]
@@ -208,4 +231,42 @@ fn the_federation_warns_of_silent_sites_paused_pools_certificates_standbys_and_r
     ] {
         assert!(page.as_str().contains(words), "{words}");
     }
+}
+
+#[test]
+fn the_federation_links_to_the_unreachable_tasks_of_a_project() {
+    let mut activity = ActivitySummary::default();
+    activity.phases.unreachable = 17;
+    let project = project(StatusReply {
+        activity: Some(Box::new(activity)),
+        ..StatusReply::default()
+    });
+
+    let page = pages::federation(&Federation::new(None, vec![&project]));
+
+    let link = r#"href="/p/p/tasks?state=unreachable">17<"#;
+    assert!(page.as_str().contains(link), "{}", page.as_str());
+}
+
+#[test]
+fn the_stream_says_so_if_the_master_was_down_while_tasks_ran() {
+    let caption = |times_s: [u64; 3]| {
+        let mut project = LiveProject::default();
+        for at_s in times_s {
+            let mut sample = LoadSample {
+                at_ms: at_s * 1_000,
+                span_ms: 60_000,
+                ..LoadSample::default()
+            };
+            sample.phases.running = 1;
+            sample.add_run_time("a", 60_000);
+            project.history.add(sample);
+            project.overview.at_ms = at_s * 1_000;
+        }
+        let panels = stream::figure(&project, None);
+        panels.expect("there are samples").description
+    };
+
+    assert!(!caption([60, 120, 180]).contains("was down"));
+    assert!(caption([60, 120, 600]).contains("was down"));
 }

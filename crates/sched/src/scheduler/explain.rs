@@ -61,6 +61,21 @@ pub enum WaitReason {
     NoRoom,
 }
 
+impl WaitReason {
+    /// Whether the task does not start merely because time passes and other tasks end.
+    pub fn is_blocking(self) -> bool {
+        !matches!(
+            self,
+            WaitReason::ProjectResourcesInUse
+                | WaitReason::Quarantined { .. }
+                | WaitReason::AtLimit { .. }
+                | WaitReason::Paced
+                | WaitReason::Behind { .. }
+                | WaitReason::NoRoom
+        )
+    }
+}
+
 /// The tasks of one class that wait for a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QueuedTasks {

@@ -97,6 +97,18 @@ impl Index {
         (task <= *last).then_some(*at_ms)
     }
 
+    /// Removes the end of a run by its worker's clock if the run would have begun before its submit.
+    /// That clock is wrong.
+    pub(super) fn without_early_run(&self, mut record: TaskRecord) -> TaskRecord {
+        let earliest = |submitted_ms: u64| submitted_ms.saturating_add(record.wall.0 / 1_000);
+        let is_possible = |ended_ms: &u64| {
+            let submitted_ms = self.submitted_ms(record.task);
+            submitted_ms.is_some_and(|it| earliest(it) <= ended_ms.saturating_add(MERGED_MS))
+        };
+        record.run_ended_ms = record.run_ended_ms.filter(is_possible);
+        record
+    }
+
     /// Adds to a record what other lines say of its task.
     pub(super) fn complete(&self, record: TaskRecord) -> TaskRecord {
         TaskRecord {
@@ -119,6 +131,21 @@ fn place_in_chunk(task: TaskId) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_run_does_not_begin_before_its_submit() {
+        let mut index = Index::default();
+        index.add_submit(TaskId(1), 1, Some(50_000));
+        let kept = |run_ended_ms| {
+            let line = format!(
+                r#"{{"task":1,"state":"done","wall":3000000,"run_ended_ms":{run_ended_ms}}}"#
+            );
+            let record = serde_json::from_str(&line).expect("a record");
+            index.without_early_run(record).run_ended_ms
+        };
+
+        assert_eq!([kept(53_000), kept(51_000)], [Some(53_000), None]);
+    }
 
     #[test]
     fn lines_are_found_by_their_tasks_in_any_order() {

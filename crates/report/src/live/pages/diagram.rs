@@ -170,7 +170,12 @@ fn site_node(corner: Corner, site: &Site<'_>, is_warned: bool) -> Markup {
         "silent".to_owned()
     } else {
         let (used, all) = (cores(summary.used_cores_milli), cores(summary.cores_milli));
-        format!("{} workers, {used} of {all} cores", count(summary.workers))
+        let noun = if summary.workers == 1 {
+            "worker"
+        } else {
+            "workers"
+        };
+        format!("{} {noun}, {used} of {all} cores", count(summary.workers))
     };
     let (width, mut left, top) = (BOX_WIDTH_PX - 32.0, corner.0 + 16.0, corner.1 + 53.0);
     let track = rectangle("track", (left, top), (width, 10.0));

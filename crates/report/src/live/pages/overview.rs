@@ -9,7 +9,7 @@ use crate::amounts::{about, count, number};
 use crate::history::tables::{cut, describe_cause};
 use crate::live::{FORGOTTEN, LiveProject, stream, tables};
 use crate::markup::{Markup, all, tag, text};
-use crate::outcome::describe_failure;
+use crate::outcome::describe_group;
 use crate::page::section;
 use crate::table::Table;
 
@@ -112,12 +112,9 @@ fn failures(project: &LiveProject) -> Markup {
     let columns = ["why", "tasks", "first", "last line of standard error"];
     let mut table = Table::new("Failed tasks, grouped by message", columns);
     for (row, (tasks, first)) in project.failures.iter().enumerate() {
-        let (id, why) = (
-            first.task.0.to_string(),
-            first.failure.as_ref().map(describe_failure),
-        );
+        let id = first.task.0.to_string();
         table.push([
-            cut(&why.unwrap_or_default()),
+            cut(&describe_group(first, *tasks)),
             count(*tasks),
             id.clone(),
             cut(first.last_error_line()),
