@@ -103,8 +103,8 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
     );
     print(&format!(
         "{}Tasks that were submitted after the backup are lost. Open tasks that have ended since run again, and results that were \
-         taken since come again.\nThe state is in {}. Start it with: {}\n\
-         Give --take-over only that once. On a new host, first run `muster key restore` or `muster join`.\n",
+         taken since come again.\nOn a new host, first run `muster key restore` or `muster join`. Give --take-over only at the first \
+         start.\nThe state is in {}. Start it with: {}\n",
         describe(&coverage),
         escape_control(&dir),
         escape_control(&shell_quote(&start))
