@@ -206,6 +206,7 @@ fn a_task_with_a_key_is_continued_by_the_next_queue() {
     fs::write(dir.path().join("go"), "").unwrap();
 
     assert_eq!(second.wait().unwrap().unwrap().stdout().unwrap(), "1\n");
+    second.close().unwrap();
     master.close(StopMode::Kill);
 }
 
