@@ -1,6 +1,7 @@
 """The directory of a campaign: where its files are, and which generations are finished.
 
-    campaign.json  system.xml  topology.pdb
+    campaign.json              the settings, the requested size, and the digests of the next three
+    system.xml  topology.pdb
     run0/start.npz
     run0/clone1/gen002.dcd     the frames
     run0/clone1/gen002.npz     their steps and energies, and the state from which gen003 starts
@@ -12,14 +13,15 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import io
 import json
 import os
+import re
 import secrets
-import zipfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import BinaryIO, NamedTuple
+from typing import Any, BinaryIO, NamedTuple
 
 import numpy as np
 
@@ -37,6 +39,18 @@ class Settings(NamedTuple):
     temperature: int
 
 
+class Size(NamedTuple):
+    """What a driver was asked for."""
+
+    runs: int
+    clones: int
+    generations: int
+
+    def chains(self) -> list[tuple[int, int]]:
+        """Returns the run and the number of each clone."""
+        return [(run, clone) for run in range(self.runs) for clone in range(self.clones)]
+
+
 class Generation(NamedTuple):
     """One task's part of a trajectory."""
 
@@ -52,9 +66,13 @@ class Campaign:
     """The files of one campaign."""
 
     def __init__(self, directory: Path) -> None:
-        stored = json.loads((directory / "campaign.json").read_text())
+        try:
+            stored = json.loads((directory / "campaign.json").read_text())
+            self.settings, self.size = Settings(**stored["settings"]), Size(**stored["size"])
+        except (FileNotFoundError, KeyError, TypeError, ValueError):
+            raise CampaignError(f"{directory / 'campaign.json'} is missing or damaged") from None
         self.directory = directory
-        self.settings = Settings(**stored["settings"])
+        self.stored: dict[str, Any] = stored
         #: Tells the tasks of this campaign from others in the same project, also from those of its copies.
         self.category = "fold-" + hashlib.sha256(stored["category"].encode() + bytes(directory)).hexdigest()[:12]
         self.system = directory / "system.xml"
@@ -62,7 +80,7 @@ class Campaign:
 
     @classmethod
     @contextmanager
-    def open(cls, directory: Path, settings: Settings) -> Iterator[Campaign]:
+    def open(cls, directory: Path, settings: Settings, size: Size) -> Iterator[Campaign]:
         """Creates or opens a campaign, for one driver at a time."""
         directory.mkdir(parents=True, exist_ok=True)
         with open(directory / "lock", "w") as lock:
@@ -72,13 +90,45 @@ class Campaign:
                 raise CampaignError(f"another driver works in {directory}") from None
             # Until its system is made, a campaign has no results, and may get other settings.
             if not (directory / "system.xml").exists() and not any(directory.glob("run*/clone*")):
+                new = {"category": f"fold-{secrets.token_hex(6)}", "settings": settings._asdict(), "size": size._asdict(), "sha256": {}}
                 with cls.replacing(directory / "campaign.json") as file:
-                    file.write(json.dumps({"category": f"fold-{secrets.token_hex(6)}", "settings": settings._asdict()}).encode())
+                    file.write(json.dumps(new).encode())
             campaign = cls(directory.resolve())
+            if campaign.settings.protein != settings.protein:
+                raise CampaignError(f"{directory} has another protein: give --pdb as at its start, or another directory")
             for name, stored, given in zip(Settings._fields, campaign.settings, settings):
                 if stored != given:
-                    raise CampaignError(f"{directory} has another {name}, {stored}: give the same, or another directory")
+                    raise CampaignError(f"{directory} was made with --{name.replace('_', '-')} {stored}: give the same, or another directory")
+            campaign.size = size
+            campaign.store(size=size._asdict())
             yield campaign
+
+    def store(self, **changes: object) -> None:
+        """Changes entries of campaign.json."""
+        self.stored.update(changes)
+        with self.replacing(self.directory / "campaign.json") as file:
+            file.write(json.dumps(self.stored).encode())
+
+    @contextmanager
+    def preparing(self, *paths: Path) -> Iterator[None]:
+        """Stores the digests of files from which generations are computed, once all of them are written."""
+        names = [str(path.relative_to(self.directory)) for path in paths]
+        self.store(sha256={name: value for name, value in self.stored["sha256"].items() if name not in names})
+        yield
+        self.store(sha256={**self.stored["sha256"], **dict(zip(names, map(digest, paths)))})
+
+    def is_prepared(self, path: Path) -> bool:
+        """Whether such a file is there, and need not be made.
+
+        :raises CampaignError: if it has changed, or is lost while generations in its directory depend on it.
+        """
+        recorded = self.stored["sha256"].get(str(path.relative_to(self.directory)))
+        if recorded is not None and path.exists():
+            if digest(path) == recorded:
+                return True
+        elif not any(self.trajectory(Generation(*chain, 0)).is_relative_to(path.parent) and self.files_of(*chain) for chain in self.clones()):
+            return False
+        raise CampaignError(f"{path} is missing or has changed: restore it, or delete {path.parent} to compute that again")
 
     @staticmethod
     @contextmanager
@@ -123,7 +173,7 @@ class Campaign:
         aside = self.directory / "superseded" / secrets.token_hex(4)
         for run, clone in self.clones():
             first = Generation(run, clone, self.count_finished(run, clone))
-            later = [path for path in self.end_of(first).parent.glob("gen*[0-9].???") if int(path.stem[3:]) >= first.number]
+            later = [path for path, number in self.files_of(run, clone).items() if number >= first.number]
             for path in later:
                 (aside / path.relative_to(self.directory)).parent.mkdir(parents=True, exist_ok=True)
                 path.replace(aside / path.relative_to(self.directory))
@@ -145,21 +195,35 @@ class Campaign:
         return number
 
     def continues(self, generation: Generation, frames: Path, state: Path) -> bool:
-        """Whether these two files are whole, and were computed from the present start of ``generation``."""
+        """Whether these two files are whole, and were computed as ``generation`` from its present start."""
         try:
-            with np.load(state) as end:
-                recorded = [str(end[name]) for name in ("system_sha256", "start_sha256", "frames_sha256")]
-            files = (self.system, self.start_of(generation), frames)
-            return recorded == [hashlib.sha256(file.read_bytes()).hexdigest() for file in files]
-        except (FileNotFoundError, EOFError, KeyError, ValueError, zipfile.BadZipFile):
+            wanted = [str(generation), *map(digest, (self.system, self.start_of(generation), frames))]
+            contents = state.read_bytes()
+        except FileNotFoundError:
+            return False
+        try:
+            # Reading an array checks its CRC.
+            end = dict(np.load(io.BytesIO(contents)))
+            return wanted == [str(end[name]) for name in ("generation", "system_sha256", "start_sha256", "frames_sha256")]
+        except Exception:  # The reader raises errors of many types for a damaged file.
             return False
 
     def clones(self) -> list[tuple[int, int]]:
         """Returns the run and the number of each clone that has a directory."""
-        return sorted((int(path.parent.name[3:]), int(path.name[5:])) for path in self.directory.glob("run*[0-9]/clone*[0-9]"))
+        names = (str(path.relative_to(self.directory)) for path in self.directory.glob("run*/clone*"))
+        return sorted((int(found[1]), int(found[2])) for name in names if (found := re.fullmatch(r"run(0|[1-9]\d*)/clone(0|[1-9]\d*)", name)))
+
+    def files_of(self, run: int, clone: int) -> dict[Path, int]:
+        """Returns the files of a clone, each with the number of its generation."""
+        paths = self.trajectory(Generation(run, clone, 0)).parent.glob("gen*")
+        return {path: int(found[1]) for path in paths if (found := re.fullmatch(r"gen(\d{3,})\.(dcd|npz)", path.name))}
 
     def chains(self) -> Iterator[list[Generation]]:
         """Yields the finished generations of each clone that has some."""
         for run, clone in self.clones():
             if count := self.count_finished(run, clone):
                 yield [Generation(run, clone, number) for number in range(count)]
+
+
+def digest(path: Path) -> str:
+    return hashlib.sha256(path.read_bytes()).hexdigest()

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from campaign import Campaign
+from campaign import Campaign, CampaignError
 
 
 class Work(NamedTuple):
@@ -54,8 +54,11 @@ def read_work(campaign: Campaign) -> Work:
 
 def read_events(path: Path, category: str) -> list[tuple[int, dict[str, Any], bool]]:
     """Returns the events of pools and of a category's tasks, each with its time and whether such tasks are open after it."""
-    with open(path, encoding="utf-8") as lines:
-        events = [json.loads(line) for line in lines]
+    try:
+        with open(path, encoding="utf-8") as lines:
+            events = [json.loads(line) for line in lines]
+    except ValueError:
+        raise CampaignError(f"{path} is damaged: restore it, or delete it to get a report without its tasks") from None
     own = {event["task"] for event in events if event["event"] == "task_ended" and event.get("category") == category}
     found, at_ms, open_tasks = [], 0, set()
     for event in events:

@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 import muster
-from campaign import Campaign, CampaignError, Generation, Settings
+from campaign import Campaign, CampaignError, Generation, Settings, Size
 from prepare import prepare
 from report import write_report
 
@@ -53,7 +53,7 @@ def make_task(campaign: Campaign, generation: Generation, before: muster.Task | 
     start = before.output("end.npz") if before is not None else campaign.start_of(generation)
     python = "python" if given.software else sys.executable
     return muster.Task(
-        [python, SIMULATE.name, str(settings.frames), str(settings.frame_steps), str(settings.temperature)],
+        [python, SIMULATE.name, str(generation), str(settings.frames), str(settings.frame_steps), str(settings.temperature)],
         input={SIMULATE.name: program, "system.xml": campaign.system, "start.npz": start},
         output={"frames.dcd": campaign.incoming(campaign.trajectory(generation)), "end.npz": campaign.incoming(campaign.end_of(generation))},
         software=given.software,
@@ -70,13 +70,15 @@ def make_task(campaign: Campaign, generation: Generation, before: muster.Task | 
 
 def submit_missing(queue: muster.Queue, campaign: Campaign, given: argparse.Namespace) -> list[muster.Task]:
     """Submits each generation that is not finished, all first generations first."""
-    chains = [(run, clone) for run in range(given.runs) for clone in range(given.clones)]
+    for note in campaign.repair():
+        print(f"warning: {note}", file=sys.stderr)
+    chains = campaign.size.chains()
     for chain in chains:
         campaign.accept(Generation(*chain, campaign.count_finished(*chain)))
     finished = {chain: campaign.count_finished(*chain) for chain in chains}
     latest: dict[tuple[int, int], muster.Task] = {}
     tasks = []
-    for number in range(given.generations):
+    for number in range(campaign.size.generations):
         for chain, count in finished.items():
             if number >= count:
                 latest[chain] = queue.submit(make_task(campaign, Generation(*chain, number), latest.get(chain), given))
@@ -98,16 +100,15 @@ def await_tasks(queue: muster.Queue, campaign: Campaign, tasks: list[muster.Task
 
 def run_campaign(campaign: Campaign, given: argparse.Namespace) -> bool:
     """Computes what is missing, and saves the event log. Returns whether the campaign is complete."""
-    prepare(campaign, given.pdb, given.runs)
-    for note in campaign.repair():
-        print(f"warning: {note}", file=sys.stderr)
+    prepare(campaign, given.pdb)
     queue = muster.connect(given.on, patience=900) if given.on else muster.Federation.local(project=campaign.category)
     with queue:
         for _ in range(3):
-            # The files are checked again after the tasks: only a complete chain of them counts.
             tasks = submit_missing(queue, campaign, given)
             if not await_tasks(queue, campaign, tasks) or not tasks:
                 break
+            # The files are checked again after the tasks: only a complete chain of them counts.
+            prepare(campaign, given.pdb)
         campaign.save_events([json.dumps(event) for event in queue.events()])
     return not tasks
 
@@ -116,7 +117,8 @@ def main() -> int:
     given = parse_arguments()
     try:
         protein = hashlib.sha256(given.pdb.read_bytes()).hexdigest() if given.pdb else "Ace-Ala5-Nme"
-        with Campaign.open(given.directory, Settings(protein, given.frames, given.frame_steps, given.temperature)) as campaign:
+        settings = Settings(protein, given.frames, given.frame_steps, given.temperature)
+        with Campaign.open(given.directory, settings, Size(given.runs, given.clones, given.generations)) as campaign:
             if not run_campaign(campaign, given):
                 print("the campaign is not complete; the same command goes on with it", file=sys.stderr)
                 return 1

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import zipfile
 from pathlib import Path
 
 import numpy as np
@@ -20,19 +19,17 @@ FORCE_FIELD = ("amber99sbildn.xml", "amber99_obc.xml")
 BOND_MAX_NM = 0.25
 
 
-def prepare(campaign: Campaign, pdb: Path | None, runs: int) -> None:
+def prepare(campaign: Campaign, pdb: Path | None) -> None:
     """Writes those of the system and the starts that the campaign lacks."""
-    if not campaign.system.exists():
-        write_system(campaign, pdb)
-    for run in range(runs):
+    if not (campaign.is_prepared(campaign.system) and campaign.is_prepared(campaign.topology)):
+        with campaign.preparing(campaign.system, campaign.topology):
+            write_system(campaign, pdb)
+    for run in sorted({*range(campaign.size.runs), *(run for run, _ in campaign.clones())}):
         path = campaign.start_of(Generation(run, 0, 0))
-        if path.exists() and zipfile.is_zipfile(path):
-            continue
-        if any(path.parent.glob("clone*/gen*")):
-            raise CampaignError(f"{path} is missing or damaged: restore it, or delete {path.parent} to compute that run again")
-        positions = starting_positions(campaign, run)
-        with campaign.replacing(path) as file:
-            np.savez(file, positions=positions, step=0)
+        if not campaign.is_prepared(path):
+            positions = starting_positions(campaign, run)
+            with campaign.preparing(path), campaign.replacing(path) as file:
+                np.savez(file, positions=positions, step=0)
 
 
 def write_system(campaign: Campaign, pdb: Path | None) -> None:

@@ -31,7 +31,11 @@ def write_report(campaign: Campaign, scenario: Path | None, has_checkpoints: boo
     """
     checked, work = check(campaign), read_work(campaign)
     if checked.faults:
+        (campaign.directory / "report.html").unlink(missing_ok=True)
         raise CampaignError(str(checked))
+    notes = [str(checked)]
+    if len(work.run_times) < (stored := checked.frames // campaign.settings.frames):
+        notes.append(f"the saved event logs have only {len(work.run_times)} results for {stored} generations: all rows but the simulation time lack the others")
     rows = table(work, checked.frames * campaign.settings.frame_steps * STEP_PS / 1e3)
     figures = protein_figures(campaign)
     if work.run_times:
@@ -39,10 +43,10 @@ def write_report(campaign: Campaign, scenario: Path | None, has_checkpoints: boo
         figures = {"Workers over time": workers_figure(work, predict(scenario)), **figures}
     cells = "".join(f"<tr><th>{name}</th><td>{value}</td></tr>" for name, value in rows)
     images = "".join(f'<h2>{title}</h2><img alt="{title}" src="{data_url(figure)}">' for title, figure in figures.items())
-    page = f"{PAGE_HEAD}<h1>Folding@Work: {html.escape(campaign.directory.name)}</h1><table>{cells}</table><p>{checked}</p>{images}"
+    page = f"{PAGE_HEAD}<h1>Folding@Work: {html.escape(campaign.directory.name)}</h1><table>{cells}</table><p>{'<p>'.join(notes)}{images}"
     with campaign.replacing(campaign.directory / "report.html") as file:
         file.write(page.encode())
-    return "\n".join([*(f"{name:32}{value:>12}" for name, value in rows), str(checked), f"report: {campaign.directory / 'report.html'}"])
+    return "\n".join([*(f"{name:32}{value:>12}" for name, value in rows), *notes, f"report: {campaign.directory / 'report.html'}"])
 
 
 def table(work: Work, nanoseconds: float) -> list[tuple[str, str]]:

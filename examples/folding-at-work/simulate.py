@@ -1,4 +1,4 @@
-"""One generation: Langevin dynamics from start.npz. Usage: simulate.py FRAMES FRAME_STEPS KELVIN
+"""One generation: Langevin dynamics from start.npz. Usage: simulate.py GENERATION FRAMES FRAME_STEPS KELVIN
 
 It runs in a task's sandbox, and writes frames.dcd and end.npz when it is complete. On SIGTERM it saves
 its state and its frames to progress.npz, from which the next attempt goes on.
@@ -68,7 +68,7 @@ class Simulation:
         np.savez("draft.npz", **saved)
         os.replace("draft.npz", PROGRESS)
 
-    def write_results(self, frame_steps: int) -> None:
+    def write_results(self, generation: str, frame_steps: int) -> None:
         topology = app.Topology()
         residue = topology.addResidue("ALL", topology.addChain())
         for _ in range(self.system.getNumParticles()):
@@ -83,7 +83,7 @@ class Simulation:
         stored.update({name: self.series[name] for name in SERIES[:-1]}, **self.state())
         # The motion of the centre of mass is removed.
         freedom = 3 * self.system.getNumParticles() - self.system.getNumConstraints() - 3
-        np.savez("end.npz", first_positions=self.first_positions, degrees_of_freedom=freedom, **stored)
+        np.savez("end.npz", generation=generation, first_positions=self.first_positions, degrees_of_freedom=freedom, **stored)
 
 
 def record_in_ledger(steps: int, seconds: float) -> None:
@@ -94,7 +94,7 @@ def record_in_ledger(steps: int, seconds: float) -> None:
 
 
 def main() -> int:
-    frames, frame_steps, kelvin = (int(word) for word in sys.argv[1:])
+    frames, frame_steps, kelvin = (int(word) for word in sys.argv[2:])
     signals: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     simulation = Simulation(kelvin)
@@ -110,7 +110,7 @@ def main() -> int:
             return CONTINUE
     # An attempt that is told to stop from here on is continued, too.
     simulation.save_progress()
-    simulation.write_results(frame_steps)
+    simulation.write_results(sys.argv[1], frame_steps)
     return 0
 
 

@@ -58,7 +58,62 @@ def test_a_campaign_is_extended_and_repaired_and_its_check_finds_faults() -> Non
     assert fold("--generations", "3")["Results received"] == "8"
     assert python("check.py").returncode == 0 and len(list(Path("campaign/superseded").rglob("*.dcd"))) == 2
     refused = python("fold.py", *SMALL, "--temperature", "350")
-    assert refused.returncode == 1 and "another temperature" in refused.stderr
+    assert refused.returncode == 1 and "made with --temperature 300" in refused.stderr
+
+
+def flip(path: str, after: bytes) -> None:
+    contents = bytearray(Path(path).read_bytes())
+    contents[contents.index(after) + 400] ^= 1
+    Path(path).write_bytes(contents)
+
+
+def test_a_copied_clone_and_a_damaged_or_missing_last_generation_are_found_and_computed_again() -> None:
+    words = ["--generations", "2", "--clones", "4"]
+    fold(*words)
+    first = Path("campaign/run0/clone0/gen001.dcd").read_bytes()
+    shutil.copytree("campaign/run0/clone0", "campaign/run0/clone1", dirs_exist_ok=True)
+    shutil.copytree("campaign/run0/clone0", "campaign/run0/clone0.bak2")
+    flip("campaign/run0/clone2/gen001.npz", b"velocities.npy")
+    for kind in ("dcd", "npz"):
+        Path(f"campaign/run0/clone3/gen001.{kind}").unlink()
+
+    checked = python("check.py")
+
+    assert checked.returncode == 1 and checked.stdout.startswith("28 frames, 4 fault(s)"), checked.stdout
+    for fault in ("clone1/gen000 repeats a frame", "clone2/gen001 cannot be read", "clone3 has 1 of 2 generations"):
+        assert fault in checked.stdout
+    assert fold(*words)["Results received"] == "12"
+    assert Path("campaign/run0/clone0/gen001.dcd").read_bytes() == first != Path("campaign/run0/clone1/gen001.dcd").read_bytes()
+
+
+def test_a_changed_system_is_refused_and_lost_events_are_named() -> None:
+    fold("--generations", "1")
+    for name in ("system.xml", "topology.pdb", "run0/start.npz"):
+        path = Path("campaign", name)
+        contents = path.read_bytes()
+        path.write_bytes(contents[:-1])
+        refused = python("fold.py", *SMALL, "--generations", "1")
+        assert refused.returncode == 1 and f"{name} is missing or has changed" in refused.stderr
+        path.write_bytes(contents)
+    assert not Path("campaign/superseded").exists()
+    shutil.rmtree("campaign/events")
+    Path("campaign").rename("moved")
+
+    done = python("fold.py", "moved", *SMALL, "--generations", "2")
+
+    assert done.returncode == 0 and "only 2 results for 4 generations" in done.stdout
+    assert "only 2 results for 4 generations" in Path("moved/report.html").read_text()
+
+
+def test_a_generation_that_is_deleted_while_the_driver_runs_is_computed_again() -> None:
+    words = ["--clones", "1", "--generations", "3", "--frames", "100"]
+    driver = subprocess.Popen([sys.executable, "-B", EXAMPLE / "fold.py", *SMALL, *words], stdout=subprocess.DEVNULL)
+    until("a generation has come", Path("campaign/run0/clone0/gen000.npz").exists, 200)
+
+    Path("campaign/run0/clone0/gen000.dcd").unlink()
+
+    assert driver.wait() == 0
+    assert python("check.py").stdout.startswith("300 frames, 0 fault(s)")
 
 
 def test_a_killed_driver_goes_on_from_checkpoints() -> None:
