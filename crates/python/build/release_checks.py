@@ -40,7 +40,7 @@ def check(archive: Path, wheel: Path) -> None:
         expect(home, "venv", "python -c '" + between("bin/python -c '", "```"), r"(\d\.\d -\d\.\d+ \d\.\d+\n){3}")
         (home / "program.c").write_text(C_PROGRAM)
         flags = "-I ~/prefix/include -L ~/prefix/lib -Wl,-rpath,$HOME/prefix/lib -lmuster"
-        expect(home, "prefix", f"cc ~/program.c {flags} && ./a.out", "ok\n")
+        expect(home, "prefix", f"cc ~/program.c {flags} && ./a.out", "done\n")
     print(f"{archive.name} and {wheel.name} have passed")
 
 
