@@ -36,7 +36,7 @@ class Settings(NamedTuple):
     protein: str
     frames: int
     frame_steps: int
-    temperature: int
+    temperature: float
 
 
 class Size(NamedTuple):
@@ -180,10 +180,10 @@ class Campaign:
             if later:
                 yield f"{first} is missing, damaged or from another trajectory; its files and the later ones are now in {aside}"
 
-    def save_events(self, lines: list[str]) -> None:
+    def save_events(self, lines: list[str], *, is_local: bool) -> None:
         """Stores the event log of a master. Its first line tells it from the logs of other masters."""
         if any(self.category in line for line in lines):
-            name = f"{self.category}.{hashlib.sha256(lines[0].encode()).hexdigest()[:12]}.jsonl"
+            name = f"{self.category}.{hashlib.sha256(lines[0].encode()).hexdigest()[:12]}{'.local' if is_local else ''}.jsonl"
             with self.replacing(self.directory / "events" / name) as file:
                 file.writelines(f"{line}\n".encode() for line in lines)
 

@@ -62,7 +62,7 @@ def check(campaign: Campaign) -> Checked:
     kelvin = float(np.mean(temperatures)) if temperatures else float("nan")
     is_judged = len(temperatures) >= FRAMES_MIN and len(temperatures) * settings.frame_steps * STEP_PS >= JUDGED_PS_MIN
     if is_judged and abs(kelvin / settings.temperature - 1) > TOLERANCE:
-        faults.append(f"the thermostat has {settings.temperature} K")
+        faults.append(f"the thermostat has {settings.temperature:g} K")
     return Checked(frames, len(temperatures), kelvin, is_judged, faults)
 
 
@@ -100,7 +100,9 @@ def load_frames(path: Path, topology: mdtraj.Topology) -> mdtraj.Trajectory:
     try:
         with open(os.devnull, "w") as nowhere:
             os.dup2(nowhere.fileno(), 1)
-        return mdtraj.load_dcd(str(path), topology)
+        # MDTraj opens only paths in ASCII.
+        with open(path, "rb") as file:
+            return mdtraj.load_dcd(f"/dev/fd/{file.fileno()}", topology)
     finally:
         ctypes.CDLL(None).fflush(None)
         os.dup2(stdout, 1)

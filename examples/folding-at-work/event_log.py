@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import Counter
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -22,38 +23,51 @@ class Work(NamedTuple):
     workers_over_time: list[tuple[float, int]]
     #: How often a worker has left while tasks were open.
     departures: int
+    #: The tasks that a worker runs at once, on average.
+    slots_per_worker: int
 
 
 def read_work(campaign: Campaign) -> Work:
     """Reads the logs that the driver has saved, in the order of their use."""
-    assigned = workers = machines = departures = 0
+    assigned = workers = machines = departures = slots_seen = workers_seen = 0
     run_times: list[float] = []
     seen: set[tuple[int, int]] = set()
     curve: list[tuple[float, int]] = []
     for path in sorted((campaign.directory / "events").glob("*.jsonl"), key=lambda path: path.stat().st_mtime):
         events = read_events(path, path.name.split(".")[0])
+        # The workers of this computer stop with their driver, and the same ones return with the next.
+        is_local = path.name.endswith(".local.jsonl")
         pools: dict[tuple[str, str], dict[str, Any]] = {}
+        # A master counts attempts from its own start, and its log has all.
+        starts: Counter[int] = Counter()
         clock_s, last_ms, is_open, counted = curve[-1][0] if curve else 0.0, 0, False, 0
         for at_ms, event, will_be_open in events:
-            clock_s += max(0, at_ms - last_ms) / 1e3 if is_open else 0.0
+            if is_local:
+                clock_s += event.get("span_ms", 0) / 1e3
+            elif is_open:
+                clock_s += max(0, at_ms - last_ms) / 1e3
             last_ms, was_open, is_open = at_ms, is_open, will_be_open
             if event["event"] == "pool_changed":
                 pools[event["site"], event["pool"]] = event
+            elif event["event"] == "tasks_started":
+                starts.update(event["ids"])
+                slots_seen += sum(pool["slots"] for pool in pools.values())
+                workers_seen += sum(pool["workers"] for pool in pools.values())
             elif event["event"] == "task_ended" and (event["task"], at_ms) not in seen:
                 # A log that has dropped its beginning is stored beside its earlier copy.
                 seen.add((event["task"], at_ms))
-                assigned += event["attempts"]
+                assigned += max(event["attempts"], starts[event["task"]])
                 run_times += [event["wall"] / 1e6] if event["state"] == "done" else []
             if was_open or is_open:
-                connected = sum(pool["workers"] for pool in pools.values())
+                connected = max(counted if is_local else 0, sum(pool["workers"] for pool in pools.values()))
                 workers, departures = workers + max(0, connected - counted), departures + max(0, counted - connected)
                 machines, counted = max(machines, sum(pool["hosts"] for pool in pools.values())), connected
                 curve.append((clock_s, connected))
-    return Work(assigned, run_times, workers, machines, curve, departures)
+    return Work(assigned, run_times, workers, machines, curve, departures, max(1, round(slots_seen / max(1, workers_seen))))
 
 
 def read_events(path: Path, category: str) -> list[tuple[int, dict[str, Any], bool]]:
-    """Returns the events of pools and of a category's tasks, each with its time and whether such tasks are open after it."""
+    """Returns the events of pools, starts and load, and of a category's tasks, each with its time and whether such tasks are open after it."""
     try:
         with open(path, encoding="utf-8") as lines:
             events = [json.loads(line) for line in lines]
@@ -68,7 +82,7 @@ def read_events(path: Path, category: str) -> list[tuple[int, dict[str, Any], bo
             open_tasks |= own.intersection(range(event["first"], event["first"] + event["count"]))
         elif event["event"] == "task_ended" and event["task"] in own:
             open_tasks.discard(event["task"])
-        elif event["event"] != "pool_changed":
+        elif event["event"] not in ("pool_changed", "tasks_started", "load_sampled"):
             continue
         found.append((at_ms, event, bool(open_tasks)))
     return found

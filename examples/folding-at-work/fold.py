@@ -10,15 +10,18 @@ from __future__ import annotations
 import argparse
 import hashlib
 import json
+import shutil
 import sys
 from pathlib import Path
 
 import muster
 from campaign import Campaign, CampaignError, Generation, Settings, Size
 from prepare import prepare
-from report import write_report
+from report import predict, write_report
 
 SIMULATE = Path(__file__).with_name("simulate.py")
+#: One name for this Python, however it was started: a task with another command is computed again.
+PYTHON = shutil.which(f"python3.{sys.version_info.minor}", path=Path(sys.executable).parent) or sys.executable
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -30,7 +33,7 @@ def parse_arguments() -> argparse.Namespace:
     add("--generations", type=positive, default=4, help="tasks of each trajectory")
     add("--frames", type=positive, default=50, help="frames of each generation")
     add("--frame-steps", type=positive, default=250, help="steps of 4 fs between two frames")
-    add("--temperature", type=positive, default=300, help="of the thermostat, in kelvin")
+    add("--temperature", type=kelvin, default=300.0, help="of the thermostat, in kelvin")
     add("--pdb", type=Path, help="your protein, instead of Ace-Ala5-Nme")
     add("--on", metavar="PROJECT", help="run on this project's federation, instead of this computer")
     add("--software", type=Path, metavar="FILE", help="a packed environment with OpenMM, for workers that do not see this one")
@@ -47,11 +50,17 @@ def positive(text: str) -> int:
     return int(text)
 
 
+def kelvin(text: str) -> float:
+    if not 0 < float(text) < 10_000:
+        raise argparse.ArgumentTypeError("must be above 0 and below 10000")
+    return float(text)
+
+
 def make_task(campaign: Campaign, generation: Generation, before: muster.Task | None, given: argparse.Namespace) -> muster.Task:
     """Returns the task of a generation. ``before`` is that of its predecessor, unless that is finished."""
     settings, program = campaign.settings, SIMULATE.read_bytes()
     start = before.output("end.npz") if before is not None else campaign.start_of(generation)
-    python = "python" if given.software else sys.executable
+    python = "python" if given.software else PYTHON
     return muster.Task(
         [python, SIMULATE.name, str(generation), str(settings.frames), str(settings.frame_steps), str(settings.temperature)],
         input={SIMULATE.name: program, "system.xml": campaign.system, "start.npz": start},
@@ -84,6 +93,8 @@ def submit_missing(queue: muster.Queue, campaign: Campaign, given: argparse.Name
                 latest[chain] = queue.submit(make_task(campaign, Generation(*chain, number), latest.get(chain), given))
                 tasks.append(latest[chain])
     queue.flush()
+    if tasks:
+        print(f"{len(tasks)} generation(s) are submitted" + (f"; `muster status --project {given.on}` shows them" if given.on else ""), flush=True)
     return tasks
 
 
@@ -109,13 +120,15 @@ def run_campaign(campaign: Campaign, given: argparse.Namespace) -> bool:
                 break
             # The files are checked again after the tasks: only a complete chain of them counts.
             prepare(campaign, given.pdb)
-        campaign.save_events([json.dumps(event) for event in queue.events()])
+        campaign.save_events([json.dumps(event) for event in queue.events()], is_local=not given.on)
     return not tasks
 
 
 def main() -> int:
     given = parse_arguments()
     try:
+        if given.scenario:
+            predict(given.scenario)
         protein = hashlib.sha256(given.pdb.read_bytes()).hexdigest() if given.pdb else "Ace-Ala5-Nme"
         settings = Settings(protein, given.frames, given.frame_steps, given.temperature)
         with Campaign.open(given.directory, settings, Size(given.runs, given.clones, given.generations)) as campaign:

@@ -27,6 +27,7 @@ def prepare(campaign: Campaign, pdb: Path | None) -> None:
     for run in sorted({*range(campaign.size.runs), *(run for run, _ in campaign.clones())}):
         path = campaign.start_of(Generation(run, 0, 0))
         if not campaign.is_prepared(path):
+            print(f"preparing the start of run {run}", flush=True)
             positions = starting_positions(campaign, run)
             with campaign.preparing(path), campaign.replacing(path) as file:
                 np.savez(file, positions=positions, step=0)
@@ -49,7 +50,7 @@ def write_system(campaign: Campaign, pdb: Path | None) -> None:
     for one, other in model.topology.bonds():
         if np.linalg.norm(positions[one.index] - positions[other.index]) > BOND_MAX_NM:
             residues = " and ".join(f"{atom.residue.name} {atom.residue.id}" for atom in (one, other))
-            raise CampaignError(f"{pdb} has a gap between {residues}; PDBFixer adds missing residues")
+            raise CampaignError(f"{pdb} has a gap between {residues}: residues are missing, which PDBFixer adds, or atoms overlap")
     model.topology.setPeriodicBoxVectors(None)
     text = io.StringIO()
     app.PDBFile.writeFile(model.topology, model.positions, text)

@@ -18,6 +18,7 @@ from campaign import Campaign, CampaignError
 from check import check, load_frames
 from event_log import Work, read_work
 from matplotlib.figure import Figure
+from numpy.typing import NDArray
 from simulate import STEP_PS
 
 #: The simulator has no checkpoints. With a generation in so many tasks, an eviction costs as little.
@@ -36,6 +37,8 @@ def write_report(campaign: Campaign, scenario: Path | None, has_checkpoints: boo
     notes = [str(checked)]
     if len(work.run_times) < (stored := checked.frames // campaign.settings.frames):
         notes.append(f"the saved event logs have only {len(work.run_times)} results for {stored} generations: all rows but the simulation time lack the others")
+    elif len(work.run_times) > stored:
+        notes.append(f"{len(work.run_times) - stored} of the results were deleted or computed again: all rows but the simulation time count them too")
     rows = table(work, checked.frames * campaign.settings.frame_steps * STEP_PS / 1e3)
     figures = protein_figures(campaign)
     if work.run_times:
@@ -63,7 +66,7 @@ def table(work: Work, nanoseconds: float) -> list[tuple[str, str]]:
 
 
 def write_scenario(campaign: Campaign, work: Work, pieces: int) -> Path:
-    """Describes the campaign to the simulator by five measured means. Each generation is ``pieces`` tasks without an order."""
+    """Describes the campaign to the simulator by six measured means. Each generation is ``pieces`` tasks without an order."""
     curve = work.workers_over_time
     most = max([1, *(workers for _, workers in curve)])
     busy_s = sum((end - begin) * workers for (begin, workers), (end, _) in zip(curve, curve[1:]))
@@ -71,7 +74,7 @@ def write_scenario(campaign: Campaign, work: Work, pieces: int) -> Path:
     mean, deviation = statistics.mean(work.run_times) / pieces, statistics.pstdev(work.run_times) / pieces**0.5
     lines = ['about = "The measured means of a campaign."', '[[master]]\nname = "fold"', f'[[work]]\ncategory = "md"\ntasks = {pieces * len(work.run_times)}']
     lines.append(f'run = {{ gamma = {{ mean = "{mean:.6f}s", sd = "{max(deviation, mean / 100):.6f}s" }} }}')
-    lines.append(f'[[pool]]\nname = "workers"\nmachines = {most}\nat_once = {most}\nstays = "1000d"')
+    lines.append(f'[[pool]]\nname = "workers"\nmachines = {most}\nat_once = {most}\ncores = {work.slots_per_worker}\nstays = "1000d"')
     lines.append(f'queue = {{ exponential = {{ mean = "{max(absent_s / max(work.workers, 1), 0.01):.3f}s" }} }}')
     if work.departures:
         lines.append(f'notice = "1ms"\neviction = {{ exponential = {{ mean = "{max(busy_s / work.departures, mean / 4):.3f}s" }} }}')
@@ -113,12 +116,12 @@ def protein_figures(campaign: Campaign) -> dict[str, Figure]:
             # The residues that have both angles, by their alpha carbons.
             _, of_phi, of_psi = np.intersect1d(phi_atoms[:, 2], psi_atoms[:, 1], return_indices=True)
             counts += np.histogram2d(np.degrees(phi[:, of_phi]).ravel(), np.degrees(psi[:, of_psi]).ravel(), (edges, edges))[0]
-            radii.extend(mdtraj.compute_rg(frames))
+            radii.extend(radii_of_gyration(frames))
         run, times = chain[0].run, np.arange(1, len(radii) + 1) * campaign.settings.frame_steps * STEP_PS
         every = max(1, len(radii) // 2_000)
         lines.plot(times[::every], radii[::every], color=f"C{run % 10}", linewidth=0.8, alpha=0.7, label=None if run in labelled else f"run {run}")
         labelled.add(run)
-    lines.set(xlabel="simulated time (ps)", ylabel="radius of gyration (nm)")
+    lines.set(xlabel="simulated time (ps)", ylabel="radius of gyration, by mass (nm)")
     radius.legend(loc="outside upper right", ncols=10)
     if not counts.any():
         return {"Radius of gyration": radius}
@@ -126,6 +129,13 @@ def protein_figures(campaign: Campaign) -> dict[str, Figure]:
     angles.colorbar(plot.pcolormesh(edges, edges, np.ma.masked_equal(counts.T, 0), norm="log"), label="residues in frames")
     plot.set(xlabel="phi (degrees)", ylabel="psi (degrees)", xticks=edges[::18], yticks=edges[::18], aspect="equal")
     return {"Ramachandran plot": angles, "Radius of gyration": radius}
+
+
+def radii_of_gyration(frames: mdtraj.Trajectory) -> NDArray[np.float64]:
+    """Returns the mass-weighted radius of each frame. MDTraj's own is about the geometric centre, also with masses."""
+    masses = [atom.element.mass for atom in frames.topology.atoms]
+    centred = frames.xyz - mdtraj.compute_center_of_mass(frames)[:, np.newaxis]
+    return np.asarray(np.sqrt(np.average((centred**2).sum(axis=2), axis=1, weights=masses)))
 
 
 def data_url(figure: Figure) -> str:

@@ -94,7 +94,7 @@ def record_in_ledger(steps: int, seconds: float) -> None:
 
 
 def main() -> int:
-    frames, frame_steps, kelvin = (int(word) for word in sys.argv[2:])
+    frames, frame_steps, kelvin = int(sys.argv[2]), int(sys.argv[3]), float(sys.argv[4])
     signals: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     simulation = Simulation(kelvin)

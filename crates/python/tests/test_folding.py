@@ -97,12 +97,12 @@ def test_a_changed_system_is_refused_and_lost_events_are_named() -> None:
         path.write_bytes(contents)
     assert not Path("campaign/superseded").exists()
     shutil.rmtree("campaign/events")
-    Path("campaign").rename("moved")
+    Path("campaign").rename("déplacé")
 
-    done = python("fold.py", "moved", *SMALL, "--generations", "2")
+    done = python("fold.py", "déplacé", *SMALL, "--generations", "2")
 
     assert done.returncode == 0 and "only 2 results for 4 generations" in done.stdout
-    assert "only 2 results for 4 generations" in Path("moved/report.html").read_text()
+    assert "only 2 results for 4 generations" in Path("déplacé/report.html").read_text()
 
 
 def test_a_generation_that_is_deleted_while_the_driver_runs_is_computed_again() -> None:
@@ -123,11 +123,57 @@ def test_a_killed_driver_goes_on_from_checkpoints() -> None:
     driver.send_signal(signal.SIGKILL)
     driver.wait()
 
-    fold(*words)
+    table = fold(*words)
 
     assert python("check.py").stdout.startswith("1200 frames, 0 fault(s)")
     events = [json.loads(line) for line in next(Path("campaign/events").glob("*.jsonl")).read_text().splitlines()]
     assert sum(event["event"] == "task_ended" and event["state"] == "done" for event in events) >= 4
+    assert int(table["Tasks assigned"]) >= sum(len(event["ids"]) for event in events if event["event"] == "tasks_started")
+    assert int(table["Number of workers"]) == os.cpu_count() and "eviction" not in Path("campaign/scenario.toml").read_text()
+
+
+def evaluate(code: str) -> str:
+    """Returns what code prints that imports the example."""
+    return subprocess.run([sys.executable, "-B", "-c", code], env={**os.environ, "PYTHONPATH": str(EXAMPLE)}, capture_output=True, text=True, check=True).stdout
+
+
+def test_a_pause_of_the_driver_is_no_time_on_this_computer_and_a_worker_has_its_slots() -> None:
+    def session(at_ms: int) -> list[dict[str, object]]:
+        return [
+            {"event": "pool_changed", "site": "a", "pool": "", "workers": 2, "hosts": 1, "slots": 8, "at_ms": at_ms},
+            {"event": "tasks_started", "ids": [1], "at_ms": at_ms},
+            {"event": "load_sampled", "span_ms": 5_000, "at_ms": at_ms + 5_000},
+            {"event": "pool_changed", "site": "a", "pool": "", "workers": 0, "hosts": 0, "slots": 0, "at_ms": at_ms + 5_000},
+        ]
+
+    events = [{"event": "tasks_submitted", "first": 1, "count": 1, "submitted_ms": 1_000}, *session(1_000), *session(101_000)]
+    events.append({"event": "task_ended", "task": 1, "state": "done", "category": "c", "attempts": 1, "wall": 10_000_000, "ended_ms": 106_000})
+    found = []
+    for name in ("c.1.local.jsonl", "c.1.jsonl"):
+        Path(name, "events").mkdir(parents=True)
+        Path(name, "events", name).write_text("".join(f"{json.dumps(event)}\n" for event in events))
+        work = f"event_log.read_work(types.SimpleNamespace(directory=pathlib.Path('{name}')))"
+        found.append(evaluate(f"import event_log, pathlib, types; w = {work}; print(w.assigned, w.workers, w.workers_over_time[-1][0], w.slots_per_worker)"))
+
+    assert found == ["2 2 10.0 4\n", "2 4 105.0 4\n"]
+
+
+def test_the_radius_of_gyration_is_about_the_centre_of_mass() -> None:
+    topology = mdtraj.Topology()
+    residue = topology.add_residue("HOH", topology.add_chain())
+    masses = [topology.add_atom(name, mdtraj.element.get_by_symbol(name), residue).element.mass for name in "OH"]
+    mdtraj.Trajectory([[[0, 0, 0], [1, 0, 0]]], topology).save("two.pdb")
+
+    radius = evaluate("import mdtraj, report; print(report.radii_of_gyration(mdtraj.load('two.pdb'))[0])")
+
+    assert float(radius) == pytest.approx(np.sqrt(np.prod(masses)) / sum(masses), rel=1e-4)
+
+
+def test_each_name_of_python_gives_the_same_tasks() -> None:
+    code = f"import sys; sys.path.insert(0, {str(EXAMPLE)!r}); import fold; print(fold.PYTHON)"
+    names = [subprocess.check_output([Path(sys.executable).with_name(name), "-B", "-c", code]) for name in ("python", "python3")]
+
+    assert names[0] == names[1]
 
 
 def test_tasks_of_an_earlier_driver_and_of_a_copy_leave_finished_generations_alone(monkeypatch: pytest.MonkeyPatch, home: Path) -> None:
@@ -160,7 +206,7 @@ def test_a_protein_of_the_user_is_simulated_and_a_wrong_file_is_refused() -> Non
     assert refused.returncode == 1 and "Traceback" not in refused.stderr
     heavy.atom_slice(heavy.topology.select("not element H and not resid 3")).save("gap.pdb")
     assert "has a gap between ALA" in python("fold.py", "own", *SMALL, "--pdb", "gap.pdb").stderr
-    assert fold("own", "--generations", "1", "--pdb", "own.pdb")["Results received"] == "2"
+    assert fold("own", "--generations", "1", "--pdb", "own.pdb", "--temperature", "310.15")["Results received"] == "2"
 
 
 def test_the_peptide_has_l_amino_acids_and_trans_bonds() -> None:
