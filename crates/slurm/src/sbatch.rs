@@ -300,7 +300,9 @@ pub fn read_directives(script: &[u8]) -> Result<Vec<String>> {
 
 /// Returns the words of the `#SBATCH` lines before the first command.
 fn directives(script: &str) -> Result<Vec<String>> {
-    let head = script.lines().take_while(|line| {
+    // `str::lines` keeps a carriage return at the end of the last line.
+    let lines = script.split('\n').map(|line| line.trim_end_matches('\r'));
+    let head = lines.take_while(|line| {
         line.trim_start()
             .chars()
             .next()
