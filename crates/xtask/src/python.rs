@@ -148,7 +148,7 @@ fn run_suite(
         return Ok(format!("{name}: none selected"));
     };
     let venv = environment("test")?;
-    steps.run(&format!("{name}: tools"), pip_install(&venv).args(TOOLS))?;
+    steps.run_once("python: tools", pip_install(&venv).args(TOOLS))?;
     let words = [&["--numprocesses", processes], &tests[..]].concat();
     run_pytest(steps, name, &venv, runner, &words)
 }

@@ -57,6 +57,14 @@ impl Steps {
         })
     }
 
+    /// Runs `command` unless a step of this name has run.
+    pub fn run_once(&mut self, name: &str, command: &mut Command) -> Result<(), Stop> {
+        if self.times.iter().any(|(ran, _)| ran == name) {
+            return Ok(());
+        }
+        self.run(name, command)
+    }
+
     /// Runs `command` as the step `name`, and returns the lines of its report as well as showing them.
     pub fn read(
         &mut self,
