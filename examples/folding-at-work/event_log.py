@@ -38,8 +38,8 @@ def read_work(campaign: Campaign) -> Work:
         # The workers of this computer stop with their driver, and the same ones return with the next.
         is_local = path.name.endswith(".local.jsonl")
         pools: dict[tuple[str, str], dict[str, Any]] = {}
-        # A master counts attempts from its own start, and its log has all.
-        starts: Counter[int] = Counter()
+        # A master counts attempts from its own start, and its log also has the earlier ones.
+        repeats: Counter[int] = Counter()
         clock_s, last_ms, is_open, counted = curve[-1][0] if curve else 0.0, 0, False, 0
         for at_ms, event, will_be_open in events:
             if is_local:
@@ -49,14 +49,15 @@ def read_work(campaign: Campaign) -> Work:
             last_ms, was_open, is_open = at_ms, is_open, will_be_open
             if event["event"] == "pool_changed":
                 pools[event["site"], event["pool"]] = event
+            elif event["event"] == "attempt_repeated":
+                repeats[event["task"]] += 1
             elif event["event"] == "tasks_started":
-                starts.update(event["ids"])
                 slots_seen += sum(pool["slots"] for pool in pools.values())
                 workers_seen += sum(pool["workers"] for pool in pools.values())
             elif event["event"] == "task_ended" and (event["task"], at_ms) not in seen:
                 # A log that has dropped its beginning is stored beside its earlier copy.
                 seen.add((event["task"], at_ms))
-                assigned += max(event["attempts"], starts[event["task"]])
+                assigned += max(event["attempts"], repeats[event["task"]] + 1)
                 run_times += [event["wall"] / 1e6] if event["state"] == "done" else []
             if was_open or is_open:
                 connected = max(counted if is_local else 0, sum(pool["workers"] for pool in pools.values()))
@@ -67,7 +68,7 @@ def read_work(campaign: Campaign) -> Work:
 
 
 def read_events(path: Path, category: str) -> list[tuple[int, dict[str, Any], bool]]:
-    """Returns the events of pools, starts and load, and of a category's tasks, each with its time and whether such tasks are open after it."""
+    """Returns the events of pools, attempts and load, and of a category's tasks, each with its time and whether such tasks are open after it."""
     try:
         with open(path, encoding="utf-8") as lines:
             events = [json.loads(line) for line in lines]
@@ -82,7 +83,7 @@ def read_events(path: Path, category: str) -> list[tuple[int, dict[str, Any], bo
             open_tasks |= own.intersection(range(event["first"], event["first"] + event["count"]))
         elif event["event"] == "task_ended" and event["task"] in own:
             open_tasks.discard(event["task"])
-        elif event["event"] not in ("pool_changed", "tasks_started", "load_sampled"):
+        elif event["event"] not in ("pool_changed", "tasks_started", "attempt_repeated", "load_sampled"):
             continue
         found.append((at_ms, event, bool(open_tasks)))
     return found

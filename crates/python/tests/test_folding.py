@@ -41,7 +41,7 @@ def test_the_driver_has_fewer_than_200_lines() -> None:
 
 def test_a_campaign_is_extended_and_repaired_and_its_check_finds_faults() -> None:
     table = fold("--generations", "2")
-    assert (table["Results received"], table["Simulation time gathered (ns)"]) == ("4", "0.00192")
+    assert (table["Tasks assigned"], table["Results received"], table["Simulation time gathered (ns)"]) == ("4", "4", "0.00192")
     first = Path("campaign/run0/clone0/gen000.dcd").read_bytes()
 
     assert fold("--generations", "3")["Results received"] == "6"
@@ -128,7 +128,7 @@ def test_a_killed_driver_goes_on_from_checkpoints() -> None:
     assert python("check.py").stdout.startswith("1200 frames, 0 fault(s)")
     events = [json.loads(line) for line in next(Path("campaign/events").glob("*.jsonl")).read_text().splitlines()]
     assert sum(event["event"] == "task_ended" and event["state"] == "done" for event in events) >= 4
-    assert int(table["Tasks assigned"]) >= sum(len(event["ids"]) for event in events if event["event"] == "tasks_started")
+    assert int(table["Tasks assigned"]) >= 4 + sum(event["event"] == "attempt_repeated" for event in events)
     assert int(table["Number of workers"]) == os.cpu_count() and "eviction" not in Path("campaign/scenario.toml").read_text()
 
 
@@ -142,6 +142,7 @@ def test_a_pause_of_the_driver_is_no_time_on_this_computer_and_a_worker_has_its_
         return [
             {"event": "pool_changed", "site": "a", "pool": "", "workers": 2, "hosts": 1, "slots": 8, "at_ms": at_ms},
             {"event": "tasks_started", "ids": [1], "at_ms": at_ms},
+            {"event": "attempt_repeated", "task": 1, "at_ms": at_ms},
             {"event": "load_sampled", "span_ms": 5_000, "at_ms": at_ms + 5_000},
             {"event": "pool_changed", "site": "a", "pool": "", "workers": 0, "hosts": 0, "slots": 0, "at_ms": at_ms + 5_000},
         ]
@@ -155,7 +156,7 @@ def test_a_pause_of_the_driver_is_no_time_on_this_computer_and_a_worker_has_its_
         work = f"event_log.read_work(types.SimpleNamespace(directory=pathlib.Path('{name}')))"
         found.append(evaluate(f"import event_log, pathlib, types; w = {work}; print(w.assigned, w.workers, w.workers_over_time[-1][0], w.slots_per_worker)"))
 
-    assert found == ["2 2 10.0 4\n", "2 4 105.0 4\n"]
+    assert found == ["3 2 10.0 4\n", "3 4 105.0 4\n"]
 
 
 def test_the_radius_of_gyration_is_about_the_centre_of_mass() -> None:
