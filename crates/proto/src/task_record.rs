@@ -265,7 +265,7 @@ pub fn without_numbers(line: &str) -> String {
     text
 }
 
-/// The delay from which a result counts as late. Clocks of hosts differ by less.
+/// The delay from which a result counts as late. Synchronised clocks differ by less.
 const LATE_MS: u64 = 250;
 
 fn is_zero(bytes: &u64) -> bool {

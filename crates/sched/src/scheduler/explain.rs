@@ -62,7 +62,7 @@ pub enum WaitReason {
 }
 
 impl WaitReason {
-    /// Whether the task does not start merely because time passes and other tasks end.
+    /// Whether the task would still wait after time has passed and other tasks have ended.
     pub fn is_blocking(self) -> bool {
         !matches!(
             self,
