@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import dataclasses
 import enum
 import functools
 import io
@@ -14,9 +15,9 @@ from typing import Any, Callable, Container, NamedTuple
 
 import cloudpickle
 
-from . import _runner
+from . import _annotations, _runner
 from ._handles import Handle, releases
-from ._references import ATOMS, CODE_TYPES, Key, References, goes_along, key_of, module_of_globals
+from ._references import ATOMS, CODE_TYPES, HINT_READERS, Key, References, globals_used_by, goes_along, key_of, module_of_globals
 from ._sentinels import reduce_sentinel
 from ._unsendable import unsendable
 
@@ -47,6 +48,8 @@ class Dumper:
         self.is_fork = is_fork
         #: Classes that were sent by value. They are held, so that instances that come back find them.
         self.classes: set[type] = set()
+        #: The code of the functions that were sent by value, oldest first.
+        self.codes: dict[types.CodeType, None] = {}
 
     def dump(self, value: Any, buffers: Callable[[pickle.PickleBuffer], object] | None = None) -> Pickled:
         """Pickles a function or arguments.
@@ -103,8 +106,14 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if kind is object:
             return reduce_sentinel(value)
         if kind is types.CodeType:
+            if not self._dumper.is_fork:
+                self._dumper.codes[value] = None
             # With the name of its file, which tracebacks show and cloudpickle leaves out.
             return marshal.loads, (marshal.dumps(value),)
+        if value is dataclasses.MISSING:
+            return _runner.attribute_of, ("dataclasses", "MISSING")
+        if _annotations.ARE_DEFERRED and kind.__module__ in ("typing", "annotationlib"):
+            return self._reduce_annotation(value)
         if kind is functools.cached_property:
             return _runner.cached_attribute, (value.func, value.attrname)
         if kind.__name__ in _GENERATORS:
@@ -118,11 +127,34 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return value.copy().__reduce_ex__(pickle.HIGHEST_PROTOCOL)
         return NotImplemented
 
+    def _reduce_annotation(self, value: Any) -> Any:
+        """Reduces the objects of Python 3.14 that evaluate an expression on request."""
+        if _annotations.is_forward_reference(value):
+            return _annotations.reduce_forward_reference(value, self._reduce_globals)
+        if _annotations.is_type_parameter(value):
+            reduced = _annotations.reduce_type_parameter(value)
+        elif not _annotations.is_alias(value):
+            return NotImplemented
+        elif (key := (value.__module__, value.__name__)) in self._by_value:
+            reduced = _annotations.reduce_alias(value)
+        else:
+            self.references.add_name(key)
+            return NotImplemented
+        for function in _annotations.deferred_parts(value):
+            self.references.add_code(function)
+        return reduced
+
     def _reduce_code(self, value: Any) -> Any:
         key = key_of(value)
         if key is not None and key not in self._by_value:
             self.references.add_name(key)
+            self.references.reads_hints |= key[1] in HINT_READERS
             return NotImplemented
+        if isinstance(value, type) and value is getattr(sys.modules.get(value.__module__), "_TypedDict", None):
+            # Its name is that of a function. The annotations of a `TypedDict` refer to it.
+            return _runner.attribute_of, (value.__module__, "_TypedDict")
+        if goes_along(str(value.__module__)):
+            self.references.annotated.append(value)
         if isinstance(value, type) and value.__module__ not in ("builtins", "types"):
             self._dumper.classes.add(value)
         if isinstance(value, functools._lru_cache_wrapper):
@@ -137,6 +169,9 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             namespace["__slots__"] = vars(value)["__slots__"]
         if reduced is NotImplemented or not isinstance(value, type) or len(reduced) <= 2:
             return reduced
+        _, _, (attributes, _), *_ = reduced
+        attributes["__qualname__"] = value.__qualname__
+        _annotations.add_to_class_state(value, attributes)
         if issubclass(value, enum.Enum):
             return _with_whole_members(value, reduced)
         make, arguments, *more = reduced
@@ -144,13 +179,25 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     def _dynamic_function_reduce(self, function: types.FunctionType) -> Any:
         """As in cloudpickle, but the function uses the globals of its module in the other process, if that is sure to have the module."""
-        make, (code, names, *rest), (state, slots), *more = super()._dynamic_function_reduce(function)
-        module = module_of_globals(function)
+        plain, annotations = _annotations.split_function(function)
+        make, (code, names, *rest), (state, slots), *more = super()._dynamic_function_reduce(plain)
+        slots.update(annotations)
         self.references.add_code(function)
-        if module is not None and (self._dumper.is_fork or goes_along(module)):
-            names = _Reduced(_runner.globals_of, module)
-            slots["__globals__"] = {}
+        shared = self._reduce_globals(function.__globals__)
+        if shared is not None:
+            names, slots["__globals__"] = shared, {}
+        elif _annotations.CLASS_NAMESPACE in code.co_freevars:
+            # cloudpickle does not know the instruction by which a class body's annotations read globals.
+            used = [name for name in globals_used_by(code) if name in function.__globals__]
+            slots["__globals__"].update((name, function.__globals__[name]) for name in used)
         return make, (code, names, *rest), (state, slots), *more
+
+    def _reduce_globals(self, names: dict[str, Any]) -> _Reduced | None:
+        """Returns what stands for the globals of a module, if the other process is sure to have that."""
+        module = module_of_globals(names)
+        if module is not None and (self._dumper.is_fork or goes_along(module) or module in _annotations.ANNOTATING_MODULES):
+            return _Reduced(_runner.globals_of, module)
+        return None
 
 
 def _with_whole_members(kind: type[enum.Enum], reduced: tuple[Any, ...]) -> tuple[Any, ...]:

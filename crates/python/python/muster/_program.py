@@ -17,6 +17,7 @@ from typing import Any, Iterator
 
 import cloudpickle
 
+from ._annotations import is_alias
 from ._groups import assignments, groups_of
 from ._handles import Handle
 from ._pickler import Dumper
@@ -135,7 +136,7 @@ class Definitions:
         if not references.names and not references.codes:
             return _NOTHING
         self._follow_registry()
-        roots = (*references.names, *references.codes)
+        roots = (*references.names, *references.codes, references.reads_hints)
         needs = self._needs.get(roots)
         if needs is None or not needs.is_current(is_thorough):
             needs = self._search(references, is_thorough)
@@ -184,6 +185,8 @@ class Definitions:
         waiting: set[Key] = set()
         seen: set[Key] = set()
         stack: list[Iterator[Key]] = [iter([*references.names, *references.globals_read()])]
+        # Below the others, so that it starts when they are done.
+        stack.insert(0, _types_in_hints(references, found))
         while stack:
             key = next(stack[-1], None)
             if key is None:
@@ -307,6 +310,11 @@ class Definitions:
         """Whether a value of a module that is not sent is the right one after an import."""
         if isinstance(value, types.ModuleType) or type(value) is object or key_of(value) == key:
             return True
+        if is_alias(value) and (value.__module__, value.__name__) == key:
+            return True
+        if key[1] in ("__file__", "__path__") and not self.dumper.is_fork:
+            # A worker may have the module at another place.
+            return True
         if "." in key[1] and is_method(value):
             function = getattr(value, "__func__", None) or getattr(value, "fget", value)
             return not goes_along(str(getattr(function, "__module__", None)))
@@ -336,6 +344,19 @@ class Definitions:
             if is_replaceable:
                 self._newest[key] = len(self.entries)
             self.entries.append(definition)
+
+
+def _types_in_hints(references: References, found: dict[Key, _Global]) -> Iterator[Key]:
+    """Yields the globals that annotations name in texts, if the call may evaluate these. ``found`` grows meanwhile."""
+    parts, done = [references], 0
+    while parts or done < len(found):
+        for known in list(found.values())[done:]:
+            parts += known.references, known.snapshot.references
+        if not done and not any(part.reads_hints for part in parts):
+            return
+        done = len(found)
+        while parts:
+            yield from parts.pop().types_named()
 
 
 def _is_set_by(groups: list[Definition], known: _Global) -> bool:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Iterator
 
 import cloudpickle
 
+from ._annotations import names_in_texts
 from ._runner import RELOAD
 
 if TYPE_CHECKING:
@@ -29,6 +30,12 @@ CODE_TYPES = (type, types.FunctionType, functools._lru_cache_wrapper)
 #: Types whose values cannot change, and refer to nothing.
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 
+#: Functions that evaluate annotations which are texts.
+HINT_READERS = frozenset(("get_type_hints", "get_annotations", "signature"))
+
+#: The instructions that use a global. The last is for annotations in a class body.
+_GLOBAL_STEPS = ("LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL", "LOAD_FROM_DICT_OR_GLOBALS")
+
 #: The value of a name that is not defined.
 MISSING: Any = object()
 
@@ -36,7 +43,7 @@ MISSING: Any = object()
 class References:
     """What a pickler has met. The dictionaries are ordered sets."""
 
-    __slots__ = ("names", "codes", "handles")
+    __slots__ = ("names", "codes", "handles", "annotated", "reads_hints")
 
     def __init__(self) -> None:
         #: Functions and classes that were pickled by name. They must exist when the pickle is loaded.
@@ -44,6 +51,9 @@ class References:
         #: The code of functions that were pickled by value, with the module whose globals it reads when it runs.
         self.codes: dict[tuple[str, types.CodeType], None] = {}
         self.handles: dict[Handle, None] = {}
+        #: Functions and classes that were pickled by value, and whether anything may evaluate their annotations.
+        self.annotated: list[Any] = []
+        self.reads_hints = False
 
     def add_name(self, key: Key) -> None:
         """Notes a function or class, unless it is of an installed package."""
@@ -52,15 +62,26 @@ class References:
 
     def add_code(self, function: types.FunctionType) -> None:
         """Notes that a function may run."""
-        module = module_of_globals(function)
+        module = module_of_globals(function.__globals__)
         if module is not None and (is_own(module) or goes_along(module)):
             self.codes[module, function.__code__] = None
+            self.reads_hints |= not HINT_READERS.isdisjoint(_used_by(function.__code__)[1])
 
     def update(self, other: References) -> None:
         """Adds what another pickler has met."""
         self.names.update(other.names)
         self.codes.update(other.codes)
         self.handles.update(other.handles)
+        self.annotated += other.annotated
+        self.reads_hints |= other.reads_hints
+
+    def types_named(self) -> Iterator[Key]:
+        """Yields the globals that annotations may name in texts: classes, modules and the objects of ``typing``."""
+        for owner in self.annotated:
+            for key in ((owner.__module__, name) for name in names_in_texts(owner)):
+                value = value_of(key)
+                if isinstance(value, (type, types.ModuleType)) or type(value).__module__ in ("typing", "types", "collections.abc"):
+                    yield key
 
     def globals_read(self) -> Iterator[Key]:
         """Yields the globals that the functions use, and the attributes that they may use of the program's modules among these."""
@@ -110,10 +131,10 @@ def key_of(value: Any) -> Key | None:
     return (module, name.partition(".")[0]) if found is value else None
 
 
-def module_of_globals(function: types.FunctionType) -> str | None:
-    """Returns the name of the module whose globals a function uses, if they are those of a module."""
-    module = str(function.__globals__.get("__name__"))
-    return module if getattr(sys.modules.get(module), "__dict__", None) is function.__globals__ else None
+def module_of_globals(names: dict[str, Any]) -> str | None:
+    """Returns the name of the module that has these globals, if one has."""
+    module = str(names.get("__name__"))
+    return module if getattr(sys.modules.get(module), "__dict__", None) is names else None
 
 
 def data_attributes(owner: type) -> list[str]:
@@ -140,11 +161,12 @@ def is_own(name: str) -> bool:
     """Whether a module is the program's, not one that was installed."""
     if name == "builtins":
         return False
-    return _is_own(name, getattr(sys.modules.get(name), "__file__", None))
+    return is_own_path(name, getattr(sys.modules.get(name), "__file__", None))
 
 
 @functools.lru_cache(maxsize=10_000)
-def _is_own(name: str, file: str | None) -> bool:
+def is_own_path(name: str, file: str | None) -> bool:
+    """Whether a module with this file is the program's. The path of a directory ends with a slash."""
     if name.partition(".")[0] in ("muster", "work_queue", "cloudpickle"):
         return False
     if name in ("__main__", "__mp_main__"):
@@ -154,14 +176,41 @@ def _is_own(name: str, file: str | None) -> bool:
     return not file.startswith((sysconfig.get_path("stdlib") + "/", sysconfig.get_path("platstdlib") + "/"))
 
 
+def codes_in(code: types.CodeType) -> Iterator[types.CodeType]:
+    """Yields a code, and that of the functions and classes in it."""
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, types.CodeType):
+            yield from codes_in(constant)
+
+
+def imported_by(code: types.CodeType) -> list[str]:
+    """Returns the modules that a code's own statements import, and ``a.b`` for ``from a import b``. Relative names keep their dots."""
+    if dis.opmap["IMPORT_NAME"] not in code.co_code[::2]:
+        return []
+    steps = [step for step in dis.get_instructions(code) if step.opname != "EXTENDED_ARG"]
+    names = []
+    # The two steps before an import load its level and the names after `import`.
+    for level, members, step in zip(steps, steps[1:], steps[2:]):
+        if step.opname == "IMPORT_NAME":
+            module = "." * level.argval + step.argval
+            prefix = module + "." if step.argval else module
+            names += [module, *(prefix + member for member in members.argval or () if member != "*")]
+    return names
+
+
+def globals_used_by(code: types.CodeType) -> tuple[str, ...]:
+    """Returns the globals that a code and the functions in it use."""
+    return _used_by(code)[0]
+
+
 @functools.lru_cache(maxsize=10_000)
 def _used_by(code: types.CodeType) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
     """Returns the globals that a code and the functions in it use, all names that may be attributes, and the modules that they import."""
-    steps = list(dis.get_instructions(code))
-    names = [step.argval for step in steps if step.opname in ("LOAD_GLOBAL", "LOAD_NAME", "STORE_GLOBAL")]
-    # The level of an import is loaded two steps before it.
-    steps = [step for step in steps if step.opname != "EXTENDED_ARG"]
-    imports = ["." * level.argval + step.argval for level, step in zip(steps, steps[2:]) if step.opname == "IMPORT_NAME"]
+    names = [step.argval for step in dis.get_instructions(code) if step.opname in _GLOBAL_STEPS]
+    imports = imported_by(code)
+    if any(name.startswith(".") for name in imports):
+        names.append("__package__")
     attributes = list(code.co_names)
     for constant in code.co_consts:
         if isinstance(constant, types.CodeType):

@@ -46,6 +46,8 @@ UNLISTED = "--data"
 ALIGNMENT = 64
 #: In the place of a module: the definition sets several names whose values have parts in common.
 GROUP = "*"
+#: In the place of a module: the definition holds the program's own modules, and the text of :mod:`muster._importer`.
+MODULES = "+"
 #: In the place of a name: the program has reloaded the module.
 RELOAD = "__spec__"
 
@@ -164,6 +166,18 @@ def set_enum_state(kind: Any, parts: tuple[Any, Any, dict[str, dict[str, Any]]])
     set_state(kind, state)
     for name, attributes in members.items():
         vars(kind[name]).update(attributes)
+
+
+def type_alias(module: str, statement: str) -> Any:
+    """Runs a ``type`` statement with the globals of a module, and returns the alias."""
+    made: dict[str, Any] = {}
+    exec(statement, globals_of(module), made)
+    return made.popitem()[1]
+
+
+def type_parameter(module: str, declaration: str) -> Any:
+    """Makes a type parameter from its declaration, such as ``T: int``."""
+    return type_alias(module, f"type Generic[{declaration}] = None").__type_params__[0]
 
 
 def cached(function: Callable[..., Any], maxsize: int | None, typed: bool) -> Any:
@@ -368,6 +382,8 @@ class Server:
         self.call_context = ""
         self.parts: Any = None
         self.is_begun = False
+        #: The importer of the program's own modules, if any were sent.
+        self.importer: Any = None
 
     def learn(self, word: str) -> None:
         """Defines names of the program that are new, or have new values."""
@@ -383,13 +399,18 @@ class Server:
                 with open(in_sandbox(HIDDEN + digest), "rb") as file:
                     pickled = file.read()
             try:
-                define(goes_along, module, name, pickled)
+                if module == MODULES:
+                    self.take_modules(*loads(pickled))
+                else:
+                    define(goes_along, module, name, pickled)
             except ModuleNotFoundError as error:
                 if not (module + ".").startswith(f"{error.name}."):
                     raise
                 # A call that needs the module fails when it imports it.
                 is_complete = False
                 continue
+            if self.importer is not None:
+                self.importer.redirect_path(module, name)
             if name == RELOAD:
                 self.defined = {key: known for key, known in self.defined.items() if key[0] != module}
             self.defined.update(dict.fromkeys(keys, digest))
@@ -397,6 +418,14 @@ class Server:
             self.functions.clear()
         # Only now, so that a failed import is tried again, and fails each call with its own error.
         self.learnt = word if is_complete else ""
+
+    def take_modules(self, text: str, parts: tuple[Any, ...]) -> None:
+        """Makes the program's own modules importable."""
+        if self.importer is None:
+            names: dict[str, Any] = {"__name__": "muster._importer"}
+            exec(compile(text, "<muster._importer>", "exec"), names)
+            self.importer = names["Importer"]()
+        self.importer.update(*parts)
 
     def surround(self, word: str) -> dict[str, str]:
         """Applies the directory and environment of a call; returns the variables that only this call has."""
@@ -456,6 +485,8 @@ def run(words: list[str], known: Server) -> bytes:
         return returned(("value", own, ""))
     try:
         variables = known.surround(words[2])
+        if known.importer is not None:
+            known.importer.write_data()
         known.learn(words[1])
         for initializer in words[5:]:
             known.begin(initializer)
@@ -464,7 +495,7 @@ def run(words: list[str], known: Server) -> bytes:
         with variables_set(variables) if variables else contextlib.nullcontext():
             return returned(("value", call(function, is_many, *load(words[4])), ""))
     except BaseException as error:
-        return returned(("raised", raised(error), ""))
+        return returned(("raised", raised(error), sys.executable))
 
 
 def read(link: socket.socket, count: int) -> bytes:

@@ -15,6 +15,7 @@ from collections import deque
 from importlib.machinery import ModuleSpec
 from typing import Any
 
+from ._annotations import CLASS_NAMESPACE, is_forward_reference
 from ._handles import Handle
 from ._references import ATOMS, CODE_TYPES, MISSING, Key, References, data_attributes, is_method, is_own, key_of
 
@@ -164,6 +165,8 @@ class _Scanner(pickle.Pickler):
             return ()
         if kind in (staticmethod, classmethod):
             return (value.__func__,)
+        if is_forward_reference(value):
+            return ()
         if kind is property:
             return value.fget, value.fset, value.fdel
         if kind is functools.cached_property:
@@ -189,7 +192,8 @@ class _Scanner(pickle.Pickler):
         self.references.add_code(value)
         if hasattr(value, "registry") and hasattr(value, "dispatch"):
             return (list(value.registry.items()),)
-        return [_contents(cell) for cell in value.__closure__ or ()], value.__defaults__, value.__kwdefaults__, vars(value)
+        cells = zip(value.__code__.co_freevars, value.__closure__ or ())
+        return [_contents(cell) for name, cell in cells if name != CLASS_NAMESPACE], value.__defaults__, value.__kwdefaults__, vars(value)
 
 
 def _is_generator(kind: type) -> bool:
