@@ -153,9 +153,10 @@ def test_files_go_along_and_come_back(executor: muster.Executor) -> None:
 
 
 def test_modules_registered_by_value_go_along(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    Path("module").mkdir()
-    Path("module/helper.py").write_text("FACTOR = 2\ndef double(x):\n    return x * FACTOR\n")
-    monkeypatch.syspath_prepend(str(Path("module").absolute()))
+    # A module there counts as installed, so it is not sent by itself.
+    Path("site-packages").mkdir()
+    Path("site-packages/helper.py").write_text("FACTOR = 2\ndef double(x):\n    return x * FACTOR\n")
+    monkeypatch.syspath_prepend(str(Path("site-packages").absolute()))
     import helper  # type: ignore[import-not-found]
 
     with muster.Queue(port=0) as queue:

@@ -17,6 +17,10 @@ exec {sys.executable} -u -c "import sys; sys.version_info = (3, 2, 0); exec(sys.
 """
 #: Runs without installed packages.
 BARE = f'#!/bin/sh\nexec {sys.executable} -I -S "$@"\n'
+#: Tells its calls that it has started them.
+MARKED = f'#!/bin/sh\nSTARTED_AS=MARK exec {sys.executable} "$@"\n'
+#: Runs the text after `-c` as a Python of another version would.
+OLD = f'#!/bin/sh\nexec {sys.executable} -c "import sys; sys.version_info = (3, 2, 0); exec(sys.argv[-1])" "$@"\n'
 
 
 @pytest.fixture
@@ -34,12 +38,12 @@ def daemon(*words, **variables):
             process.terminate()
 
 
-def worker(port, name, interpreter):
-    """Runs a worker that finds this script as `the-python`."""
+def worker(port, name, interpreter, program="the-python"):
+    """Runs a worker that finds this script as `program`."""
     Path(name).mkdir()
     if interpreter is not None:
-        Path(name, "the-python").write_text(interpreter)
-        Path(name, "the-python").chmod(0o755)
+        Path(name, program).write_text(interpreter)
+        Path(name, program).chmod(0o755)
     words = "worker", f"127.0.0.1:{port}", "--cores", "1", "--name", name, "--state-dir", f"{name}-state"
     return daemon(*words, PATH=f"{Path(name).resolve()}:/usr/bin:/bin")
 
@@ -76,6 +80,28 @@ def test_the_program_is_told_if_no_worker_can_run_its_calls(queue, capsys):
         until("it is said", lambda: "no worker can run them" in capsys.readouterr().err)
         with worker(queue.port, "again", BARE):
             assert future.result(60) == 2
+
+
+@pytest.mark.parametrize(
+    ("own", "python", "expected"),
+    [(MARKED, None, "own"), (None, None, "worker"), (OLD, None, "worker"), ("#!/missing", None, "worker"), (MARKED, "python3", "worker")],
+    ids=["seen", "missing", "other-version", "broken", "named"],
+)
+def test_a_worker_prefers_the_interpreter_of_the_program(queue, monkeypatch, own, python, expected):
+    path = Path("own interpreter").resolve()
+    if own is not None:
+        path.write_text(own.replace("MARK", "own"))
+        path.chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(path))
+    with worker(queue.port, "w", MARKED.replace("MARK", "worker"), "python3"), queue.executor(python=python) as executor:
+        assert executor.submit(os.getenv, "STARTED_AS").result(60) == expected
+
+
+def test_the_program_is_told_if_neither_interpreter_fits(queue, monkeypatch):
+    monkeypatch.setattr(sys, "executable", "/no/such/python")
+    with worker(queue.port, "other", OTHER_VERSION, "python3"), queue.executor() as executor:
+        with pytest.raises(muster.WrongPython, match=r"3\.2"):
+            executor.submit(abs, -1).result(60)
 
 
 def test_listings_show_the_name_of_the_function(queue):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from typing import Any
+from typing import Any, Callable
 
 from . import _runner
 from ._calls import WorkerCrashed, error_of
@@ -15,10 +15,16 @@ from ._task import sentence
 Parts = tuple[bytes, "bytes | str"]
 
 
-def answer(outcome: Outcome | MusterError, interpreter: str, parts: Parts | None = None) -> Any:
+def answer(
+    outcome: Outcome | MusterError,
+    interpreter: str,
+    parts: Parts | None = None,
+    explain: Callable[[ModuleNotFoundError, str], None] | None = None,
+) -> Any:
     """Returns the result of a function. A file with it is removed.
 
     :param parts: The result of :func:`split`, if it is known.
+    :param explain: Receives the error of a missing module, and the path of the worker's interpreter.
     :raises WorkerCrashed: if its process did not answer.
     :raises WrongPython: if that was of another version.
     :raises BaseException: what the function has raised.
@@ -27,11 +33,14 @@ def answer(outcome: Outcome | MusterError, interpreter: str, parts: Parts | None
         raise WorkerCrashed(str(outcome))
     _, data = parts or split(outcome)
     if data:
-        kind, value, _ = _runner.loads(data) if isinstance(data, bytes) else _take_file(data)
+        kind, value, executable = _runner.loads(data) if isinstance(data, bytes) else _take_file(data)
         if kind == "version":
             raise wrong_version(value)
         if kind == "raised":
-            raise error_of(_runner.loads(value))
+            error = error_of(_runner.loads(value))
+            if explain is not None and isinstance(error, ModuleNotFoundError) and error.name:
+                explain(error, executable)
+            raise error
         if outcome.kind == "done":
             return value
     last = outcome.stderr.decode(errors="replace").strip().splitlines()[-1:]

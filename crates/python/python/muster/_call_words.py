@@ -16,6 +16,7 @@ from . import _runner, _starters
 from ._files import CallFiles
 from ._handles import Handle, mark_as_final
 from ._interpreter import VERSION
+from ._own_modules import OwnModules
 from ._pickler import Dumper
 from ._program import Definition, Definitions, Needs
 from ._references import Key, References, key_of
@@ -49,15 +50,17 @@ class Packer:
     """Converts functions and arguments to the arguments of a task.
 
     :param directory: Where long values are kept as files, so that each is read and sent once.
+    :param modules: Collects the program's own modules, if calls get them.
     """
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, modules: OwnModules | None = None) -> None:
+        self._modules = modules
         self._directory = directory
         self.dumper = Dumper(is_fork=False)
         self._definitions = Definitions(self.dumper)
         self._lock = threading.RLock()
         #: The last argument with definitions, what it was made of, and its files.
-        self._defined: tuple[Needs | None, str, list[Any]] = None, "", []
+        self._defined: tuple[Needs | None, Definition | None, str, list[Any]] = None, None, "", []
         #: The last function that was pickled by its name. That pickle does not change.
         self._named: tuple[Any, Key | None, Prepared | None] = None, None, None
         #: Whether the next call compares the contents of large globals.
@@ -89,18 +92,20 @@ class Packer:
         """
         data, of_arguments = self.dumper.dump_arguments(args, kwargs)
         references = function.references
-        if initializer is not None or of_arguments.names or of_arguments.codes or of_arguments.handles:
+        if initializer is not None or of_arguments.names or of_arguments.codes or of_arguments.handles or of_arguments.reads_hints:
             references = References()
             for part in (function.references, of_arguments, *([] if initializer is None else [initializer.references])):
                 references.update(part)
         with self._lock:
             needs = self._definitions.resolve(references, self.is_thorough)
+            modules = None if self._modules is None else self._modules.collect(self.dumper.codes, self.is_thorough)
             self.is_thorough = False
-            if self._defined[0] is not needs:
+            if self._defined[0] is not needs or self._defined[1] is not modules:
                 more: list[Any] = []
-                entries = [self._entry(definition, more) for definition in needs.definitions]
-                self._defined = needs, self._lasting_word(pickle.dumps(entries), more), more
-            _, defined, files = self._defined
+                # Modules come first, since other definitions import them.
+                entries = [self._entry(definition, more) for definition in (modules, *needs.definitions) if definition is not None]
+                self._defined = needs, modules, self._lasting_word(pickle.dumps(entries), more), more
+            _, _, defined, files = self._defined
         handles, files = [*references.handles, *needs.handles], files + function.files
         for handle in handles:
             files.append((handle._path, handle._name, "data"))
@@ -112,9 +117,9 @@ class Packer:
         return Words(words, files, handles)
 
     def _entry(self, definition: Definition, files: list[Any]) -> tuple[Any, ...]:
-        """Converts a definition for :meth:`muster._runner.Server.learn`: a long one becomes a file."""
+        """Converts a definition for :meth:`muster._runner.Server.learn`: a long one, and that of modules, becomes a file."""
         told = definition.goes_along, definition.module, definition.name, definition.digest
-        if len(definition.pickled) <= _WORD_BYTES_MAX:
+        if len(definition.pickled) <= _WORD_BYTES_MAX and definition.module != _runner.MODULES:
             return *told, definition.pickled
         self._store(definition, files)
         return *told, None

@@ -41,7 +41,8 @@ class Executor(concurrent.futures.Executor):
     ...     squares = list(executor.map(square, range(1000)))
 
     Without a queue, calls run on this host, in processes that are forks of this one: a function sees the files, the
-    environment and the modules of the program as they are at the time of the call. With a queue they run at its workers.
+    environment and the modules of the program as they are at the time of the call. With a queue they run at its workers,
+    which get the program's own modules.
     ``docs/python/executor.md`` says what a function sees there, and lists the differences to ``ProcessPoolExecutor``.
 
     Exceptions come back as themselves, with the remote traceback as their cause. A process that
@@ -59,7 +60,7 @@ class Executor(concurrent.futures.Executor):
     :param initializer: Called with ``initargs`` by each process before its first call.
     :param max_tasks_per_child: Calls after which a process is replaced.
     :param workers: ``max_workers``, by its former name.
-    :param python: The interpreter at the workers, with what the functions import. By default this one on this host,
+    :param python: The interpreter at the workers, with what the functions import. By default this one at workers that see it,
         else ``python3``. Calls go only to workers where it has the same version as this one.
     :param cores: What a call occupies, like ``memory``, ``disk`` and ``gpus``; see :class:`muster.Task`. On this host such
         calls run in a federation, which keeps to it.

@@ -20,9 +20,17 @@ _RUNNER = Path(__file__).with_name("_runner.py")
 #: What a refusing server writes to standard error before its version. Workers of earlier releases fail the call with it.
 REFUSAL = "muster: the worker's Python is "
 #: Starts an interpreter, or gives the answer by which a server refuses all calls (docs/servers.md).
-_FIND = rf"""command -v "$0" >/dev/null && exec "$0" "$@"
+_FIND = rf"""command -v "$python" >/dev/null && exec "$python" "$@"
 echo "{REFUSAL}missing" >&2; printf '\0\0\0\0\0\0\0\0\2' >&0; while read -r _; do :; done"""
-#: Gives that answer if the version is wrong. Any version of Python can parse it.
+#: Chooses the interpreter ``$1`` if it starts and has the right version, else ``$0``. Standard input is the worker's socket.
+_PREFER = f"""python=$0
+"$1" -c 'import sys; sys.exit("%d.%d" % sys.version_info[:2] != "{VERSION}")' </dev/null >/dev/null 2>&1 && python=$1
+shift
+"""
+#: Starts an interpreter, or fails the call.
+_START = f"""command -v "$python" >/dev/null && exec "$python" "$@"
+echo "{REFUSAL}missing" >&2; exit 127"""
+#: Gives the refusing answer if the version is wrong. Any version of Python can parse it.
 _CHECK = rf"""import os, sys
 own = "%d.%d" % sys.version_info[:2]
 if own != "{VERSION}":
@@ -39,14 +47,25 @@ if sys.version_info < (3, 8):
 """
 
 
-def runner(interpreter: str) -> tuple[str, ...]:
-    """Returns the command that starts a process for functions. With another version of Python, each call fails."""
-    return (interpreter, "-u", "-c", _after(_CHECK_AGE), _pickler())
+def runner(interpreter: str, preferred: str | None = None) -> tuple[str, ...]:
+    """Returns the command that starts a process for functions. With another version of Python, each call fails.
+
+    :param preferred: Takes the place of ``interpreter`` at workers where it has this version of Python.
+    """
+    start = _shell(_START, interpreter, preferred) if preferred else (interpreter,)
+    return (*start, "-u", "-c", _after(_CHECK_AGE), _pickler())
 
 
-def refusing_runner(interpreter: str) -> tuple[str, ...]:
+def refusing_runner(interpreter: str, preferred: str | None = None) -> tuple[str, ...]:
     """Returns the same for calls that another worker gets if this one lacks the interpreter, or has another version."""
-    return ("/bin/sh", "-c", _FIND, interpreter, "-u", "-c", _after(_CHECK), _pickler())
+    return (*_shell(_FIND, interpreter, preferred), "-u", "-c", _after(_CHECK), _pickler())
+
+
+def _shell(script: str, interpreter: str, preferred: str | None) -> tuple[str, ...]:
+    """Returns the command that runs a script with the chosen interpreter in ``$python``."""
+    if preferred:
+        return "/bin/sh", "-c", _PREFER + script, interpreter, preferred
+    return "/bin/sh", "-c", "python=$0\n" + script, interpreter
 
 
 def _after(check: str) -> str:

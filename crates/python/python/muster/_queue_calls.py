@@ -21,6 +21,7 @@ from ._core import MusterError, Outcome
 from ._files import CallFiles
 from ._handles import Handle
 from ._interpreter import VERSION, refusing_runner, runner
+from ._own_modules import OwnModules
 from ._printed_text import PrintedText
 from ._task import environment
 
@@ -62,6 +63,9 @@ class QueueCalls:
         # Software that goes along has modules and variables of its own.
         is_here = self._is_local and software is None
         self._interpreter = python or (sys.executable if is_here else "python3")
+        # A worker that shares a file system with this host has the program's own environment.
+        preferred = sys.executable if not (is_here or python or software) else None
+        self._modules = None if is_here else OwnModules()
         self._software = [] if software is None else [_files.software(software)]
         variables = dict(env)
         if is_here:
@@ -69,9 +73,9 @@ class QueueCalls:
             variables = {**environment(), "MUSTER_BIN": _binary.find(), **variables}
         variables["MUSTER_EXECUTOR"] = uuid.uuid4().hex
         self._call_context = CallContext(is_here)
-        self._options = _options.for_server(refusing_runner(self._interpreter), variables, fields)
+        self._options = _options.for_server(refusing_runner(self._interpreter, preferred), variables, fields)
         #: The options of a call that asks a worker for its version of Python.
-        self._probe_options = functools.partial(_options.for_server, runner(self._interpreter), variables, fields)
+        self._probe_options = functools.partial(_options.for_server, runner(self._interpreter, preferred), variables, fields)
         self._own = queue is None
         self._queue: Queue = _federation(limit, self._options.cores) if queue is None else queue
         self._limit = None if queue is None else limit
@@ -88,7 +92,7 @@ class QueueCalls:
         self._is_empty = threading.Condition(self._lock)
         #: The directory for long values and results.
         self._place = tempfile.TemporaryDirectory(prefix="muster-answers-")
-        self._packer = Packer(self._place.name)
+        self._packer = Packer(self._place.name, self._modules)
         self._numbers = itertools.count()
         #: The number of calls that have come back from workers.
         self._answered = 0
@@ -290,7 +294,7 @@ class QueueCalls:
                     self._answered, self._probe = self._answered + 1, None
                 parts = split(what)
                 printed.finish(what.attempt, parts[0], what.stderr)
-            value = answer(what, self._interpreter, parts)
+            value = answer(what, self._interpreter, parts, None if self._modules is None else self._modules.explain)
         except BaseException as error:
             self._settle(call, call.future._fail, error)
         else:
