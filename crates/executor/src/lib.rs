@@ -32,6 +32,7 @@ mod in_place;
 mod io_counter;
 mod kept_sandboxes;
 mod layer;
+mod line_shell;
 mod live_output;
 mod message;
 mod open_within;

@@ -145,6 +145,8 @@ pub struct SharedSpec {
     pub user_environment: Vec<(String, String)>,
     /// The time for which the sandbox of a failed run is kept.
     pub keep_failed: Option<Span>,
+    /// Whether a line behind `sh -c` runs in bash, if there is one.
+    pub prefers_bash: bool,
     /// Cores that they ask for, in thousandths.
     pub cores_milli: u32,
     /// The numbers of the processors that they may use; all if there are none.
@@ -249,10 +251,16 @@ pub struct FinishedRun {
     /// What it leaves for the next attempt, if it has checkpoints and was interrupted.
     #[serde(deserialize_with = "default_at_end")]
     pub interruption: Option<Box<Interruption>>,
+    /// Whether its line ran in bash instead of `sh`.
+    #[serde(deserialize_with = "default_at_end")]
+    pub ran_in_bash: bool,
+    /// The names of some processes that outlived the program, and were killed.
+    #[serde(deserialize_with = "default_at_end")]
+    pub killed_processes: Vec<String>,
 }
 
-/// Reads a last field that the result logs of an earlier release lack. If it is malformed, bytes
-/// are left over, and the frame is refused for that.
+/// Reads one of the last fields, which result logs of earlier releases lack. If it is malformed,
+/// bytes are left over, and the frame is refused for that.
 #[allow(clippy::unnecessary_wraps, reason = "serde calls it")]
 fn default_at_end<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(
     deserializer: D,
@@ -291,6 +299,8 @@ impl FinishedRun {
             missing: Vec::new(),
             corrupted_inputs: Vec::new(),
             interruption: None,
+            ran_in_bash: false,
+            killed_processes: Vec::new(),
         }
     }
 }

@@ -15,6 +15,30 @@ pub(super) fn list_descendants() -> io::Result<Vec<Pid>> {
     ProcessTable::open()?.visit_descendants(getpid(), |_| {})
 }
 
+/// Returns up to `count_max` different names of the descendants of this process.
+pub(super) fn name_descendants(count_max: usize) -> io::Result<Vec<String>> {
+    let name = |process: Pid| {
+        let name = fs::read(format!("/proc/{}/comm", process.as_raw_pid())).ok()?;
+        let name = String::from_utf8_lossy(name.trim_ascii_end());
+        Some(name.replace(char::is_control, "?"))
+    };
+    // Only the first generations are read: a task may start processes as fast as they are listed.
+    let table = ProcessTable::open()?;
+    let children = table.list_children(getpid())?;
+    let below = children.iter().take(count_max);
+    let below = below.flat_map(|child| table.list_children(*child).unwrap_or_default());
+    let processes = children
+        .iter()
+        .copied()
+        .chain(below)
+        .take(NAMED_PROCESSES_MAX);
+    let names: BTreeSet<String> = processes.filter_map(name).collect();
+    Ok(names.into_iter().take(count_max).collect())
+}
+
+/// Processes whose names are read.
+const NAMED_PROCESSES_MAX: usize = 64;
+
 /// Lists the children of this process.
 pub(super) fn list_children() -> io::Result<Vec<Pid>> {
     ProcessTable::open()?.list_children(getpid())

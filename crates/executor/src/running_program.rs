@@ -25,6 +25,10 @@ pub(super) struct RunningProgram {
     pub grace: Span,
     /// The reason why and when it is ended, if it does not end by itself.
     pub stop: Option<Stop>,
+    /// The time at which the processes that have outlived it are killed.
+    pub survivors_kill_at: Option<Time>,
+    /// The names of some of these.
+    pub killed_processes: Vec<String>,
     /// Whether a SIGTERM from outside has reached its supervisor too.
     pub has_outside_signal: bool,
     /// Whether it has had a pipeline, whose filters such a signal ends too early.
@@ -82,6 +86,8 @@ impl RunningProgram {
             exit: None,
             grace,
             stop: None,
+            survivors_kill_at: None,
+            killed_processes: Vec::new(),
             has_outside_signal: false,
             has_filters: false,
             has_crashed: false,
@@ -214,6 +220,9 @@ impl RunningProgram {
 
     /// Returns the time to wait until the limits must be checked.
     pub fn poll_timeout(&self, run: &RunSpec) -> Duration {
+        if let Some(kill_at) = self.survivors_kill_at {
+            return self.clock.until(kill_at).min(CHECK_INTERVAL);
+        }
         let left = match &self.stop {
             Some(stop) => Some(self.clock.until(stop.kill_at)),
             None => self

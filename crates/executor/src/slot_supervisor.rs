@@ -502,6 +502,8 @@ impl<'a> SlotSupervisor<'a> {
             // Whatever the program reports, elsewhere it might have had space.
             finished.reason = ExitReason::NoSpace;
         }
+        finished.ran_in_bash = self.starter.has_started_bash;
+        finished.killed_processes = program.killed_processes;
         finished.wall = at.since(program.started);
         finished.user = Span(program.user_us);
         finished.system = Span(program.system_us);

@@ -14,6 +14,7 @@ use rustix::io::Errno;
 use rustix::process::Pid;
 
 use super::file_access::{self, Restriction, path_of};
+use super::line_shell::{BashPlace, use_bash};
 use super::message::{Confinement, ExitReason, RunSpec};
 use super::software::Software;
 use super::sys::{self, ProcessSettings};
@@ -28,6 +29,8 @@ pub(super) struct ProgramStarter {
     stack: Vec<u128>,
     /// The Landlock ruleset that keeps the signals of a task among its own processes.
     signal_scope: Option<OwnedFd>,
+    /// Whether the program that was started last is a line in bash.
+    pub has_started_bash: bool,
 }
 
 /// The directory and the environment of a program.
@@ -55,20 +58,28 @@ impl ProgramStarter {
             slot_dir: slot_dir.into(),
             stack: vec![0; STACK_BYTES / size_of::<u128>()],
             signal_scope,
+            has_started_bash: false,
         }
     }
 
     /// Starts the program of `run`. It inherits this process's standard streams and nothing else, and leads a process
     /// group.
     pub fn start(&mut self, run: &RunSpec, place: &WorkPlace<'_>) -> Result<Pid, ExitReason> {
-        let name = run.program().iter().next().ok_or(ExitReason::NotFound)?;
         let own_dirs = self.own_directories(run);
         let environment = merge_environment(run, place.sandbox, &own_dirs);
         let mut words = self.words_of(run);
+        let bash = run
+            .shared
+            .prefers_bash
+            .then(|| find_bash(&environment, place));
+        self.has_started_bash = bash
+            .flatten()
+            .is_some_and(|bash| use_bash(&mut words, bash));
+        let name = words.first().ok_or(ExitReason::NotFound)?;
         let program = match place.software {
-            None => match find_program(&os_text::decode(name), &environment, place.dir) {
+            None => match find_program(name, &environment, place.dir) {
                 // Without Slurm, this program runs the step on the cores of the task.
-                Err(ExitReason::NotFound) if name == "srun" => b"/proc/self/exe".to_vec(),
+                Err(ExitReason::NotFound) if **name == *b"srun" => b"/proc/self/exe".to_vec(),
                 found => found?,
             },
             Some(software) => {
@@ -316,6 +327,15 @@ impl CStrings {
 
 /// The search path of a task whose environment has no `PATH`.
 const PATH_DEFAULT: &str = "/usr/local/bin:/usr/bin:/bin";
+
+/// Returns the place that has, or may have, a bash for a task.
+fn find_bash(environment: &[(&str, &str)], place: &WorkPlace<'_>) -> Option<BashPlace> {
+    if let Some(Software::Image(_)) = place.software {
+        return Some(BashPlace::Image);
+    }
+    let found = find_program(b"bash", environment, place.dir);
+    found.ok().map(|_| BashPlace::Host)
+}
 
 /// Finds the executable file of a program called `name`. Relative paths begin at `dir`.
 fn find_program(

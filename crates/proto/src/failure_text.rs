@@ -13,10 +13,7 @@ pub fn describe_failure(failure: &Failure) -> String {
         Failure::Signal(signal) => format!("was ended by signal {signal}{}", signal_name(*signal)),
         Failure::Cancelled => "was cancelled".to_owned(),
         Failure::TimeLimit => "ran longer than its --time-limit".to_owned(),
-        Failure::NotFound => {
-            "could not start: the program is not where it ran; send it along with --input"
-                .to_owned()
-        }
+        Failure::NotFound => "could not start: command not found".to_owned(),
         Failure::NotExecutable => {
             "could not start: the program may not be executed; chmod +x it".to_owned()
         }

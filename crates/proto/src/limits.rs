@@ -35,6 +35,8 @@ pub const PROCESS_LIMITS_MAX: usize = 32;
 pub const PREFERRED_MAX: usize = 64;
 /// Bytes of the end of stdout or stderr that travel in an outcome; longer streams travel as files.
 pub const TAIL_BYTES_MAX: usize = 4 << 10;
+/// Names of killed processes in one result.
+pub const KILLED_PROCESSES_MAX: usize = 4;
 /// Bytes of stdout or stderr after which a task is ended.
 pub const STREAM_BYTES_MAX: u64 = 1 << 30;
 /// Bytes of outputs after which an attempt fails.

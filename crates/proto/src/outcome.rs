@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::Digest;
 use crate::ids::{AttemptNo, TaskId};
+use crate::limits::NAME_BYTES_MAX;
 use crate::path::{HERE, RelPath};
 use crate::submit::OutputDir;
 use crate::tagged_fields;
-use crate::task::{Basis, Checkpoint, FileRef, InputFile, InputKind, OutputLocation};
+use crate::task::{Basis, Checkpoint, FileRef, InputFile, InputKind, OutputLocation, ThinVec};
 use crate::time::Span;
 
 /// The report of the end of an attempt, sent from child to parent.
@@ -56,6 +57,10 @@ pub struct RunResult {
     pub site: Option<Box<str>>,
     /// The results of predecessors that it has followed, if its task was leased ahead.
     pub basis: Basis,
+    /// Whether its template prefers bash, and its line ran there. Earlier releases use `sh`.
+    pub ran_in_bash: bool,
+    /// The names of some processes that still ran when the task ended, and were killed.
+    pub killed_processes: ThinVec<String>,
 }
 
 /// The end of an attempt that was stopped, reached its time limit, or asked to be continued.
@@ -68,7 +73,7 @@ pub struct Interruption {
 tagged_fields!(RunResult {
     fixed: [result, worker, measured, stdout, stderr, outputs],
     required: [interruption],
-    ignorable: [site, basis],
+    ignorable: [site, basis, ran_in_bash, killed_processes],
 });
 
 impl RunResult {
@@ -84,6 +89,8 @@ impl RunResult {
             interruption: None,
             site: None,
             basis: Basis::default(),
+            ran_in_bash: false,
+            killed_processes: ThinVec::new(),
         }
     }
 
@@ -134,6 +141,7 @@ impl RunResult {
             + outputs
             + self.checkpoint().map_or(0, Checkpoint::weight)
             + failure
+            + self.killed_processes.len() * (NAME_BYTES_MAX + 2)
             + 320
     }
 

@@ -1,6 +1,29 @@
-//! Quotes arguments for a shell.
+//! Quotes arguments for a shell, and finds the line in a command that starts one.
 //!
 //! The exact text is part of stored data: job logs and the keys of Makeflow's tasks contain it.
+
+/// The words that run the line behind them in bash, or with a warning in `sh` if there is no bash.
+/// In both shells, `echo` treats escapes as that of `sh` does.
+pub const BASH_OR_SH: [&str; 4] = [
+    "sh",
+    "-c",
+    r#"if ! command -v bash > /dev/null; then
+  echo "muster: warning: bash was not found, so the command line runs in sh" >&2
+  exec sh -c "$1"
+fi
+[ "$(echo '\t')" = '\t' ] && exec bash --norc -c "$1"
+exec bash --norc -O xpg_echo -c "$1""#,
+    "sh",
+];
+
+/// Returns the position of `sh` in a command that ends with `sh -c LINE`.
+pub fn line_start(words: &[impl AsRef<[u8]>]) -> Option<usize> {
+    let [.., shell, option, _] = words else {
+        return None;
+    };
+    let is_sh = matches!(shell.as_ref(), b"sh" | b"/bin/sh");
+    (is_sh && option.as_ref() == b"-c").then(|| words.len() - 3)
+}
 
 /// Quotes an argument for any POSIX shell, unless it needs no quotes.
 pub fn quote(word: &str) -> String {

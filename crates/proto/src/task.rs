@@ -86,6 +86,9 @@ pub struct Template {
     /// Whether its tasks change something other than their outputs. Neither they nor their
     /// successors are leased ahead.
     pub side_effects: bool,
+    /// Whether a line that stands as `sh -c LINE` at the end of a command runs in bash, where the
+    /// worker has it. It is no part of a task's identity.
+    pub prefers_bash: bool,
 }
 
 tagged_fields!(Template {
@@ -120,7 +123,8 @@ tagged_fields!(Template {
         output_dir,
         submit,
         gpu_share_milli,
-        side_effects
+        side_effects,
+        prefers_bash
     ],
     json: legacy::task::Template,
 });

@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use muster_proto::Span;
+use muster_proto::limits::KILLED_PROCESSES_MAX;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, getpid};
@@ -64,6 +65,14 @@ impl SlotSupervisor<'_> {
                 self.kill_survivors(None)?;
                 return Ok(LinkState::Closed);
             }
+            if let Some(kill_at) = program.survivors_kill_at {
+                if program.stop.is_none() && self.clock.now() < kill_at {
+                    continue;
+                }
+                program.killed_processes = process_tree::name_descendants(KILLED_PROCESSES_MAX)?;
+                self.kill_survivors(Some(program))?;
+                return Ok(LinkState::Open);
+            }
             if program.stop.is_none() && program.time_left(run) == Some(Duration::ZERO) {
                 program.stop(ExitReason::TimedOut, program.grace);
             }
@@ -100,7 +109,7 @@ impl SlotSupervisor<'_> {
     }
 
     /// Reaps the children that have exited, and returns whether the task has ended. It ends with
-    /// its program, but during a grace time with its last process.
+    /// its last process. Those that outlive the program have a moment to exit, or the grace time.
     fn reap_children(&mut self, run: &RunSpec, program: &mut RunningProgram) -> io::Result<bool> {
         sys::drain_signals(self.signals.as_fd());
         let rest = program.reap_all()?;
@@ -114,6 +123,11 @@ impl SlotSupervisor<'_> {
                 .as_ref()
                 .is_some_and(|stop| self.clock.now() < stop.kill_at)
             {
+                return Ok(false);
+            }
+            if program.stop.is_none() && run.call.is_none() {
+                let kill_at = self.clock.now() + survivor_time(run);
+                program.survivors_kill_at.get_or_insert(kill_at);
                 return Ok(false);
             }
             self.kill_survivors(Some(program))?;
@@ -218,6 +232,16 @@ impl SlotSupervisor<'_> {
     }
 }
 
+/// Returns the time that the processes of a task have to exit after its program.
+fn survivor_time(run: &RunSpec) -> Span {
+    // Bash does not wait for a process substitution, such as that in `tee >(gzip > copy.gz)`.
+    if run.program().as_str().contains(">(") {
+        run.grace.max(SURVIVOR_TIME)
+    } else {
+        SURVIVOR_TIME
+    }
+}
+
 /// Returns the filters in the pipelines of a run with checkpoints.
 fn filters_of(run: &RunSpec) -> io::Result<Vec<Pid>> {
     if run.checkpoint.is_none() {
@@ -225,6 +249,9 @@ fn filters_of(run: &RunSpec) -> io::Result<Vec<Pid>> {
     }
     Ok(pipelines::find_filters(&process_tree::list_descendants()?))
 }
+
+/// The time in which helper processes that end with their parent notice its exit.
+const SURVIVOR_TIME: Span = Span::millis(200);
 
 /// The time that a function server that has closed its socket may take to exit by itself.
 const SERVER_EXIT_TIMEOUT: Timespec = Timespec {

@@ -103,6 +103,7 @@ pub(super) fn shared_spec(
         environment: environment(start, base_env),
         user_environment: start.template.variables(),
         keep_failed: start.template.keep_failed,
+        prefers_bash: start.template.prefers_bash,
         cores_milli: start.resources.cores_milli,
         processors: Vec::new(),
         file_access: None,
@@ -302,6 +303,8 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         stderr,
         outputs,
         interruption,
+        ran_in_bash,
+        killed_processes,
         ..
     } = finished;
     Some(AttemptEnd::Ran(Arc::new(RunResult {
@@ -314,6 +317,8 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         interruption,
         site: None,
         basis: muster_proto::task::Basis::default(),
+        ran_in_bash,
+        killed_processes: killed_processes.into(),
     })))
 }
 

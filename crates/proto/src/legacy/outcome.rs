@@ -286,6 +286,8 @@ impl From<RunResult> for Arc<model::RunResult> {
             interruption: None,
             site: None,
             basis: crate::task::Basis::default(),
+            ran_in_bash: false,
+            killed_processes: crate::task::ThinVec::new(),
         })
     }
 }

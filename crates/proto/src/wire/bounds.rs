@@ -4,9 +4,9 @@
 
 use crate::limits::{
     BATCH_MAX, BODY_BYTES_MAX, BUSIEST_MAX, ENVIRONMENT_MAX, FILE_BYTES_MAX, FILES_PER_TASK_MAX,
-    HOST_BYTES_MAX, NAME_BYTES_MAX, OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX, PREDECESSORS_AHEAD_MAX,
-    PREFERRED_MAX, PROCESS_LIMITS_MAX, RANGES_MAX, SHAPES_MAX, SUBMIT_NOTE_BYTES_MAX,
-    TAIL_BYTES_MAX, TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
+    HOST_BYTES_MAX, KILLED_PROCESSES_MAX, NAME_BYTES_MAX, OUTPUT_CHUNK_BYTES_MAX, PATH_BYTES_MAX,
+    PREDECESSORS_AHEAD_MAX, PREFERRED_MAX, PROCESS_LIMITS_MAX, RANGES_MAX, SHAPES_MAX,
+    SUBMIT_NOTE_BYTES_MAX, TAIL_BYTES_MAX, TEXT_BYTES_MAX, WORKERS_PER_SHAPE_MAX,
 };
 use crate::outcome::{
     AttemptEnd, AttemptReport, CapturedStream, Failure, Outcome, OutcomeKind, RunResult,
@@ -294,6 +294,8 @@ impl Bounded for RunResult {
             && self.stdout.within()
             && self.stderr.within()
             && self.outputs.len() <= FILES_PER_TASK_MAX
+            && self.killed_processes.len() <= KILLED_PROCESSES_MAX
+            && (self.killed_processes.iter()).all(|name| is_line(name, NAME_BYTES_MAX))
             && self.files().all(|file| file.bytes <= FILE_BYTES_MAX)
             && self.result.as_ref().err().is_none_or(Bounded::within)
     }

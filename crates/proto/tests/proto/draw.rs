@@ -232,6 +232,7 @@ impl Draw {
             speculation: self.flag(),
             keep_failed: self.some(|draw| Span(draw.number())),
             side_effects: self.number().is_multiple_of(2),
+            prefers_bash: self.number().is_multiple_of(2),
             submitter: self.some(Self::name),
             batch_job: self.some(|draw| draw.text(300)),
             output_dir: self.some(Self::output_dir),
@@ -375,6 +376,8 @@ impl Draw {
             Err(self.failure())
         };
         Arc::new(RunResult {
+            ran_in_bash: self.number().is_multiple_of(2),
+            killed_processes: self.some(|_| "sleep".to_owned()).into_iter().collect(),
             basis: muster_proto::task::Basis(self.number()),
             result,
             worker: self.name(),

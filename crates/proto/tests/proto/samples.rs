@@ -630,6 +630,8 @@ pub fn ran(result: Result<(), Failure>) -> Arc<RunResult> {
         interruption: None,
         site: None,
         basis: muster_proto::task::Basis::default(),
+        ran_in_bash: false,
+        killed_processes: muster_proto::task::ThinVec::new(),
     })
 }
 

@@ -90,6 +90,8 @@ pub(crate) fn run_result(run: &RunSpec) -> RunResult {
         result: exit.result,
         site: None,
         basis: Basis::default(),
+        ran_in_bash: run.template.prefers_bash,
+        killed_processes: muster_proto::task::ThinVec::new(),
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{Dependency, FileRef, InputFile, InputKind, OutputLocation};
-use muster_proto::{MasterId, RelPath, TaskId, TaskKey, Time};
+use muster_proto::{MasterId, RelPath, Span, TaskId, TaskKey, Time};
 
 use crate::chaos_task::{Invocation, Written, may_vary};
 use crate::checkers::task_book::{Description, Origin};
@@ -43,6 +43,12 @@ impl ReferenceChecker {
             return;
         };
         let task = &*entry.description;
+        let has_run = ran.measured.wall > Span::ZERO;
+        if has_run && ran.ran_in_bash != task.template.prefers_bash {
+            let what =
+                format!("the result of {key} is from another shell than its user has chosen");
+            findings.add("reference", what, vec![key]);
+        }
         let made: Vec<&Dependency> = task
             .body
             .dependencies

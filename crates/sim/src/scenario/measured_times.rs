@@ -57,7 +57,7 @@ impl MeasuredTimes {
         let cell = match column {
             Some(column) => first
                 .iter()
-                .position(|heading| heading == column)
+                .position(|heading| heading.eq_ignore_ascii_case(column))
                 .ok_or_else(|| InvalidTimes::NoColumn {
                     column: column.to_owned(),
                 })?,

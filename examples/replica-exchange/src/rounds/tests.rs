@@ -69,6 +69,8 @@ fn outcome(result: Result<(), Failure>, stdout: &str, stderr: &str) -> Outcome {
         interruption: None,
         site: None,
         basis: muster_proto::task::Basis::default(),
+        ran_in_bash: false,
+        killed_processes: muster_proto::task::ThinVec::new(),
     };
     Outcome {
         task: TaskId(1),

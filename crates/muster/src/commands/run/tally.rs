@@ -259,6 +259,8 @@ mod tests {
             interruption: None,
             site: None,
             basis: muster_proto::task::Basis::default(),
+            ran_in_bash: false,
+            killed_processes: muster_proto::task::ThinVec::new(),
         };
         OutcomeKind::Ran {
             attempt_no,

@@ -169,6 +169,7 @@ pub(super) fn draw_template(
         counted,
         keep_failed: rng.permille(100).then_some(Span::secs(60)),
         side_effects: rng.permille(100),
+        prefers_bash: number.is_multiple_of(2),
         // The master sets these two, whatever a user sends.
         submitter: rng.permille(100).then(|| "somebody".to_owned()),
         body_needs: *rng.pick(&[Capabilities::NONE, Capabilities::SOFTWARE]),
