@@ -1,8 +1,8 @@
 //! Targets for what users write.
 
 use muster_client::arguments::{
-    ArgumentSources, Column, CommandPattern, Group, PlaceholderText, find_misspelt, plain_text,
-    split_words, words_in_scripts,
+    ArgumentSources, Column, CommandPattern, Group, PlaceholderText, Shell, TableOptions,
+    check_notation, names_in_braces, plain_text, read_table,
 };
 use muster_proto::os_text;
 use muster_workflow::makeflow::jx::{Decimals, External, Variables, evaluate};
@@ -78,18 +78,29 @@ pub fn placeholders(input: &[u8]) {
         Column::parse_array(rest).ok(),
     ];
     let groups = columns.into_iter().flatten().map(|it| Group::of(vec![it]));
-    let groups = groups.chain(Group::parse_table("table.csv", rest).ok());
-    for sources in groups.flat_map(|group| ArgumentSources::new(vec![group])) {
-        let words = split_words(line);
-        words_in_scripts(&words, false);
-        find_misspelt(line, &sources);
+    let names = Vec::from_iter(names_in_braces(line));
+    let table = read_table(("table.csv", rest), &TableOptions::default(), &names);
+    let groups = groups.chain(table.map(|(table, _)| table));
+    for mut sources in groups.flat_map(|group| ArgumentSources::new(vec![group])) {
+        if input.len().is_multiple_of(2) {
+            sources.enable_plus();
+        }
+        let words = Vec::from_iter(line.split(' ').map(str::to_owned));
         let patterns = [
             CommandPattern::new(&words, &sources),
-            CommandPattern::shell_line(line, &sources),
+            CommandPattern::shell_line(line, Shell::default(), &sources),
         ];
+        for pattern in &patterns {
+            drop((
+                check_notation(pattern, &[], &sources),
+                pattern.shared_words(),
+            ));
+        }
         let places = [0, sources.len().saturating_sub(1)];
         for row in places.into_iter().filter_map(|at| sources.row(at)) {
-            patterns.iter().for_each(|pattern| drop(pattern.fill(&row)));
+            for pattern in &patterns {
+                drop((pattern.fill(&row), pattern.own_words(&row)));
+            }
             PlaceholderText::new(line, &sources).fill_local(&row, &row);
             if let [value] = &row.values[..] {
                 assert_eq!(PlaceholderText::new("{}", &sources).fill(&row), *value);

@@ -45,7 +45,7 @@ fn fill(dir: &Path) {
 }
 
 /// The files below a directory with their contents.
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = fs::read_dir(dir).expect("a directory");
     let entries = entries.map(|entry| entry.expect("an entry"));
     let found = entries.flat_map(|entry| {

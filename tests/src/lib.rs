@@ -10,6 +10,8 @@
 #[cfg(test)]
 mod arguments;
 #[cfg(test)]
+mod as_typed;
+#[cfg(test)]
 mod backups;
 #[cfg(test)]
 mod campuses;
@@ -55,6 +57,8 @@ mod hosts;
 mod incremental;
 #[cfg(test)]
 mod ledger;
+#[cfg(test)]
+mod like_parallel;
 /// The linearizability checker of the simulator.
 #[cfg(test)]
 #[path = "../../crates/sim/src/catalog/linear.rs"]

@@ -32,6 +32,7 @@ fn commands(page: &str) -> String {
 }
 
 /// Runs the commands of a page in `directory` of a tree that has the examples. Returns what they print.
+/// No command may warn.
 fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
     let prefix = net::loopback_only_or_skip()?;
     let fixture = Fixture::new();
@@ -63,7 +64,10 @@ fn run_page_or_skip(page: &str, directory: &str) -> Option<String> {
         .envs(variables.filter_map(|(name, value)| Some((name, value?))))
         .env("HOME", fixture.path("home"))
         .env("PATH", format!("{}:{path}", bin.display()));
-    Some(finished(command, LONG).ended_with(0).stdout)
+    let ran = finished(command, LONG).ended_with(0);
+    let is_note = |line: &&str| line.starts_with(" warning: ") || line.contains("; add --");
+    assert_eq!(Vec::from_iter(ran.stderr.lines().filter(is_note)), [""; 0]);
+    Some(ran.stdout)
 }
 
 /// Runs a page, and checks that its commands print the `count` blocks of text that it shows.
@@ -103,14 +107,15 @@ fn the_page_about_several_computers_runs_as_typed() {
     );
 }
 
+/// The second time, the results of the first are there.
 #[test]
-fn the_guides_about_local_runs_run_as_typed() {
+fn the_guides_about_local_runs_run_as_typed_twice() {
     let pages = concat!(
         include_str!("../../docs/run.md"),
         include_str!("../../docs/task-limits.md"),
         include_str!("../../docs/failures.md"),
     );
-    run_page_or_skip(pages, "examples/first-steps");
+    run_page_or_skip(&pages.repeat(2), "examples/first-steps");
 }
 
 /// The later pages use the master that the first one starts.

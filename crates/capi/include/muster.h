@@ -218,7 +218,7 @@ int muster_task_add_word(muster_task *task, const char *word);
  *   files         input  unpack  url  piece  output  output-on-success  output-on-failure  output-at-site  checkpoint
  *   lists         feature  resource  prefer  env  after  after-end  after-failure  input-from
  *   values        software  output-dir  cores  memory  disk  gpus  allocation  time-limit  grace  jobs  delay  keep-failed
- *                 priority  retries  category  fast-abort  speculate  algorithm  checkpoint-every  key
+ *                 priority  retries  category  fast-abort  speculate  algorithm  checkpoint-every  key  shell
  *   switches      allow-unchanged  in-place  env-all  speculate  side-effects
  *
  * Texts have no placeholders. Tasks are named by the numbers that `muster_submit` has returned: "3", "1-10,12", "3:result.dat". Submit

@@ -1,23 +1,45 @@
-//! Expands one command line to many: sources of arguments, and placeholders in words that they fill.
+//! Expands one command line to many: sources of arguments, and placeholders that they fill.
 //!
-//! The syntax is that of GNU parallel. A filled word stays one word, and so does an argument in a script for a shell.
-//! Only the sources are stored; each row is computed from its number, so a million tasks need no more memory than their
-//! sources.
+//! The notation is that of GNU parallel. What Muster does not obey, it refuses or warns of (U1).
+//!
+//! 1. `sources` splits the line at `:::`, and numbers the combinations of arguments. `table` and
+//!    `text_file` read the files among the sources. Only the sources are stored, so a million tasks
+//!    need no more memory than their sources.
+//! 2. `braces` decides for each pair of braces whether it is a placeholder. `argument_part` and
+//!    `edit` compute the values of placeholders.
+//! 3. `command_pattern` fills a command. `script` reads the parts of it that a shell runs, and
+//!    `script_variables` keeps each argument one word there.
+//! 4. `notation` refuses, or warns of, what would mean something else under GNU parallel.
 //!
 //! The module performs no IO. The caller provides the function that reads files.
 
+mod argument_part;
+mod braces;
+mod column_separator;
+mod command_pattern;
+mod edit;
+mod error;
+mod notation;
 mod placeholders;
 mod row_order;
 mod script;
+mod script_variables;
+mod script_words;
 mod shell_line;
 mod sources;
 mod table;
 mod text_file;
 
-pub use placeholders::{CommandPattern, PlaceholderText, find_misspelt};
-pub use shell_line::{is_shell_line, split_words, words_in_scripts};
-pub use sources::{ArgumentSources, Column, Group, InvalidArguments, Row, split_command_line};
-pub use table::to_plain_table;
+pub use braces::{has_list_placeholder, join_expressions, names_in_braces};
+pub use column_separator::ColumnSeparator;
+pub use command_pattern::CommandPattern;
+pub use error::InvalidArguments;
+pub use notation::check_notation;
+pub use placeholders::PlaceholderText;
+pub use script_words::CommandWord;
+pub use shell_line::{Shell, is_shell_line};
+pub use sources::{ArgumentSources, Column, Group, Row, split_command_line};
+pub use table::{Cells, Header, TableOptions, read_measurements, read_table};
 pub use text_file::plain_text;
 
 #[cfg(test)]

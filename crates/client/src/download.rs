@@ -53,7 +53,7 @@ pub async fn download(
             continue;
         };
         note_lower_limits(places, &ran.worker, &ran.outputs);
-        note_left_files(places, &ran.outputs);
+        note_special_files(places, &ran.outputs);
         let mut dir = None;
         for output in &ran.outputs {
             let mut dir = || dir.get_or_insert_with(|| output_dir(outcome.task)).clone();
@@ -183,26 +183,19 @@ fn note_lower_limits(places: &ResultPlaces, worker: &str, outputs: &[ReturnedFil
     }
 }
 
-/// Notes the files that a task has written and that are not brought back.
-fn note_left_files(places: &ResultPlaces, outputs: &[ReturnedFile]) {
-    let names = |location| {
-        let left = outputs
-            .iter()
-            .filter(move |output| output.location == location);
-        left.map(|output| os_text::display(output.name.as_str()).into_owned())
-    };
-    let mut unnamed = names(OutputLocation::Unnamed).peekable();
-    let mut special = names(OutputLocation::Special).peekable();
-    if unnamed.peek().is_none() && special.peek().is_none() {
-        return;
+/// Notes the sockets, pipes and devices among a task's outputs, which are not brought back.
+fn note_special_files(places: &ResultPlaces, outputs: &[ReturnedFile]) {
+    for special in outputs
+        .iter()
+        .filter(|it| it.location == OutputLocation::Special)
+    {
+        places.note(|notes| {
+            if notes.left_out.len() < NAMES_NOTED_MAX {
+                let name = os_text::display(special.name.as_str());
+                notes.left_out.push(name.into_owned());
+            }
+        });
     }
-    places.note(|notes| {
-        notes.unnamed_tasks += u32::from(unnamed.peek().is_some());
-        let room = NAMES_NOTED_MAX.saturating_sub(notes.unnamed.len());
-        notes.unnamed.extend(unnamed.take(room));
-        let room = NAMES_NOTED_MAX.saturating_sub(notes.left_out.len());
-        notes.left_out.extend(special.take(room));
-    });
 }
 
 /// Files to download, by target directory.

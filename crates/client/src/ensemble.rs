@@ -2,26 +2,27 @@
 //!
 //! Tasks are computed in parts, so that an ensemble of any size needs little memory. Their input files are hashed on the
 //! way. An argument or word of the command that names an existing file makes it an input, so that the command finds the
-//! file in its sandbox; `sandbox_name` has the rules for names.
+//! file in its sandbox; `command_files` and `sandbox_name` have the rules.
 
 mod argument_names;
+mod argument_sources;
+mod command;
 pub(crate) mod directory_files;
 mod error;
 pub(crate) mod generated_files;
 mod in_submit;
 mod input;
 mod input_files;
-pub(crate) mod local_entries;
 pub(crate) mod made_inputs;
 mod options;
+mod planned_files;
 mod sandbox_files;
-mod sandbox_name;
 mod spec;
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, OnceLock, PoisonError};
 
 use muster_executor::glob::declared_need;
 use muster_proto::task::{
@@ -32,7 +33,10 @@ use muster_proto::{Digest, Resources, SourceUrl, os_text};
 
 use rustix::fs::Access;
 
-use crate::arguments::{self, ArgumentSources, CommandPattern, PlaceholderText, Row};
+use crate::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};
+use crate::command_files::{CommandFiles, DeclaredOutputs, LocalEntries, NamedFile};
+use crate::notes::Syntax;
+use crate::sandbox_name::{parse_name, relative_name};
 use crate::sandbox_path::{is_pattern, local_path};
 use crate::signer::Signer;
 use crate::task_options::default_category;
@@ -41,16 +45,16 @@ pub use error::EnsembleError;
 pub use in_submit::TaskDigests;
 pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
-pub use local_entries::{LocalEntries, LocalEntry};
 pub use made_inputs::TaskDependency;
-pub(crate) use sandbox_name::sandbox_name_of;
+pub use planned_files::{EnsembleTask, PlannedInput};
 pub use spec::{ArgumentOptions, EnsembleSpec};
 
-use argument_names::{ArgumentFile, name_arguments};
+use argument_names::name_arguments;
+use argument_sources::parse_arguments;
+use command::ParsedCommand;
 use input::InputOption;
-use options::{check_placeholders, input_options, output_options, own_variables, parse_arguments};
+use options::{check_placeholders, input_options, output_options, own_variables};
 use sandbox_files::SandboxFiles;
-use sandbox_name::{SandboxName, parse_name, relative_name};
 
 /// Many tasks of one kind.
 #[derive(Debug)]
@@ -59,9 +63,13 @@ pub struct Ensemble {
     /// The words of the command, with files by their names in the sandbox.
     command: Vec<String>,
     command_pattern: CommandPattern,
-    /// Words of the command that name files or directories.
-    command_files: Vec<String>,
-    entries: LocalEntries,
+    /// The files that the command names for all tasks.
+    command_files: Vec<NamedFile>,
+    files: CommandFiles,
+    /// The outputs of all tasks, once they are needed.
+    declared_outputs: OnceLock<DeclaredOutputs>,
+    /// The warnings that the user has not seen.
+    warnings: Mutex<Vec<String>>,
     /// The inputs of the template, once they are known.
     shared_inputs: Mutex<Vec<InputFile>>,
     inputs: Vec<InputOption>,
@@ -113,54 +121,23 @@ impl Ensemble {
     /// # Errors
     /// The description is invalid, or a file of arguments cannot be read.
     pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
-        let (words, sources) = parse_arguments(spec)?;
-        check_placeholders(spec, &words, &sources)?;
+        let (words, sources, mut warnings) = parse_arguments(spec)?;
         let entries = match spec.settings.in_place {
             Some(_) => LocalEntries::none(),
             None => LocalEntries::of_current_dir(),
         };
-        let mut command_files = Vec::new();
-        let mut command = Vec::new();
-        let is_shell_line =
-            !spec.is_verbatim && arguments::is_shell_line(&words) && !entries.contains(&words[0]);
-        let is_named = |word: &String| {
-            let has_placeholders = PlaceholderText::new(word, &sources).has_placeholders();
-            !word.starts_with('/') && !has_placeholders && entries.contains(word)
-        };
-        let named = arguments::words_in_scripts(&words, is_shell_line).into_iter();
-        command_files.extend(named.filter(is_named));
-        if is_shell_line {
-            command.clone_from(&words);
-        } else {
-            for (at, word) in words.iter().enumerate() {
-                let is_file = is_named(word);
-                command.push(match SandboxName::of(word) {
-                    // It finds its libraries by the place in which it is.
-                    Ok(_) if is_file && at == 0 && is_in_python_environment(word) => {
-                        absolute_text(word)
-                    }
-                    // A program without a slash is searched in the worker's PATH.
-                    Ok(name) if is_file && (at > 0 || word.contains('/')) => {
-                        command_files.push(word.clone());
-                        name.to_command_word(at == 0)
-                    }
-                    Ok(_) | Err(_) => word.clone(),
-                });
-            }
+        let command = ParsedCommand::new(spec, &words, &sources, &entries);
+        if !spec.is_verbatim {
+            warnings.extend(check_placeholders(spec, &command.given, &sources)?);
+            warnings.extend(command.warning);
         }
-        let program = match is_shell_line {
-            true => arguments::split_words(&words[0]).into_iter().next(),
-            false => words.first().cloned(),
-        };
-        let program = program.unwrap_or_default();
-        Ok(Ensemble {
-            command_pattern: match is_shell_line {
-                true => CommandPattern::shell_line(&command[0], &sources),
-                false => CommandPattern::new(&command, &sources),
-            },
-            command,
-            command_files,
-            entries,
+        let category = spec.options.category.clone();
+        let mut ensemble = Ensemble {
+            command: command.words,
+            command_files: command.renamed_files,
+            files: CommandFiles::new(entries, Syntax::CommandLine),
+            declared_outputs: OnceLock::new(),
+            warnings: Mutex::new(warnings),
             shared_inputs: Mutex::default(),
             inputs: input_options(spec, &sources),
             outputs: output_options(spec, &sources),
@@ -169,18 +146,25 @@ impl Ensemble {
                 environment: own_variables(spec, &sources, false)
                     .map(|(name, value)| (name, value.fill(&Row::empty())))
                     .collect(),
-                category: spec
-                    .options
-                    .category
-                    .clone()
-                    .unwrap_or_else(|| default_category(&program)),
+                category: category.unwrap_or_else(|| default_category(&command.program)),
+                prefers_bash: command.pattern.prefers_bash(),
                 ..spec.settings.clone()
             },
+            command_pattern: command.pattern,
             dependencies: Vec::new(),
             own_output_dirs: None,
             submitted_count: 0,
             sources,
-        })
+        };
+        let mut named = ensemble.find_shared_files(&command.given);
+        named.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
+        ensemble.command_files.extend(named);
+        Ok(ensemble)
+    }
+
+    /// Returns whether its commands are lines for the default shell.
+    pub fn prefers_bash(&self) -> bool {
+        self.settings.prefers_bash
     }
 
     /// Keeps only the tasks at these places, in this order. They keep their numbers.
@@ -354,8 +338,8 @@ impl Ensemble {
     ) -> Result<Prepared<Template>, EnsembleError> {
         let row = Row::empty();
         let mut sandbox_files = SandboxFiles::new(0);
-        for text in &self.command_files {
-            self.add_word(&mut sandbox_files, input_files, text)?;
+        for NamedFile { path, name } in &self.command_files {
+            sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
         for input in self.inputs.iter().filter(|input| !input.has_placeholders()) {
             sandbox_files.add_explicit(|files| input.add_to(files, input_files, &row, &row))?;
@@ -426,23 +410,16 @@ impl Ensemble {
 
     fn task(&self, input_files: &mut InputFiles, row: &Row) -> Result<TaskBody, EnsembleError> {
         let mut sandbox_files = SandboxFiles::new(row.number);
-        let (sandbox_row, arguments) = name_arguments(row, &self.entries)?;
-        for ArgumentFile { path, names } in &arguments {
-            for name in names {
-                sandbox_files.add_path(input_files, name, &local_path(path))?;
-            }
+        let (sandbox_row, mut named) = name_arguments(row, self.files.entries())?;
+        named.extend(self.find_own_files(row, &sandbox_row));
+        for NamedFile { path, name } in &named {
+            sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
         for input in self.inputs.iter().filter(|input| input.has_placeholders()) {
             sandbox_files
                 .add_explicit(|files| input.add_to(files, input_files, row, &sandbox_row))?;
         }
         let outputs = self.output_files(&sandbox_row, Placeholders::With)?;
-        for word in &self.command_pattern.fill_placeholder_words(&sandbox_row) {
-            let is_known = sandbox_row.values.contains(word) || self.command_files.contains(word);
-            if !is_known && !word.starts_with('/') && self.entries.contains(word) {
-                self.add_word(&mut sandbox_files, input_files, word)?;
-            }
-        }
         self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
         let argv = if self.sources.is_empty() {
             Argv::default()
@@ -483,20 +460,6 @@ impl Ensemble {
         })
     }
 
-    /// Adds what a word of the command names, where the word finds it.
-    fn add_word(
-        &self,
-        sandbox_files: &mut SandboxFiles,
-        input_files: &mut InputFiles,
-        word: &str,
-    ) -> Result<(), EnsembleError> {
-        let named = SandboxName::of(word)?;
-        for name in named.beside.iter().chain([&named.name]) {
-            sandbox_files.add_path(input_files, name, &local_path(word))?;
-        }
-        Ok(())
-    }
-
     /// Adds the directories that outputs name: programs write into them, as they do here.
     fn add_output_directories(
         &self,
@@ -517,6 +480,15 @@ impl Ensemble {
     pub fn command_of(&self, at: u64) -> Vec<String> {
         let row = self.sandbox_row(at);
         row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
+    }
+
+    /// Returns the same for people: a line for the default shell stands behind `bash -c`.
+    pub fn shown_command_of(&self, at: u64) -> Vec<String> {
+        let mut words = self.command_of(at);
+        if let Some(shell) = words.first_mut().filter(|_| self.prefers_bash()) {
+            "bash".clone_into(shell);
+        }
+        words
     }
 
     /// Returns the same with its arguments as they were given, not by their names in the sandbox.
@@ -546,7 +518,7 @@ impl Ensemble {
 
     fn sandbox_row(&self, at: u64) -> Option<Row> {
         let row = self.sources.row(at)?;
-        Some(name_arguments(&row, &self.entries).map_or(row, |(row, _)| row))
+        Some(name_arguments(&row, self.files.entries()).map_or(row, |(row, _)| row))
     }
 
     /// Returns the outputs of the template (without placeholders) or of a task (with them).
@@ -588,18 +560,6 @@ impl OutputOption {
 fn escape_pattern(value: &str) -> String {
     let is_special = |character| matches!(character, '*' | '?' | '[');
     os_text::encode_except(&os_text::decode(value), is_special).into_owned()
-}
-
-/// Returns whether a program is in an environment of Python, which it recognises by a file beside its directory.
-fn is_in_python_environment(word: &str) -> bool {
-    let path = local_path(word);
-    let top = path.parent().and_then(Path::parent);
-    top.is_some_and(|top| top.join("pyvenv.cfg").is_file())
-}
-
-fn absolute_text(word: &str) -> String {
-    let path = std::path::absolute(local_path(word)).unwrap_or_else(|_| local_path(word));
-    os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
 }
 
 /// Checks that files can be written to a directory, which may have to be made.

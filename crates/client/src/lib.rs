@@ -65,6 +65,8 @@ pub mod arguments;
 pub mod blocking;
 mod client;
 #[doc(hidden)]
+pub mod command_files;
+#[doc(hidden)]
 pub mod dirs;
 #[doc(hidden)]
 pub mod download;
@@ -87,6 +89,8 @@ mod library;
 pub mod local_sites;
 mod master_use;
 #[doc(hidden)]
+pub mod notes;
+#[doc(hidden)]
 pub mod program;
 #[doc(hidden)]
 pub mod queue;
@@ -94,6 +98,7 @@ pub mod queue;
 pub mod result_places;
 #[doc(hidden)]
 pub mod running_runs;
+mod sandbox_name;
 #[doc(hidden)]
 pub mod sandbox_path;
 #[doc(hidden)]

@@ -50,10 +50,6 @@ pub struct ResultNotes {
     pub apart: Vec<(PathBuf, ApartReason)>,
     /// Results that could not be placed.
     pub unplaced: Vec<UnplacedResult>,
-    /// Tasks that have written files which no output names.
-    pub unnamed_tasks: u32,
-    /// Some of these files.
-    pub unnamed: Vec<String>,
     /// Sockets, pipes, devices, and links that lead out of a task's directory.
     pub left_out: Vec<String>,
     /// Limits that are lower where tasks ran in the user's directory than here: worker, name, value.

@@ -20,6 +20,7 @@ use muster_proto::{Incarnation, MasterId, TaskId, os_text};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use crate::command_files::SentFiles;
 use crate::ensemble::EnsembleSpec;
 use crate::result_places::{FileTime, file_system_time};
 use crate::sandbox_path::local_path;
@@ -58,6 +59,12 @@ pub struct SubmitDescription {
     pub category: String,
     /// Its outputs with wildcards.
     pub patterns: OutputPatterns,
+    /// Whether its commands are lines for the default shell.
+    #[serde(default)]
+    pub prefers_bash: bool,
+    /// Its directory, with the inputs and outputs of all its tasks; none if these are too many.
+    #[serde(default)]
+    pub files: Option<(String, SentFiles)>,
 }
 
 /// The outputs of a submit that have wildcards. They may have placeholders too.

@@ -16,6 +16,7 @@ use muster_proto::task::{
 };
 use muster_proto::{Resources, Span, os_text};
 
+use crate::arguments::Shell;
 use values::{GpuAmount, check_counted};
 
 pub use by_name::OptionValue;
@@ -96,6 +97,8 @@ pub struct TaskOptions {
     pub env: Vec<String>,
     /// Whether the tasks get all variables of this process.
     pub env_all: bool,
+    /// The shell of a command line.
+    pub shell: Shell,
 }
 
 /// The reason why options are refused.
@@ -308,6 +311,15 @@ impl TaskOptions {
             algorithm: self.algorithm.unwrap_or(default_algorithm),
             preferred: self.prefer.clone(),
         }
+    }
+}
+
+/// Returns a template as digests and keys see it. The default shell is no part of a task's identity,
+/// so tasks that an earlier release has submitted are recognised.
+pub fn identity_of(template: &Template) -> Template {
+    Template {
+        prefers_bash: false,
+        ..template.clone()
     }
 }
 

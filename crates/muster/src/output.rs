@@ -9,9 +9,9 @@ mod pool_notes;
 mod print;
 mod report_page;
 mod result_notes;
+mod run_notes;
 mod terminal_reporter;
 mod unmatched_patterns;
-mod unsent_files;
 
 pub use catalog_item::item_json;
 pub use duration::format_minutes;
@@ -23,6 +23,6 @@ pub use pool_notes::print_pool_notes;
 pub use print::{print, print_error, stdout_error};
 pub use report_page::write_page;
 pub use result_notes::{describe_notes, describe_unplaced};
+pub use run_notes::{UnreadPipe, hint_at_expanded_input, print_warnings};
 pub use terminal_reporter::TerminalReporter;
 pub use unmatched_patterns::UnmatchedPatterns;
-pub use unsent_files::UnsentFiles;

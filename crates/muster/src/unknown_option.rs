@@ -28,7 +28,7 @@ const ADVICE: [(&[&str], &str); 11] = [
     (&["-X", "-m"], "-N COUNT gives each task several arguments"),
     (
         &["-d", "--delimiter"],
-        "-0 ends entries with NUL, -C TEXT divides them",
+        "-0 ends entries with NUL, -C PATTERN divides them",
     ),
     (
         &["--mem", "--mem-per-cpu", "--memfree"],

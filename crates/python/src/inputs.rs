@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use muster_client::ensemble::{LocalEntries, LocalEntry};
+use muster_client::command_files::{LocalEntries, LocalEntry};
 use muster_client::queue::{InputSource, NewInput, parse_name};
 use muster_proto::task::{Dependency, DependencyKind, InputKind};
 use muster_proto::{TaskId, os_text};
@@ -33,7 +33,8 @@ pub enum Source {
     Path(PathBuf),
 }
 
-/// An input: its source, its name in the sandbox, and its kind (`data`, `program`, `archive`, `software`, or `auto`).
+/// An input: its source, its name in the sandbox, and its kind (`data`, `program`, `archive`, `software`, `auto`, or
+/// `named` for a file that the command names).
 pub type Input = (Source, String, String);
 
 /// Converts an input.
@@ -49,6 +50,7 @@ pub fn parse_input((source, name, kind): Input) -> PyResult<NewInput> {
         Source::Path(path) if kind == "software" => {
             (InputSource::Software(path), Some(InputKind::Data))
         }
+        Source::Path(path) if kind == "named" => (InputSource::Named(path), None),
         Source::Path(path) => (InputSource::Path(path), parse_kind(&kind)?),
     };
     Ok(NewInput { source, name, kind })

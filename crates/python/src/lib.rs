@@ -9,6 +9,7 @@ use pyo3::prelude::*;
 mod core;
 mod errors;
 mod inputs;
+mod map_files;
 mod options;
 mod outcome;
 mod outputs;
@@ -25,7 +26,9 @@ mod _core {
     #[pymodule_export]
     use super::inputs::goes_along;
     #[pymodule_export]
-    use super::options::{Options, parse_memory, parse_time_limit};
+    use super::map_files::MapFiles;
+    #[pymodule_export]
+    use super::options::{Options, parse_memory, parse_time_limit, shell_words};
     #[pymodule_export]
     use super::outcome::{Outcome, Written, describe_failure, find_matches};
     #[pymodule_export]

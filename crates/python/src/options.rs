@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use muster_client::queue::CheckedOptions;
-use muster_client::task_options::{InvalidOption, OptionValue, TaskOptions};
+use muster_client::task_options::{InvalidOption, OptionValue, TaskOptions, identity_of};
 use muster_proto::os_text;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -20,11 +20,20 @@ type Setting<'py> = (String, Bound<'py, PyAny>);
 
 #[pymethods]
 impl Options {
-    /// Checks the options of tasks that run `program`.
+    /// Checks the options of tasks that run `program`, perhaps in a line for the default shell.
     #[staticmethod]
-    fn for_program(program: &str, settings: Vec<Setting<'_>>) -> PyResult<Options> {
-        let checked = CheckedOptions::for_program(collect(&settings)?, program);
-        Ok(Options(checked.map_err(to_python)?))
+    fn for_program(
+        program: &str,
+        settings: Vec<Setting<'_>>,
+        prefers_bash: bool,
+    ) -> PyResult<Options> {
+        let checked =
+            CheckedOptions::for_program(collect(&settings)?, program).map_err(to_python)?;
+        Ok(Options(if prefers_bash {
+            checked.preferring_bash()
+        } else {
+            checked
+        }))
     }
 
     /// Checks the options of calls that the command `server` executes.
@@ -42,7 +51,7 @@ impl Options {
 
     /// Returns whether tasks with these options and with the others share a template.
     fn has_template_of(&self, other: &Options) -> bool {
-        self.0.template() == other.0.template()
+        identity_of(self.0.template()) == identity_of(other.0.template())
     }
 }
 
@@ -57,6 +66,12 @@ pub fn parse_memory(value: Bound<'_, PyAny>) -> PyResult<u64> {
 pub fn parse_time_limit(value: Bound<'_, PyAny>) -> PyResult<Option<f64>> {
     let options = collect(&[("time_limit".to_owned(), value)])?;
     Ok(options.time_limit.map(|limit| limit.as_secs_f64()))
+}
+
+/// Returns the words that precede a line, for a value of the option `shell`.
+#[pyfunction]
+pub fn shell_words(value: Bound<'_, PyAny>) -> PyResult<Vec<String>> {
+    Ok(collect(&[("shell".to_owned(), value)])?.shell.words())
 }
 
 fn collect(settings: &[Setting<'_>]) -> PyResult<TaskOptions> {

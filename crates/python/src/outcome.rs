@@ -63,6 +63,13 @@ impl From<EndedTask> for Outcome {
     }
 }
 
+impl Outcome {
+    /// Returns the task.
+    pub fn ended(&self) -> &EndedTask {
+        &self.0
+    }
+}
+
 #[pymethods]
 impl Outcome {
     /// The number that `submit` returned.
@@ -175,6 +182,12 @@ impl Outcome {
     #[getter]
     fn warning(&self) -> Option<String> {
         self.0.warning.clone()
+    }
+
+    /// Whether its line ran in bash instead of `sh`.
+    #[getter]
+    fn ran_in_bash(&self) -> bool {
+        self.0.ran.as_ref().is_some_and(|ran| ran.ran_in_bash)
     }
 
     /// Patterns of outputs that match nothing that was returned.

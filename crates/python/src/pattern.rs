@@ -1,7 +1,8 @@
 //! Commands and texts with placeholders, which the parameters of `muster.map` fill as the command line fills them.
 
 use muster_client::arguments::{
-    ArgumentSources, Column, CommandPattern, Group, PlaceholderText, Row, find_misspelt,
+    ArgumentSources, Column, CommandPattern, Group, InvalidArguments, PlaceholderText, Row, Shell,
+    check_notation,
 };
 use pyo3::prelude::*;
 
@@ -12,15 +13,8 @@ use crate::errors::value_error;
 #[derive(Debug)]
 pub struct Pattern {
     sources: ArgumentSources,
-    command: Command,
-}
-
-#[derive(Debug)]
-enum Command {
-    /// A line for a shell, and what it is if it has placeholders.
-    Line(String, Option<CommandPattern>),
-    /// Words, likewise.
-    Words(Vec<String>, Option<CommandPattern>),
+    pub command: CommandPattern,
+    is_line: bool,
 }
 
 /// A line for a shell, or words.
@@ -32,45 +26,56 @@ pub enum CommandText {
 
 #[pymethods]
 impl Pattern {
-    /// Parses a command. `names` are those of the parameters.
+    /// Parses a command. `names` are those of the parameters. `formats` are texts such as `t:.2f`,
+    /// whose values follow those of the parameters. `shell` is the option of that name.
     #[new]
-    fn new(command: CommandText, names: Vec<String>) -> PyResult<Pattern> {
+    #[pyo3(signature = (command, names, formats = Vec::new(), shell = None))]
+    fn new(
+        command: CommandText,
+        names: Vec<String>,
+        formats: Vec<String>,
+        shell: Option<&str>,
+    ) -> PyResult<Pattern> {
         let column = |name| Column::Listed {
             name: Some(name),
             values: Vec::new(),
         };
         let columns = names.into_iter().map(column).collect();
         let sources = ArgumentSources::new(vec![Group::of(columns)]);
-        let sources = sources.map_err(|error| value_error(error.to_string()))?;
+        let mut sources = sources.map_err(|error| value_error(error.to_string()))?;
+        sources.derive(formats);
+        let shell = shell.map(Shell::parse).transpose().map_err(value_error)?;
+        let is_line = matches!(command, CommandText::Line(_));
         let command = match command {
             CommandText::Line(line) => {
-                let has_any = has_placeholders(&line, &sources)?;
-                let pattern = has_any.then(|| CommandPattern::shell_line(&line, &sources));
-                Command::Line(line, pattern)
+                CommandPattern::shell_line(&line, shell.unwrap_or_default(), &sources)
             }
-            CommandText::Words(words) => {
-                let mut has_any = false;
-                for word in &words {
-                    has_any |= has_placeholders(word, &sources)?;
-                }
-                let pattern = has_any.then(|| CommandPattern::new(&words, &sources));
-                Command::Words(words, pattern)
-            }
+            CommandText::Words(words) => CommandPattern::new(&words, &sources),
         };
-        Ok(Pattern { sources, command })
+        Ok(Pattern {
+            sources,
+            command,
+            is_line,
+        })
+    }
+
+    /// Checks the braces of the command and of the texts of options. Returns the warnings.
+    fn check(&self, texts: Vec<String>) -> PyResult<Vec<String>> {
+        let texts = texts
+            .iter()
+            .map(|text| PlaceholderText::new(text, &self.sources));
+        check_notation(&self.command, &Vec::from_iter(texts), &self.sources)
+            .map_err(|error| value_error(describe(error)))
     }
 
     /// Returns the command with these values, of which each stays one word.
     fn fill(&self, number: u64, values: Vec<String>) -> CommandText {
-        let row = Row { number, values };
-        match &self.command {
-            Command::Line(line, None) => CommandText::Line(line.clone()),
-            Command::Line(_, Some(pattern)) => {
-                CommandText::Line(pattern.fill(&row).pop().unwrap_or_default())
-            }
-            Command::Words(words, None) => CommandText::Words(words.clone()),
-            Command::Words(_, Some(pattern)) => CommandText::Words(pattern.fill(&row)),
+        let mut words = self.command.fill(&Row { number, values });
+        // The line of a shell in another dialect comes with the variables for its arguments.
+        if self.is_line && words[0] != "env" {
+            return CommandText::Line(words.pop().unwrap_or_default());
         }
+        CommandText::Words(words)
     }
 
     /// Returns another text with these values.
@@ -79,20 +84,18 @@ impl Pattern {
     }
 
     /// Returns whether a text has placeholders.
-    fn fills(&self, text: &str) -> PyResult<bool> {
-        has_placeholders(text, &self.sources)
+    fn fills(&self, text: &str) -> bool {
+        PlaceholderText::new(text, &self.sources).has_placeholders()
     }
 }
 
-/// Returns whether a text has placeholders.
-///
-/// # Errors
-/// The name of a parameter is misspelt.
-fn has_placeholders(text: &str, sources: &ArgumentSources) -> PyResult<bool> {
-    if let Some((inside, name)) = find_misspelt(text, sources) {
-        return Err(value_error(format!(
-            "{{{inside}}} is no parameter; there is {{{name}}}"
-        )));
+/// Describes an error with the terms of Python, whose columns are parameters.
+fn describe(error: InvalidArguments) -> String {
+    if let InvalidArguments::Misspelt { text, column } = &error {
+        return format!("{{{text}}} is no parameter; there is {{{column}}}");
     }
-    Ok(PlaceholderText::new(text, sources).has_placeholders())
+    if let InvalidArguments::NoColumn { written, columns } = &error {
+        return format!("{written} is no parameter; {columns}");
+    }
+    error.to_string()
 }

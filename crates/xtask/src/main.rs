@@ -37,6 +37,7 @@ const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask fuzz [TARGET...] [--seconds N]
        cargo xtask soak [--seeds N] [--rounds N]
        cargo xtask soak year       a federation in which 400 days pass
+       cargo xtask soak parallel   2 000 generated commands beside GNU parallel
        cargo xtask soak folding    Folding@Work on Slurm and HTCondor, with faults; as root
        cargo xtask compare [--tasks N] [--workers N]
        cargo xtask compare --python [--tasks N] [--calls N] [--rounds N]
@@ -53,7 +54,10 @@ fn main() -> ExitCode {
         [runner::SUBCOMMAND, program, arguments @ ..] => runner::run_test(program, arguments),
         ["integrations", options @ ..] => suite::run_integrations(options),
         ["guest"] => guest::run(),
-        ["soak", "year"] => soak::run_year(),
+        ["soak", "year"] => soak::run_test("year", "year::p7_", "400 days have passed"),
+        ["soak", "parallel"] => {
+            soak::run_test("parallel", "like_parallel::", "no difference is silent")
+        }
         ["soak", "folding"] => soak::run_folding(),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),

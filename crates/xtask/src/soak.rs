@@ -20,25 +20,15 @@ pub fn run(options: &[&str]) -> Result<ExitCode> {
     suite::finish(&steps, &runner, ended.map(|()| summary))
 }
 
-/// Runs the long form of the story in `tests/src/year.rs`. Root stays root, to give each host a user.
-pub fn run_year() -> Result<ExitCode> {
+/// Runs the long form `name` of one test of real processes. Root stays root, because the story in
+/// `tests/src/year.rs` gives each host a user.
+pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCode> {
     let runner = Runner::new()?;
     let mut steps = Steps::default();
-    let mut command = cargo::command(&[
-        "test",
-        "--workspace",
-        "--lib",
-        "year::p7_",
-        "--",
-        "--nocapture",
-    ]);
-    runner.set_variables(command.env("MUSTER_SOAK", "year"));
-    let ended = suite::build_binary(&mut steps).and_then(|()| steps.run("a year", &mut command));
-    suite::finish(
-        &steps,
-        &runner,
-        ended.map(|()| "400 days have passed".to_owned()),
-    )
+    let mut command = cargo::command(&["test", "--workspace", "--lib", test, "--", "--nocapture"]);
+    runner.set_variables(command.env("MUSTER_SOAK", name));
+    let ended = suite::build_binary(&mut steps).and_then(|()| steps.run(name, &mut command));
+    suite::finish(&steps, &runner, ended.map(|()| summary.to_owned()))
 }
 
 /// Runs Folding@Work on real batch systems, with faults. Root starts these, and gives each host a user.

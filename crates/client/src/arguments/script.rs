@@ -1,10 +1,14 @@
-//! Places arguments in scripts for a shell (`sh -c 'cat {} > {.}.out'`) so that each stays one word, whatever it contains.
-//!
-//! Plain arguments stand in the script as they are. Others are assigned to variables at its head, in single quotes, and the script
-//! has a quoted variable in their place. So no part of an argument is ever read as a script, even where the quotes around a
-//! placeholder are misjudged.
+//! Reads a script for a shell as far as Muster needs it: the quotes around each placeholder, and
+//! the words, which may name files.
 
-use std::fmt::Write as _;
+/// What Muster knows of a script.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Script {
+    /// The context of each placeholder, in order.
+    pub contexts: Vec<Context>,
+    /// The words of all commands, also of those in substitutions and here documents.
+    pub words: Vec<Word>,
+}
 
 /// The context of a placeholder in a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,17 +34,51 @@ pub(super) enum Token {
     Placeholder,
 }
 
-/// Returns the context of each placeholder.
-pub(super) fn contexts(tokens: &[Token]) -> Vec<Context> {
-    let mut parser = Parser {
-        tokens,
-        at: 0,
-        open: vec![Open::Plain(None)],
-        documents: Vec::new(),
-        contexts: Vec::new(),
-    };
-    parser.parse();
-    parser.contexts
+/// A word of a script, without its quotes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Word {
+    pub parts: Vec<WordPart>,
+    /// Whether a part of it is known only when the script runs, such as a variable.
+    pub is_computed: bool,
+}
+
+/// A part of a word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WordPart {
+    /// A character outside quotes, which may be a wildcard or a part of a brace expansion.
+    Bare(char),
+    Quoted(char),
+    /// The placeholder with this index.
+    Placeholder(usize),
+}
+
+impl Script {
+    /// Reads a script. Any text is accepted; the shell reports its errors.
+    pub(super) fn read(tokens: &[Token]) -> Script {
+        let mut parser = Parser {
+            tokens,
+            at: 0,
+            open: vec![Open::Plain(None)],
+            documents: Vec::new(),
+            word: Word::default(),
+            open_cases: 0,
+            script: Script::default(),
+        };
+        parser.parse();
+        parser.script
+    }
+}
+
+impl Word {
+    /// Returns its text, if it has neither placeholders nor computed parts.
+    pub(super) fn literal(&self) -> Option<String> {
+        let character = |part: &WordPart| match part {
+            WordPart::Bare(character) | WordPart::Quoted(character) => Some(*character),
+            WordPart::Placeholder(_) => None,
+        };
+        let text: Option<String> = self.parts.iter().map(character).collect();
+        text.filter(|_| !self.is_computed)
+    }
 }
 
 /// Something that is open at a place of a script.
@@ -48,6 +86,10 @@ pub(super) fn contexts(tokens: &[Token]) -> Vec<Context> {
 enum Open {
     /// Commands, up to this character.
     Plain(Option<char>),
+    /// Commands whose output becomes a part of a word, up to this character.
+    Substitution(char),
+    /// The inner parentheses of `(( ))`.
+    Condition,
     Double,
     Single,
     Escaped,
@@ -67,7 +109,11 @@ struct Parser<'a> {
     at: usize,
     open: Vec<Open>,
     documents: Vec<Document>,
-    contexts: Vec<Context>,
+    /// The word that is being read.
+    word: Word,
+    /// The `case` commands that have not ended.
+    open_cases: u32,
+    script: Script,
 }
 
 impl Parser<'_> {
@@ -83,8 +129,8 @@ impl Parser<'_> {
             let innermost = self.open.last().copied().unwrap_or(Open::Plain(None));
             match token {
                 Token::Placeholder => {
-                    self.contexts.push(match innermost {
-                        Open::Plain(_) => Context::Plain,
+                    self.add_placeholder(match innermost {
+                        Open::Plain(_) | Open::Substitution(_) | Open::Condition => Context::Plain,
                         Open::Double => Context::Double,
                         Open::Single => Context::Single,
                         Open::Escaped => Context::Escaped,
@@ -94,12 +140,40 @@ impl Parser<'_> {
                 }
                 Token::Character(character) => match innermost {
                     Open::Plain(end) => self.read_plain(*character, end),
+                    Open::Substitution(end) => self.read_plain(*character, Some(end)),
+                    Open::Condition => self.read_plain(*character, Some(')')),
                     Open::Double => self.read_double(*character),
-                    Open::Single => self.read_quoted(*character, false),
-                    Open::Escaped => self.read_quoted(*character, true),
+                    Open::Single | Open::Escaped => self.read_quoted(*character, innermost),
                     Open::Arithmetic(depth) => self.read_arithmetic(*character, depth),
                 },
             }
+        }
+        self.end_word();
+    }
+
+    fn add_placeholder(&mut self, context: Context) {
+        let index = self.script.contexts.len();
+        self.word.parts.push(WordPart::Placeholder(index));
+        self.script.contexts.push(context);
+    }
+
+    fn add(&mut self, part: WordPart) {
+        self.word.parts.push(part);
+        self.at += 1;
+    }
+
+    fn end_word(&mut self) {
+        let mut word = std::mem::take(&mut self.word);
+        match word.literal().as_deref() {
+            Some("case") => self.open_cases += 1,
+            Some("esac") => self.open_cases = self.open_cases.saturating_sub(1),
+            Some(_) | None => {}
+        }
+        // The star of a product, or of a pattern of `case`, matches no files.
+        word.is_computed |= self.open.last() == Some(&Open::Condition)
+            || self.open_cases > 0 && self.peek(0) == Some(')');
+        if !word.parts.is_empty() {
+            self.script.words.push(word);
         }
     }
 
@@ -109,21 +183,29 @@ impl Parser<'_> {
     }
 
     fn pop(&mut self) {
-        if self.open.len() > 1 {
-            self.open.pop();
+        if self.open.len() > 1
+            && let Some(Open::Substitution(_)) = self.open.pop()
+        {
+            self.word.is_computed = true;
         }
         self.at += 1;
     }
 
     fn read_plain(&mut self, character: char, end: Option<char>) {
+        if character.is_ascii_whitespace()
+            || "|&;<>()".contains(character)
+            || Some(character) == end
+        {
+            self.end_word();
+        }
         match character {
-            '\\' => self.at += 2,
+            '\\' => self.read_escape(),
             _ if Some(character) == end => self.pop(),
             '\'' => self.push(Open::Single, 1),
             '"' => self.push(Open::Double, 1),
-            '`' => self.push(Open::Plain(Some('`')), 1),
             '$' if self.peek(1) == Some('\'') => self.push(Open::Escaped, 2),
-            '$' => self.read_substitution(),
+            '$' | '`' => self.read_substitution(),
+            '(' if self.character_before() == Some('(') => self.push(Open::Condition, 1),
             '(' => self.push(Open::Plain(Some(')')), 1),
             '#' if self.begins_word() => self.skip_comment(),
             '<' if self.peek(1) == Some('<') && self.peek(2) == Some('<') => self.at += 3,
@@ -134,25 +216,35 @@ impl Parser<'_> {
                     self.read_document(&document);
                 }
             }
-            _ => self.at += 1,
+            _ if character.is_ascii_whitespace() || "|&;<>)".contains(character) => self.at += 1,
+            _ => self.add(WordPart::Bare(character)),
         }
     }
 
     fn read_double(&mut self, character: char) {
         match character {
-            '\\' => self.at += 2,
+            '\\' => self.read_escape(),
             '"' => self.pop(),
-            '`' => self.push(Open::Plain(Some('`')), 1),
-            '$' => self.read_substitution(),
-            _ => self.at += 1,
+            '$' | '`' => self.read_substitution(),
+            _ => self.add(WordPart::Quoted(character)),
         }
     }
 
-    fn read_quoted(&mut self, character: char, has_escapes: bool) {
+    fn read_quoted(&mut self, character: char, quotes: Open) {
         match character {
-            '\\' if has_escapes => self.at += 2,
+            '\\' if quotes == Open::Escaped => self.read_escape(),
             '\'' => self.pop(),
-            _ => self.at += 1,
+            _ => self.add(WordPart::Quoted(character)),
+        }
+    }
+
+    /// Reads a backslash, and the character behind it.
+    fn read_escape(&mut self) {
+        self.at += 1;
+        match self.peek(0) {
+            Some('\n') => self.at += 1,
+            Some(character) => self.add(WordPart::Quoted(character)),
+            None => {}
         }
     }
 
@@ -169,21 +261,29 @@ impl Parser<'_> {
         self.at += 1;
     }
 
+    /// Reads a `$` or a backquote.
     fn read_substitution(&mut self) {
-        match (self.peek(1), self.peek(2)) {
-            (Some('('), Some('(')) => self.push(Open::Arithmetic(2), 3),
-            (Some('('), _) => self.push(Open::Plain(Some(')')), 2),
-            _ => self.at += 1,
+        self.word.is_computed = true;
+        let (end, characters) = match (self.peek(0), self.peek(1), self.peek(2)) {
+            (Some('`'), _, _) => ('`', 1),
+            (_, Some('('), Some('(')) => return self.push(Open::Arithmetic(2), 3),
+            (_, Some('('), _) => (')', 2),
+            _ => return self.add(WordPart::Quoted('$')),
+        };
+        self.end_word();
+        self.push(Open::Substitution(end), characters);
+    }
+
+    fn character_before(&self) -> Option<char> {
+        match self.tokens[self.at.checked_sub(1)?] {
+            Token::Character(before) => Some(before),
+            Token::Placeholder => None,
         }
     }
 
     fn begins_word(&self) -> bool {
-        let before = self.at.checked_sub(1).map(|at| self.tokens[at]);
-        match before {
-            None => true,
-            Some(Token::Character(before)) => before.is_whitespace() || ";&|(".contains(before),
-            Some(Token::Placeholder) => false,
-        }
+        let ends_word = |before: char| before.is_whitespace() || ";&|(".contains(before);
+        self.at == 0 || self.character_before().is_some_and(ends_word)
     }
 
     fn skip_comment(&mut self) {
@@ -191,7 +291,7 @@ impl Parser<'_> {
             match token {
                 Token::Character('\n') => return,
                 Token::Character(_) => {}
-                Token::Placeholder => self.contexts.push(Context::Literal),
+                Token::Placeholder => self.script.contexts.push(Context::Literal),
             }
             self.at += 1;
         }
@@ -221,196 +321,35 @@ impl Parser<'_> {
         });
     }
 
+    /// Reads a here document. It is the input of a program, which may open the files that it names.
     fn read_document(&mut self, document: &Document) {
-        let context = match document.is_literal {
-            true => Context::Literal,
-            false => Context::Double,
+        let context = if document.is_literal {
+            Context::Literal
+        } else {
+            Context::Double
         };
         let mut line = Some(String::new());
         while let Some(token) = self.tokens.get(self.at) {
             self.at += 1;
-            match token {
-                Token::Placeholder => {
-                    self.contexts.push(context);
-                    line = None;
-                }
-                Token::Character('\n') => {
-                    let ended = line.replace(String::new()).unwrap_or_default();
-                    let text = match document.strips_tabs {
-                        true => ended.trim_start_matches('\t'),
-                        false => &ended,
-                    };
-                    if text == document.end {
-                        return;
-                    }
-                }
-                Token::Character(character) => {
-                    line.iter_mut().for_each(|line| line.push(*character));
-                }
+            let Token::Character(character) = *token else {
+                self.add_placeholder(context);
+                line = None;
+                continue;
+            };
+            if character.is_whitespace() || "|&;<>()'\"".contains(character) {
+                self.end_word();
+            } else {
+                self.word.parts.push(WordPart::Quoted(character));
+            }
+            if character != '\n' {
+                line.iter_mut().for_each(|line| line.push(character));
+                continue;
+            }
+            let ended = line.replace(String::new()).unwrap_or_default();
+            let tabs: &[char] = if document.strips_tabs { &['\t'] } else { &[] };
+            if ended.trim_start_matches(tabs) == document.end {
+                return;
             }
         }
-    }
-}
-
-/// Arguments that are assigned to variables at the head of a script.
-#[derive(Default)]
-pub(super) struct Variables {
-    head: String,
-    count: usize,
-}
-
-impl Variables {
-    /// Returns what stands in a script for the arguments `values`, in the place of one placeholder.
-    pub(super) fn place(&mut self, values: &[String], context: Context) -> String {
-        if values.iter().all(|value| is_plain(value)) {
-            return values.join(" ");
-        }
-        match context {
-            Context::Plain => {
-                let words = values
-                    .iter()
-                    .map(|value| format!("\"{}\"", self.assign(value)));
-                words.collect::<Vec<_>>().join(" ")
-            }
-            Context::Double => self.assign(&values.join(" ")),
-            Context::Single => format!("'\"{}\"'", self.assign(&values.join(" "))),
-            Context::Escaped => format!("'\"{}\"$'", self.assign(&values.join(" "))),
-            // No number: the shell says so.
-            Context::Arithmetic => "?".to_owned(),
-            // A line break could end the document or the comment.
-            Context::Literal => values.join(" ").replace(['\n', '\r'], " "),
-        }
-    }
-
-    fn assign(&mut self, value: &str) -> String {
-        self.count += 1;
-        let name = format!("muster_{}", self.count);
-        let quoted = value.replace('\'', r"'\''");
-        let _ = write!(self.head, "{name}='{quoted}'; ");
-        format!("${{{name}}}")
-    }
-
-    /// Returns the script with its assignments.
-    pub(super) fn complete(self, script: &str) -> String {
-        format!("{}{script}", self.head)
-    }
-}
-
-/// Returns whether a shell takes the text for one word as it is, within quotes and outside.
-fn is_plain(value: &str) -> bool {
-    let is_plain = |character: char| {
-        character.is_alphanumeric() && !('\u{e000}'..='\u{f8ff}').contains(&character)
-            || "_-./:@%+".contains(character)
-    };
-    !value.is_empty() && value.chars().all(is_plain)
-}
-
-/// Returns the positions of scripts in a command: `TEXT` in `sh -c TEXT`, wherever that stands.
-pub(super) fn script_positions(words: &[String]) -> Vec<usize> {
-    let is_shell = |word: &String| SHELLS.contains(&word.rsplit('/').next().unwrap_or_default());
-    let is_option = |option: &String| option.starts_with('-') && option.ends_with('c');
-    let places = words.windows(2).enumerate();
-    let places = places.filter(|(_, place)| is_shell(&place[0]) && is_option(&place[1]));
-    places
-        .map(|(at, _)| at + 2)
-        .filter(|at| *at < words.len())
-        .collect()
-}
-
-const SHELLS: [&str; 6] = ["sh", "bash", "dash", "ksh", "zsh", "ash"];
-
-#[cfg(test)]
-mod tests {
-    use std::process::Command;
-
-    use super::*;
-
-    /// Runs a script in which `@` is a placeholder, and returns what it prints.
-    fn run(shell: &str, script: &str, value: &str) -> String {
-        let tokens: Vec<Token> = script
-            .chars()
-            .map(|character| match character {
-                '@' => Token::Placeholder,
-                character => Token::Character(character),
-            })
-            .collect();
-        let mut contexts = contexts(&tokens).into_iter();
-        let mut variables = Variables::default();
-        let mut filled = String::new();
-        for token in tokens {
-            match token {
-                Token::Character(character) => filled.push(character),
-                Token::Placeholder => {
-                    let context = contexts.next().expect("one for each placeholder");
-                    filled += &variables.place(&[value.to_owned()], context);
-                }
-            }
-        }
-        let output = Command::new(shell)
-            .arg("-c")
-            .arg(variables.complete(&filled))
-            .output();
-        String::from_utf8_lossy(&output.expect("a shell").stdout).into_owned()
-    }
-
-    #[test]
-    fn an_argument_comes_out_of_a_script_as_it_went_in() {
-        let values = [
-            "plain.txt",
-            "two words",
-            "it's",
-            "a\"b",
-            "$HOME",
-            "`id`",
-            "$(id)",
-            "x;id;",
-            "a\\nb",
-            "a\nb",
-            "-n",
-            "*",
-            "~",
-            "",
-            " ",
-            "'",
-            "'; id; '",
-            "\\",
-            "a&b",
-            "#x",
-            "é日",
-            "!!",
-        ];
-        let scripts = [
-            "printf %s @",
-            "printf %s \"@\"",
-            "printf %s '@'",
-            "printf %s \"$(printf %s @)\"",
-            "printf %s \"`printf %s @`\"",
-            "echo \\' >/dev/null; printf %s @",
-            ": # it's\nprintf %s @",
-            "case @ in *) printf %s @;; esac",
-            "x=@; printf %s \"$x\"",
-            "(printf %s @)",
-            "printf %s '' \"a\" >/dev/null; printf %s \"\"@''",
-        ];
-        for script in scripts {
-            for value in values {
-                assert_eq!(run("sh", script, value), value, "{script}");
-            }
-        }
-        for value in values {
-            let document = run("sh", "cat <<END\n@\nEND\n", value);
-            assert_eq!(document, format!("{value}\n"));
-        }
-    }
-
-    #[test]
-    fn nothing_of_an_argument_runs_in_expressions_literal_documents_and_comments() {
-        for value in ["a[$(echo ran >&2)]", "1\nEND\necho ran"] {
-            for script in ["echo $((@ + 1))", "cat <<'END'\n@\nEND\n", "true # @\n"] {
-                let said = run("sh", script, value);
-                assert!(!said.lines().any(|line| line == "ran"), "{script}: {said}");
-            }
-        }
-        assert_eq!(run("sh", "echo $((@ + 1))", "41"), "42\n");
     }
 }

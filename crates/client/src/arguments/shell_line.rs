@@ -1,72 +1,95 @@
-//! A command line in one word, as GNU parallel takes it: a shell runs it, with arguments quoted.
+//! Recognises the scripts in a command, and names the shell that runs a line.
 
-use super::script::script_positions;
+use super::script_variables::Dialect;
 
-/// Returns whether the only word of a command is a line for a shell: no program has such a name.
-pub fn is_shell_line(words: &[String]) -> bool {
-    matches!(words, [line] if line.trim().contains(is_special))
+/// The shell of a command line.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Shell {
+    /// The program of `--shell` and its options; none for the default of the front end.
+    chosen: Vec<String>,
 }
 
-fn is_special(character: char) -> bool {
-    character.is_whitespace() || "|&;<>()$`\"'*?#~=%!".contains(character)
-}
+impl Shell {
+    /// Parses the value of `--shell`: a program, which may have options.
+    ///
+    /// # Errors
+    /// The text names no program.
+    pub fn parse(text: &str) -> Result<Shell, String> {
+        let chosen =
+            shlex::split(text).filter(|words| words.first().is_some_and(|it| !it.is_empty()));
+        let mut chosen = chosen.ok_or("it is a program such as zsh, or 'bash -o pipefail'")?;
+        // Bash reads `~/.bashrc` if it takes itself for a command of sshd.
+        if base_name(&chosen[0]) == "bash" {
+            chosen.insert(1, "--norc".to_owned());
+        }
+        Ok(Shell { chosen })
+    }
 
-/// The quotes that a place in a line is within.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Context {
-    Plain,
-    Single,
-    Double,
-}
+    /// Whether the user has chosen none.
+    pub fn is_default(&self) -> bool {
+        self.chosen.is_empty()
+    }
 
-/// Splits a line at blanks and operators and removes its quotes, to find the files that it names.
-pub fn split_words(line: &str) -> Vec<String> {
-    let mut words = vec![String::new()];
-    let mut context = Context::Plain;
-    let mut characters = line.chars();
-    while let Some(character) = characters.next() {
-        match (context, character) {
-            (Context::Plain | Context::Double, '\\') => {
-                words
-                    .last_mut()
-                    .expect("one word")
-                    .extend(characters.next());
-            }
-            (Context::Plain, '\'') => context = Context::Single,
-            (Context::Plain, '"') => context = Context::Double,
-            (Context::Single, '\'') | (Context::Double, '"') => context = Context::Plain,
-            (Context::Plain, end) if end.is_whitespace() || "|&;<>()".contains(end) => {
-                words.push(String::new());
-            }
-            (_, character) => words.last_mut().expect("one word").push(character),
+    /// Returns the words that precede a line. Those of the default shell are `sh -c`, which a
+    /// worker replaces if the task's template prefers bash.
+    pub fn words(&self) -> Vec<String> {
+        let mut words = self.chosen.clone();
+        words.extend(words.is_empty().then(|| "sh".to_owned()));
+        words.push("-c".to_owned());
+        words
+    }
+
+    pub(super) fn dialect(&self) -> Dialect {
+        if self.chosen.first().is_none_or(|it| is_posix_shell(it)) {
+            Dialect::Posix
+        } else {
+            Dialect::Other
         }
     }
-    words.retain(|word| !word.is_empty());
-    words
 }
 
-/// Returns the words that a shell reads in a command, to find the files that they name: those of the only word, if that is a line
-/// for a shell, those of `TEXT` in `sh -c TEXT`, and values of options (`--config=FILE`).
-pub fn words_in_scripts(words: &[String], is_shell_line: bool) -> Vec<String> {
-    let mut found = match is_shell_line {
-        true => split_words(&words[0]),
-        false => Vec::new(),
-    };
-    let scripts = script_positions(words).into_iter();
-    found.extend(scripts.flat_map(|at| split_words(&words[at])));
-    let values: Vec<String> = words
-        .iter()
-        .chain(&found)
-        .filter_map(|word| option_value(word))
-        .collect();
-    found.extend(values);
-    found
+/// Returns whether a command of this one word is a line for a shell: no program has such a name.
+pub fn is_shell_line(word: &str) -> bool {
+    let is_special = |it: char| it.is_whitespace() || "|&;<>()$`\"'*?#~=%!".contains(it);
+    word.trim().contains(is_special)
 }
 
-/// Returns the value of an option such as `--config=FILE`.
-pub(super) fn option_value(word: &str) -> Option<String> {
-    let (_, value) = word.strip_prefix('-')?.split_once('=')?;
-    Some(value.to_owned())
+/// Returns the positions of scripts in a command: `TEXT` in `sh OPTIONS -c TEXT`, wherever that stands.
+pub(super) fn script_positions(words: &[impl AsRef<str>]) -> Vec<usize> {
+    let shells = (0..words.len()).filter(|at| is_posix_shell(words[*at].as_ref()));
+    shells.filter_map(|at| script_behind(words, at)).collect()
+}
+
+/// Returns the position of the first operand of the shell at `shell`, if its options include `-c`.
+fn script_behind(words: &[impl AsRef<str>], shell: usize) -> Option<usize> {
+    let (mut at, mut has_script) = (shell + 1, false);
+    loop {
+        let word = words.get(at)?.as_ref();
+        let letters = word.strip_prefix(['-', '+']);
+        let letters = letters.filter(|it| it.chars().all(|it| it.is_alphanumeric() || it == '-'));
+        at += match letters {
+            None => return has_script.then_some(at),
+            Some("" | "-") => return Some(at + 1).filter(|at| has_script && *at < words.len()),
+            Some("-rcfile" | "-init-file") => 2,
+            Some(long) if long.starts_with('-') => 1,
+            Some(letters) => {
+                has_script |= letters.contains('c');
+                // Each `o` and `O` takes the name of an option.
+                1 + letters.matches(['o', 'O']).count()
+            }
+        };
+    }
+}
+
+fn is_posix_shell(program: &str) -> bool {
+    const SHELLS: [&str; 9] = [
+        "sh", "bash", "dash", "ksh", "ksh93", "mksh", "zsh", "ash", "yash",
+    ];
+    SHELLS.contains(&base_name(program))
+}
+
+fn base_name(program: &str) -> &str {
+    program.rsplit('/').next().unwrap_or(program)
 }
 
 #[cfg(test)]
@@ -74,18 +97,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_one_word_that_no_program_has_as_its_name() {
-        let line = |words: &[&str]| {
-            is_shell_line(
-                &words
-                    .iter()
-                    .map(|word| (*word).to_owned())
-                    .collect::<Vec<_>>(),
-            )
-        };
-        assert!(line(&["gzip -k {}"]) && line(&["cat<x"]) && line(&["A=1 prog"]));
-        assert!(!line(&["gzip"]) && !line(&["./a.out"]) && !line(&["a b", "c"]));
-        let words = split_words("cat 'a b' <in|sort -k\"2\" >out;x");
-        assert_eq!(words, ["cat", "a b", "in", "sort", "-k2", "out", "x"]);
+    fn a_line_is_a_word_that_no_program_has_as_its_name() {
+        assert!(
+            ["gzip -k {}", "cat<x", "A=1 prog"]
+                .into_iter()
+                .all(is_shell_line)
+        );
+        assert!(!["gzip", "./a.out"].into_iter().any(is_shell_line));
+    }
+
+    #[test]
+    fn a_script_is_found_behind_any_options_of_its_shell() {
+        for (command, wanted) in [
+            ("sh -c S", Some(2)),
+            ("bash -euo pipefail -c S x", Some(4)),
+            ("bash -l -c S", Some(3)),
+            ("/bin/bash --login -O extglob +o posix -ce S", Some(7)),
+            ("env A=1 bash --rcfile r -c -e -- S", Some(8)),
+            ("bash -oc pipefail S", Some(3)),
+            ("bash script.sh -c x", None),
+            ("bash --norc script.sh", None),
+            ("bash -c", None),
+        ] {
+            let words: Vec<&str> = command.split(' ').collect();
+            assert_eq!(script_positions(&words).pop(), wanted, "{command}");
+        }
     }
 }

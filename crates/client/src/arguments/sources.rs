@@ -5,8 +5,10 @@ use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::io;
 
+use super::column_separator::ColumnSeparator;
+use super::error::InvalidArguments;
 use super::row_order::RowOrder;
-use super::{table, text_file};
+use super::text_file;
 
 /// One list of arguments.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +31,22 @@ pub enum Column {
     },
     /// The values of several columns, one column after the other.
     Joined(Vec<Column>),
+    /// One part of each entry of a list. An entry may have too few parts.
+    Divided {
+        /// The name by which placeholders refer to it.
+        name: Option<String>,
+        /// The arguments.
+        values: Vec<Option<String>>,
+    },
+    /// The first `period` values of a column, again and again until there are `count`.
+    Repeated {
+        /// The column.
+        column: Box<Column>,
+        /// The number of its values that are used.
+        period: u64,
+        /// The number of values.
+        count: u64,
+    },
 }
 
 /// Columns that advance together, as long as the shortest.
@@ -36,8 +54,8 @@ pub enum Column {
 pub struct Group {
     /// At least one.
     pub columns: Vec<Column>,
-    /// The number of arguments that the last row lacks.
-    pub missing: usize,
+    /// Whether they are the columns of a table, which other options for lists leave alone.
+    pub is_table: bool,
 }
 
 /// Groups of columns. There is a task for every combination of one row of each group; the last group varies fastest.
@@ -46,6 +64,12 @@ pub struct ArgumentSources {
     groups: Vec<Group>,
     /// The changes of selection and order, oldest first.
     orders: Vec<RowOrder>,
+    /// The number of combinations that a task takes, if it takes more than one.
+    combinations_per_task: Option<u64>,
+    /// Whether the placeholders of GNU parallel's `--plus` are filled.
+    has_plus: bool,
+    /// The names of values that the caller appends to each row. `{}` does not stand for them.
+    derived_names: Vec<String>,
 }
 
 /// The arguments of one task.
@@ -53,88 +77,16 @@ pub struct ArgumentSources {
 pub struct Row {
     /// Counted from 1.
     pub number: u64,
-    /// One value of each column.
+    /// One value of each column that has one in this row.
     pub values: Vec<String>,
-}
-
-/// The reason why arguments are invalid or cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum InvalidArguments {
-    /// There is no command before the first `:::`.
-    #[error(
-        "there is no command: write it after --, as in: muster run -- convert {{}} {{.}}.png ::: *.jpg"
-    )]
-    NoCommand,
-    /// `:::+` or `::::+` is not after anything.
-    #[error("{0} links its arguments to those of a ::: before it, and there is none")]
-    Unlinked(&'static str),
-    /// A file of arguments cannot be read.
-    #[error("cannot read arguments from {file}: {source}")]
-    File {
-        /// The file.
-        file: String,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// A table has no header, or a quote in it is never closed.
-    #[error("{file} is no table: its first line names the columns, and every quote is closed")]
-    NoTable {
-        /// The file.
-        file: String,
-    },
-    /// A row of a table is not as wide as its header.
-    #[error("row {row} of {file} has {found} fields; its header has {wanted}")]
-    Ragged {
-        /// The file.
-        file: String,
-        /// The row; the header is row 1.
-        row: usize,
-        /// The number of fields that it has.
-        found: usize,
-        /// The wanted number of fields.
-        wanted: usize,
-    },
-    /// Braces nearly name a column of a table.
-    #[error("{{{text}}} is no column; there is {{{column}}}")]
-    Misspelt {
-        /// The text between the braces.
-        text: String,
-        /// The column.
-        column: String,
-    },
-    /// The name of a file has `{%}`.
-    #[error(
-        "{0}: {{%}} is known only when a task runs, so it stands in the command and --env; {{#}} is the task's number"
-    )]
-    SlotOfFile(String),
-    /// Standard input is a file, and the command takes no arguments.
-    #[error(
-        "standard input is a file: take arguments from its lines with :::: -, or write < /dev/null"
-    )]
-    UnusedInput,
-    /// A row or a value of a table may mean several things.
-    #[error("{file}, line {line}: {what}")]
-    UnclearTable {
-        /// The file.
-        file: String,
-        /// The line, counted from 1.
-        line: u64,
-        /// The error and a remedy.
-        what: String,
-    },
-    /// A text is no range of numbers.
-    #[error("{0:?} is no array: write FIRST-LAST or FIRST-LAST:STEP, such as 1-1000")]
-    NoArray(String),
-    /// There are more combinations than can be counted.
-    #[error("that is more tasks than can be counted")]
-    TooMany,
 }
 
 impl Column {
     fn len(&self) -> u64 {
         match self {
             Column::Listed { values, .. } => values.len() as u64,
-            Column::Numbers { count, .. } => *count,
+            Column::Divided { values, .. } => values.len() as u64,
+            Column::Numbers { count, .. } | Column::Repeated { count, .. } => *count,
             Column::Joined(parts) => parts.iter().map(Column::len).sum(),
         }
     }
@@ -142,6 +94,8 @@ impl Column {
     pub(super) fn get(&self, at: u64) -> Option<String> {
         match self {
             Column::Listed { values, .. } => values.get(usize::try_from(at).ok()?).cloned(),
+            Column::Divided { values, .. } => values.get(usize::try_from(at).ok()?)?.clone(),
+            Column::Repeated { column, period, .. } => column.get(at.checked_rem(*period)?),
             Column::Numbers { first, step, .. } => Some((first + step * at).to_string()),
             Column::Joined(parts) => {
                 let mut left = at;
@@ -158,7 +112,8 @@ impl Column {
 
     pub(super) fn name(&self) -> Option<&str> {
         match self {
-            Column::Listed { name, .. } => name.as_deref(),
+            Column::Listed { name, .. } | Column::Divided { name, .. } => name.as_deref(),
+            Column::Repeated { column, .. } => column.name(),
             Column::Numbers { .. } | Column::Joined(_) => None,
         }
     }
@@ -216,71 +171,83 @@ impl Column {
 impl Group {
     /// Makes a group of columns.
     pub fn of(columns: Vec<Column>) -> Group {
-        Group {
-            columns,
-            missing: 0,
-        }
+        let is_table = false;
+        Group { columns, is_table }
     }
 
-    /// Parses a CSV table, whose first line names the columns.
-    ///
-    /// # Errors
-    /// `text` is no table, or a row is not as wide as the first.
-    pub fn parse_table(file: &str, text: &str) -> Result<Group, InvalidArguments> {
-        table::parse(file, text)
+    /// Makes one group of several, as `--link` does. Shorter ones begin again until the longest ends.
+    pub fn link(groups: Vec<Group>) -> Group {
+        let lengths = || groups.iter().map(Group::len);
+        let has_empty = lengths().any(|length| length == 0);
+        let count = lengths().max().filter(|_| !has_empty).unwrap_or(0);
+        let is_table = groups.iter().any(|group| group.is_table);
+        let columns = groups.into_iter().flat_map(|group| {
+            let period = group.len();
+            group
+                .columns
+                .into_iter()
+                .map(move |column| Column::Repeated {
+                    column: Box::new(column),
+                    period,
+                    count,
+                })
+        });
+        let columns = columns.collect();
+        Group { columns, is_table }
     }
 
-    pub(super) fn len(&self) -> u64 {
+    fn len(&self) -> u64 {
         self.columns.iter().map(Column::len).min().unwrap_or(0)
     }
 
-    /// Makes several columns of each listed one: its values are divided at `separator`.
-    pub fn split_values(&mut self, separator: &str) {
-        let columns = std::mem::take(&mut self.columns).into_iter();
-        self.columns = columns
-            .flat_map(|column| match column {
-                Column::Listed { name: None, values } => split_column(&values, separator),
-                column @ (Column::Listed { .. } | Column::Numbers { .. } | Column::Joined(_)) => {
-                    vec![column]
+    /// Makes several columns of each list, whose entries are divided at `separator`. Returns warnings.
+    pub fn split_values(&mut self, separator: &ColumnSeparator) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for column in std::mem::take(&mut self.columns) {
+            match column {
+                Column::Listed { name: None, values } if !self.is_table => {
+                    let (separator, warning) = separator.for_entries(&values);
+                    warnings.extend(warning);
+                    self.columns.extend(split_column(&values, &separator));
                 }
-            })
-            .collect();
+                other @ (Column::Listed { .. }
+                | Column::Numbers { .. }
+                | Column::Joined(_)
+                | Column::Divided { .. }
+                | Column::Repeated { .. }) => self.columns.push(other),
+            }
+        }
+        warnings
     }
 
-    /// Takes the first value of each listed column as its name.
+    /// Takes the first value of each list as its name.
     pub fn take_names(&mut self) {
-        for column in &mut self.columns {
-            if let Column::Listed { name, values } = column
-                && name.is_none()
-                && !values.is_empty()
-            {
-                *name = Some(values.remove(0));
+        for column in self.columns.iter_mut().filter(|_| !self.is_table) {
+            match column {
+                Column::Listed { name, values } if !values.is_empty() => {
+                    *name = Some(values.remove(0));
+                }
+                Column::Divided { name, values } if !values.is_empty() => *name = values.remove(0),
+                Column::Listed { .. }
+                | Column::Divided { .. }
+                | Column::Numbers { .. }
+                | Column::Joined(_)
+                | Column::Repeated { .. } => {}
             }
         }
     }
-
-    /// Makes `count` columns of a single listed one, whose values they take in turn. The last task may get fewer.
-    pub fn take_several(&mut self, count: usize) {
-        let [Column::Listed { name: None, values }] = &self.columns[..] else {
-            return;
-        };
-        let rows: Vec<&[String]> = values.chunks(count.max(1)).collect();
-        let value = |row: &&[String], at: usize| row.get(at).cloned().unwrap_or_default();
-        let column = |at| Column::unnamed(rows.iter().map(|row| value(row, at)).collect());
-        let columns = (0..count.max(1)).map(column).collect();
-        self.missing = rows.last().map_or(0, |row| count - row.len());
-        self.columns = columns;
-    }
 }
 
-fn split_column(values: &[String], separator: &str) -> Vec<Column> {
-    let rows: Vec<Vec<&str>> = values
-        .iter()
-        .map(|value| value.split(separator).collect())
-        .collect();
+fn split_column(entries: &[String], separator: &ColumnSeparator) -> Vec<Column> {
+    let rows: Vec<Vec<&str>> = entries.iter().map(|it| separator.split(it)).collect();
     let width = rows.iter().map(Vec::len).max().unwrap_or(1);
-    let value = |row: &Vec<&str>, at: usize| row.get(at).copied().unwrap_or_default().to_owned();
-    let column = |at| Column::unnamed(rows.iter().map(|row| value(row, at)).collect());
+    let column = |at: usize| Column::Divided {
+        name: None,
+        values: Vec::from_iter(
+            rows.iter()
+                .map(|row| row.get(at).map(|it| (*it).to_owned())),
+        ),
+    };
     (0..width).map(column).collect()
 }
 
@@ -312,8 +279,58 @@ impl ArgumentSources {
             .ok_or(InvalidArguments::TooMany)?;
         Ok(ArgumentSources {
             groups,
-            orders: Vec::new(),
+            ..ArgumentSources::default()
         })
+    }
+
+    /// Gives each task `count` combinations, as `-N` does. The last task may get fewer.
+    pub fn take_several(&mut self, count: u64) {
+        self.combinations_per_task = Some(count).filter(|count| *count > 1);
+    }
+
+    /// Lets placeholders have the forms of GNU parallel's `--plus`.
+    pub fn enable_plus(&mut self) {
+        self.has_plus = true;
+    }
+
+    /// Names values that the caller appends to each row, such as formatted ones.
+    pub fn derive(&mut self, names: Vec<String>) {
+        self.derived_names = names;
+    }
+
+    pub(super) fn takes_several(&self) -> bool {
+        self.combinations_per_task.is_some()
+    }
+
+    pub(super) fn has_plus(&self) -> bool {
+        self.has_plus
+    }
+
+    /// Whether a source is a table, or has names for its columns.
+    pub(super) fn has_table(&self) -> bool {
+        self.groups.iter().any(|group| group.is_table)
+            || self.columns().any(|column| column.name().is_some())
+    }
+
+    /// Says in a sentence which names the columns have.
+    pub(super) fn describe_columns(&self) -> String {
+        const NAMES_SHOWN_MAX: usize = 20;
+        let names = self
+            .columns()
+            .filter_map(Column::name)
+            .take(NAMES_SHOWN_MAX);
+        let names: Vec<String> = names.map(|name| format!("{{{name}}}")).collect();
+        let has_file = self.groups.iter().any(|group| group.is_table);
+        let remedy = if has_file {
+            ". If the table is misread, name its separator with --colsep and the line of its header with --header"
+        } else {
+            ""
+        };
+        if names.is_empty() {
+            format!("no column has a name{remedy}")
+        } else {
+            format!("the names are {}{remedy}", names.join(" "))
+        }
     }
 
     /// Returns whether there is no source. The command then runs once.
@@ -325,7 +342,12 @@ impl ArgumentSources {
     pub fn len(&self) -> u64 {
         self.orders
             .last()
-            .map_or_else(|| self.combinations(), RowOrder::len)
+            .map_or_else(|| self.unselected_len(), RowOrder::len)
+    }
+
+    /// Returns the number of tasks before any selection.
+    pub fn unselected_len(&self) -> u64 {
+        (self.combinations()).div_ceil(self.combinations_per_task.unwrap_or(1))
     }
 
     fn combinations(&self) -> u64 {
@@ -361,7 +383,7 @@ impl ArgumentSources {
     pub fn place_of(&self, number: u64) -> Option<u64> {
         let at = number
             .checked_sub(1)
-            .filter(|at| *at < self.combinations())?;
+            .filter(|at| *at < self.unselected_len())?;
         self.orders
             .iter()
             .try_fold(at, |at, order| order.place_after(at))
@@ -369,7 +391,7 @@ impl ArgumentSources {
 
     /// Returns the number of arguments of a task.
     pub fn width(&self) -> usize {
-        self.columns().count()
+        self.columns().count() * self.combinations_per_task.unwrap_or(1) as usize
     }
 
     /// Returns the arguments of the task at `at`, counted from 0; `None` past the end.
@@ -381,25 +403,29 @@ impl ArgumentSources {
             .orders
             .iter()
             .try_rfold(at, |at, order| order.place_before(at))?;
-        let mut left = at;
-        let mut values = Vec::with_capacity(self.width());
-        for group in self.groups.iter().rev() {
-            let row = left % group.len();
-            left /= group.len();
-            for column in group.columns.iter().rev() {
-                values.push(column.get(row)?);
+        self.row_of(at + 1)
+    }
+
+    /// Returns the arguments of the task with this number, whether it is selected or not.
+    pub fn row_of(&self, number: u64) -> Option<Row> {
+        let at = number
+            .checked_sub(1)
+            .filter(|at| *at < self.unselected_len())?;
+        let count = self.combinations_per_task.unwrap_or(1);
+        let combinations = at * count..(at + 1).saturating_mul(count).min(self.combinations());
+        let mut values = Vec::new();
+        for mut left in combinations.rev() {
+            for group in self.groups.iter().rev() {
+                let row = left % group.len();
+                left /= group.len();
+                // A missing value keeps its place if a later column has one.
+                for column in group.columns.iter().rev() {
+                    values.extend(column.get(row).or((!values.is_empty()).then(String::new)));
+                }
             }
         }
         values.reverse();
-        if let [group] = &self.groups[..]
-            && at + 1 == group.len()
-        {
-            values.truncate(values.len() - group.missing);
-        }
-        Some(Row {
-            number: at + 1,
-            values,
-        })
+        Some(Row { number, values })
     }
 
     /// Returns the name of the column at `at`, counted from 0, if it has one.
@@ -415,7 +441,9 @@ impl ArgumentSources {
             !name.trim().is_empty() && called == name.trim().to_lowercase()
         };
         let exact = self.columns().position(is_exact);
-        exact.or_else(|| self.columns().position(is_same))
+        let derived = || Some(self.width() + self.derived_names.iter().position(|it| it == name)?);
+        let found = exact.filter(|_| !name.is_empty()).or_else(derived);
+        found.or_else(|| self.columns().position(is_same))
     }
 
     /// Returns the name of a column that differs from `name` by a typing error.

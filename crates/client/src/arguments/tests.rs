@@ -12,7 +12,7 @@ fn expanded(line: &[&str]) -> Vec<Vec<String>> {
 }
 
 fn lines(command: &[String], sources: &ArgumentSources) -> Vec<Vec<String>> {
-    let words = CommandPattern::new(command, sources);
+    let words = CommandPattern::new(command, sources).or_appending(sources);
     (0..sources.len())
         .map(|at| words.fill(&sources.row(at).expect("a row below the length")))
         .collect()
@@ -104,10 +104,10 @@ fn every_part_of_an_argument_has_its_hole() {
         ("b.tar.gz", "b.tar", "b.tar.gz", ".", "b.tar"),
         ("plain", "plain", "plain", ".", "plain"),
         ("d.x/plain", "d.x/plain", "plain", "d.x", "plain"),
-        (".hidden", ".hidden", ".hidden", ".", ".hidden"),
+        (".hidden", "", ".hidden", ".", ""),
         ("d/.hidden.z", "d/.hidden", ".hidden.z", "d", ".hidden"),
         ("/root.c", "/root", "root.c", "/", "root"),
-        ("a/b/", "a/b/", "", "a/b", ""),
+        ("a/b/", "a/b/", "", "a", ""),
         ("", "", "", ".", ""),
         ("größe/日本.dat", "größe/日本", "日本.dat", "größe", "日本"),
         (
@@ -176,10 +176,10 @@ fn a_word_stays_one_word_and_keeps_what_is_no_hole() {
 }
 
 #[test]
-fn several_arguments_in_one_hole_are_joined_by_spaces() {
+fn a_placeholder_by_itself_gives_a_word_for_each_argument() {
     assert_eq!(
         expanded(&["e", "<{}>", "{/.}", ":::", "a/1.x", ":::", "b/2.y"]),
-        [["e", "<a/1.x b/2.y>", "1 2"]]
+        [["e", "<a/1.x b/2.y>", "1", "2"]]
     );
 }
 
@@ -194,8 +194,7 @@ fn an_argument_that_looks_like_a_hole_is_not_filled_again() {
 #[test]
 fn the_columns_of_a_table_are_called_by_name() {
     let text = "\u{feff}temp, file.x ,note\r\n300,a.pdb,\"said \"\"hi\"\", left\"\r\n\r\n310,b.pdb,\"two\nlines\"\n";
-    let sources = ArgumentSources::new(vec![Group::parse_table("t.csv", text).expect("a table")])
-        .expect("two");
+    let sources = table(text);
     let command = [
         "e",
         "{temp}",
@@ -224,22 +223,169 @@ fn the_columns_of_a_table_are_called_by_name() {
 }
 
 #[test]
-fn tables_that_are_none_are_refused() {
-    for (text, wanted) in [
-        ("", "t is no table"),
-        ("a,b\n\"open", "t is no table"),
-        ("a,b\n1,2\n3\n", "row 3 of t has 1 fields; its header has 2"),
-        ("a,b\n1,2,\n", "row 2 of t has 3 fields; its header has 2"),
+fn braces_of_other_languages_stay_text_without_a_warning() {
+    let sources = table("sample,n\nliver,3\n");
+    for text in [
+        "awk '{print}' x",
+        "awk '{s += $1} END {print s}' x",
+        "sed -n '/a/{p;q}; /b/{=}' x",
+        r#"echo '{"a": {"b": 1}}' '{a: 1}'"#,
+        "SAMPLE=1; echo ${SAMPLE} ${HOME%/*} ${#SAMPLE} ${x:-y}",
+        "for sample in a; do echo ${sample}; done",
+        r"grep -E '[0-9]{4}|(ab){3}|A{10}|x{1,2}|\d{5}' x",
+        "cp x{,.bak} R{1,2} {a..c} {1..3}",
+        r"curl -w '%{http_code}' && echo '\begin{document}' && git log @{u}",
+        "python -c 'print(f\"{other} {x:>3}\")'",
+        "f() { true; }; { f; }",
     ] {
-        let error = Group::parse_table("t", text).expect_err(text).to_string();
-        assert!(error.contains(wanted), "{text:?}: {error}");
+        let line = CommandPattern::shell_line(&format!("{text} {{n}}"), Shell::default(), &sources);
+        assert_eq!(
+            check_notation(&line, &[], &sources).unwrap(),
+            [""; 0],
+            "{text}"
+        );
+        assert_eq!(line.fill(&sources.row(0).unwrap())[2], format!("{text} 3"));
     }
-    let sources = ArgumentSources::new(vec![Group::parse_table("t", "a,b\n,x").expect("a table")])
-        .expect("one");
-    assert_eq!(
-        sources.row(0).map(|row| row.values),
-        Some(vec![String::new(), "x".to_owned()])
-    );
+}
+
+#[test]
+fn braces_that_cannot_be_obeyed_are_refused_or_warned_of() {
+    let sources = table("sample,n\nliver,3\n");
+    for (text, is_refused, wanted) in [
+        ("e {= $_=uc =}", true, "runs no Perl"),
+        ("e {= s/(?=a)/b/ =}", true, "runs no Perl"),
+        ("e {= s/a/$x/ =}", true, "runs no Perl"),
+        ("e {= s/a/b/e =}", true, "runs no Perl"),
+        (r"e {= s/(a)/\U$1/ =}", true, "runs no Perl"),
+        ("e {3}", true, "{3} stands for no argument"),
+        ("e {n} > '{3/.}'", true, "{3/.} stands for no argument"),
+        ("e x{=3 s/a/b/ =}", true, "stands for no argument"),
+        (
+            "e out/{file}.txt {#}",
+            true,
+            "{file} is no column; the names are {sample} {n}",
+        ),
+        ("e {n} {sampel/}", true, "there is {sample}"),
+        (
+            "e {n} --in={file}",
+            false,
+            "{file} is no column and stays text",
+        ),
+        ("e {n} {3}.out", false, "{3} stays text"),
+        ("e {n} {%.fq}", false, "with --plus"),
+        ("e {n} '[0-9]{2}'", false, "write {=2=}"),
+        ("e ${n} {sample}", false, "${n} is a variable"),
+        ("e {sample} {n:.2f}", false, "{n:.2f} stays text"),
+    ] {
+        let line = CommandPattern::shell_line(text, Shell::default(), &sources);
+        let checked = check_notation(&line, &[], &sources);
+        assert_eq!(checked.is_err(), is_refused, "{text}");
+        let said = checked.map_or_else(|error| error.to_string(), |it| it.concat());
+        assert!(said.contains(wanted), "{text}: {said}");
+    }
+}
+
+#[test]
+fn an_operator_among_the_words_of_a_program_is_warned_of() {
+    let sources = table("a\nx\n");
+    let warns = |command: &str| {
+        let words = Vec::from_iter(command.split(' ').map(str::to_owned));
+        let pattern = CommandPattern::new(&words, &sources);
+        !check_notation(&pattern, &[], &sources).unwrap().is_empty()
+    };
+    for command in [
+        "e {} > f",
+        "e {} 2>&1",
+        "e >{}.out",
+        "e {}; f",
+        "e {}|wc",
+        "cd d&& f {}",
+        "e 'a' {}",
+    ] {
+        assert!(warns(command), "{command}");
+    }
+    for command in [
+        "find {} -exec e ;",
+        "grep >chr1 {}",
+        "e <{}>",
+        "sed s/a/b/;p {}",
+        "e u?a={}&b",
+        "sh -c : >",
+    ] {
+        assert!(!warns(command), "{command}");
+    }
+}
+
+#[test]
+fn the_words_of_a_line_are_those_that_bash_reads() {
+    let sources = table("a\nx *\n");
+    let words = |text: &str| {
+        let line = CommandPattern::shell_line(text, Shell::default(), &sources);
+        let words = [
+            line.shared_words(),
+            line.own_words(&sources.row(0).unwrap()),
+        ]
+        .concat();
+        let shown =
+            |it: &CommandWord| format!("{}{}", it.text, it.pattern.as_ref().map_or("", |_| "?"));
+        Vec::from_iter(words.iter().map(shown)).join("|")
+    };
+    for (text, wanted) in [
+        (
+            "cat 'a b' <in|sort -k\"2\" &>out;x # no",
+            "cat|a b|in|sort|-k2|out|x",
+        ),
+        ("e \"$(cat f)\" `g h`x <(i j) $v/k", "e|cat|f|g|h|i|j"),
+        ("e *.c '*.d' \\* {a} {a}_[12]", "e|*.c?|*.d|*|x *|x *_[12]?"),
+        (
+            "e R{1,2}{a,b} n{08..10} '{c,d}'",
+            "e|R1a|R1b|R2a|R2b|n08|n09|n10|{c,d}",
+        ),
+        (
+            "case $x in *) ((y * 2));; esac; e $((2 * 3))",
+            "case|in|esac|e",
+        ),
+        (
+            "timeout 5 bash -ec 'cat f'",
+            "timeout|5|bash|-ec|cat f|cat|f",
+        ),
+        ("plot <<END\nload \"d.txt\"\nEND", "plot|load|d.txt|END"),
+    ] {
+        assert_eq!(words(text), wanted, "{text}");
+    }
+}
+
+#[test]
+fn a_separator_is_a_pattern_unless_every_entry_contains_it() {
+    for (separator, entry, wanted, warns) in [
+        (" +", "a   b", "a|b", false),
+        ("|", "a| b", "a|b", false),
+        (".", "a.b", "a|b", false),
+        ("[,;]", "a;b,c", "a|b|c", false),
+        ("\\t", "a b\tc", "a b|c", false),
+        ("\\s*,\\s*", "a , b", "a|b", false),
+        ("||", "a||b", "a|b", false),
+        (" | ", "a c | b", "a c|b", true),
+    ] {
+        let mut group = Group::from(Column::unnamed(vec![entry.to_owned()]));
+        let warnings = group.split_values(&ColumnSeparator::parse(separator).unwrap());
+        let row = ArgumentSources::new(vec![group]).unwrap().row(0).unwrap();
+        assert_eq!(
+            (row.values.join("|").as_str(), !warnings.is_empty()),
+            (wanted, warns),
+            "{separator}"
+        );
+    }
+    assert!(ColumnSeparator::parse("(?<=a),").is_err());
+}
+
+fn table(text: &str) -> ArgumentSources {
+    let options = TableOptions {
+        header: Header::First,
+        ..TableOptions::default()
+    };
+    let (group, _) = read_table(("t.csv", text), &options, &["a"]).expect("a table");
+    ArgumentSources::new(vec![group]).expect("few rows")
 }
 
 #[test]

@@ -3,15 +3,11 @@
 use encoding_rs::{UTF_16BE, UTF_16LE, WINDOWS_1252};
 use muster_proto::os_text;
 
-/// Returns the text of a list, one entry a line, without a byte-order mark and blank lines at the end. Bytes that are no UTF-8
-/// stay: they may name files.
-pub(super) fn decode_list(text: &str) -> String {
-    let bytes = os_text::decode(text);
-    let decoded = match decode_utf_16(&bytes) {
-        Some(decoded) => decoded,
-        None => text.strip_prefix('\u{feff}').unwrap_or(text).to_owned(),
-    };
-    decoded.trim_end_matches(is_blank).to_owned()
+/// Returns the text of a list without a byte-order mark. Bytes that are no UTF-8 stay: they may
+/// name files.
+fn decode_list(text: &str) -> String {
+    let plain = || text.strip_prefix('\u{feff}').unwrap_or(text).to_owned();
+    decode_utf_16(&os_text::decode(text)).unwrap_or_else(plain)
 }
 
 fn is_blank(character: char) -> bool {
@@ -22,16 +18,16 @@ fn is_blank(character: char) -> bool {
 /// stand as in command lines.
 pub fn plain_text(bytes: &[u8]) -> String {
     let text = decode_list(&os_text::encode(bytes));
+    let text = text.trim_end_matches(is_blank);
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
 
-/// Returns the lines of a list, whatever ends them.
+/// Returns the lines of a list, whatever ends them, without blank lines at the end.
 pub(super) fn lines(text: &str) -> Vec<String> {
-    let lines = plain_text(&os_text::decode(text));
-    match lines.is_empty() {
-        true => Vec::new(),
-        false => lines.split('\n').map(str::to_owned).collect(),
-    }
+    let text = decode_list(text).replace("\r\n", "\n");
+    let mut lines: Vec<String> = text.split(['\n', '\r']).map(str::to_owned).collect();
+    while lines.pop_if(|line| line.chars().all(is_blank)).is_some() {}
+    lines
 }
 
 /// Returns the text of a table. Windows-1252 is taken for what its bytes say where each stands alone between letters.

@@ -9,6 +9,8 @@ use muster_proto::task::{TaskBody, Template};
 use muster_proto::wire::{QuerySubmit, Submit, SubmitRecord};
 use muster_proto::{Capabilities, TaskId};
 
+use crate::task_options::identity_of;
+
 use super::session::ReplySender;
 use super::{Client, ClientError, TaskRange};
 
@@ -82,7 +84,7 @@ impl Client {
     pub(crate) fn in_own_submit(&self, template: &Template) -> Template {
         let mut bytes = self.session_key.to_le_bytes().to_vec();
         if template.running_max.is_some() || template.start_interval.is_some() {
-            muster_proto::tagged::append(template, &mut bytes);
+            muster_proto::tagged::append(&identity_of(template), &mut bytes);
         }
         let mut key = [0; 16];
         blake3::Hasher::new()

@@ -5,17 +5,9 @@ use std::collections::BTreeMap;
 use muster_proto::{RelPath, os_text};
 
 use super::EnsembleError;
-use super::local_entries::LocalEntries;
-use super::sandbox_name::SandboxName;
 use crate::arguments::Row;
-
-/// An argument that goes along.
-pub(super) struct ArgumentFile {
-    /// Its path here.
-    pub(super) path: String,
-    /// Its names in the sandbox.
-    pub(super) names: Vec<RelPath>,
-}
+use crate::command_files::{LocalEntries, NamedFile};
+use crate::sandbox_name::SandboxName;
 
 /// Returns the row with the words by which the command finds its files, and these files.
 ///
@@ -24,7 +16,7 @@ pub(super) struct ArgumentFile {
 pub(super) fn name_arguments(
     row: &Row,
     entries: &LocalEntries,
-) -> Result<(Row, Vec<ArgumentFile>), EnsembleError> {
+) -> Result<(Row, Vec<NamedFile>), EnsembleError> {
     let mut values = row.values.clone();
     let mut files = Vec::new();
     let mut taken: BTreeMap<RelPath, &String> = BTreeMap::new();
@@ -39,9 +31,9 @@ pub(super) fn name_arguments(
             continue;
         }
         taken.insert(named.name.clone(), value);
-        files.push(ArgumentFile {
+        files.push(NamedFile {
             path: value.clone(),
-            names: vec![named.name],
+            name: named.name,
         });
     }
     for (at, value, named) in renamed {
@@ -63,10 +55,10 @@ pub(super) fn name_arguments(
                 names.push(named.name);
             }
         }
-        files.push(ArgumentFile {
+        files.extend(names.into_iter().map(|name| NamedFile {
             path: value.clone(),
-            names,
-        });
+            name,
+        }));
     }
     let number = row.number;
     Ok((Row { number, values }, files))

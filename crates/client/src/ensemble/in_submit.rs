@@ -11,6 +11,7 @@ use muster_proto::task::{Command, InputFile, InputKind, OutputFile, TaskBody, Te
 use super::Ensemble;
 use crate::arguments::{PlaceholderText, Row};
 use crate::signer::Signer;
+use crate::task_options::identity_of;
 
 impl Ensemble {
     /// Makes its tasks a part of the submit with this key.
@@ -65,7 +66,7 @@ impl TaskDigests<'_> {
             in_place: None,
             output_dir: None,
             submit: None,
-            ..template.clone()
+            ..identity_of(template)
         };
         tagged::append(&options, &mut bytes);
         let mut shared = blake3::Hasher::new();

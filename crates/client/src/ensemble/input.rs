@@ -9,10 +9,10 @@ use muster_proto::task::{FileRef, InputFile, InputKind};
 
 use super::generated_files::parse_piece;
 use super::sandbox_files::SandboxFiles;
-use super::sandbox_name::{SandboxName, parse_name, relative_name};
-use super::{EnsembleError, InputFiles, escape_pattern};
+use super::{EnsembleError, InputFiles, PlannedInput, escape_pattern};
 use crate::arguments::{ArgumentSources, PlaceholderText, Row};
 use crate::input_pattern::{is_input_pattern, matching_paths};
+use crate::sandbox_name::{SandboxName, parse_name, relative_name};
 use crate::sandbox_path::local_path;
 
 /// An input option. Its texts may contain placeholders.
@@ -100,6 +100,46 @@ impl InputOption {
     ) -> Result<(), EnsembleError> {
         self.choose_split(input_files, row)
             .add_to(sandbox_files, input_files, row, sandbox_row)
+    }
+
+    /// Returns the files that it names, without reading them.
+    pub(super) fn plan(&self, row: &Row, sandbox_row: &Row) -> Vec<PlannedInput> {
+        let found = self.splits.iter().find_map(|split| {
+            let (text, pattern) = (
+                split.file_path(row)?,
+                split.path.fill_with(row, escape_pattern),
+            );
+            let matches = is_input_pattern(&pattern).then(|| matching_paths(&pattern).ok());
+            let matches = matches
+                .flatten()
+                .filter(|_| split.kind == InputOptionKind::Path);
+            (matches.is_some() || local_path(&text).exists()).then_some((split, text, matches))
+        });
+        // A URL or a file at a site is not here. Its name is the shortest one.
+        let other = &self.splits[self.splits.len().min(2) - 1];
+        let (split, source, matches) = found.unwrap_or_else(|| (other, other.path.fill(row), None));
+        let given = split.name.as_ref().map(|name| name.fill(sandbox_row));
+        let own_name = |path: &str| {
+            let name = SandboxName::of(path).map(|it| it.name.as_str().to_owned());
+            name.unwrap_or_else(|_| path.to_owned())
+        };
+        let Some(matches) = matches else {
+            let name = given.unwrap_or_else(|| match split.kind {
+                InputOptionKind::Archive => strip_archive_extension(&own_name(&source)),
+                InputOptionKind::Path
+                | InputOptionKind::Software
+                | InputOptionKind::Url
+                | InputOptionKind::Piece => own_name(&source),
+            });
+            return vec![PlannedInput { name, source }];
+        };
+        let planned = |(source, rest): (String, String)| PlannedInput {
+            name: given
+                .as_ref()
+                .map_or_else(|| own_name(&source), |dir| format!("{dir}/{rest}")),
+            source,
+        };
+        matches.into_iter().map(planned).collect()
     }
 
     /// Returns the split whose path exists here or at a site. Otherwise returns one whose error

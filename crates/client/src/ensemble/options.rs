@@ -1,110 +1,10 @@
-//! Parses the options of an ensemble: its arguments, inputs and outputs.
-
-use std::io::Read;
-
-use muster_proto::os_text;
-use rustix::fs::FileType;
+//! Parses the options of an ensemble that have placeholders: its variables, inputs and outputs.
 
 use super::input::{InputOption, InputOptionKind};
 use super::{EnsembleError, EnsembleSpec, OutputOption};
-use crate::arguments::{self, ArgumentSources, Column, Group, InvalidArguments, PlaceholderText};
-use crate::sandbox_path::local_path;
-
-/// Returns the words of the command, and the arguments that follow it or that options name.
-pub(super) fn parse_arguments(
-    spec: &EnsembleSpec,
-) -> Result<(Vec<String>, ArgumentSources), EnsembleError> {
-    let mut read = |file: &str| {
-        let mut bytes = Vec::new();
-        match file {
-            "-" => std::io::stdin().read_to_end(&mut bytes)?,
-            _ => std::fs::File::open(local_path(file))?.read_to_end(&mut bytes)?,
-        };
-        Ok(os_text::encode(&bytes).into_owned())
-    };
-    if spec.is_verbatim {
-        return Ok((spec.command.clone(), ArgumentSources::default()));
-    }
-    let is_null_separated = spec.argument_options.is_null_separated;
-    let parse_list = |text: &str| match is_null_separated {
-        true => Column::parse_nul_ended(text),
-        false => Column::parse_lines(text),
-    };
-    let mut groups = Vec::new();
-    if let Some(array) = &spec.array {
-        groups.push(Group::from(Column::parse_array(array)?));
-    }
-    let read_option = |file: &String| {
-        read(file).map_err(|source| InvalidArguments::File {
-            file: file.clone(),
-            source,
-        })
-    };
-    if let Some(file) = &spec.each_line {
-        groups.push(Group::from(parse_list(&read_option(file)?)));
-    }
-    if let Some(file) = &spec.from_csv {
-        groups.push(Group::parse_table(file, &read_option(file)?)?);
-    }
-    let (command, more) = arguments::split_command_line(&spec.command, &mut read, &parse_list)?;
-    groups.extend(more);
-    if groups.is_empty() && spec.may_read_stdin {
-        groups.extend(stdin_arguments(&command, &mut read, &parse_list)?);
-    }
-    let options = &spec.argument_options;
-    if let Some(separator) = &options.separator {
-        groups
-            .iter_mut()
-            .for_each(|group| group.split_values(separator));
-    }
-    if options.has_header {
-        groups.iter_mut().for_each(Group::take_names);
-    }
-    if let Some(count) = options.arguments_per_task {
-        groups
-            .iter_mut()
-            .for_each(|group| group.take_several(count));
-    }
-    if options.is_linked {
-        let columns = groups.drain(..).flat_map(|group| group.columns).collect();
-        groups.push(Group::of(columns));
-    }
-    Ok((command, ArgumentSources::new(groups)?))
-}
-
-/// Returns the lines of standard input as arguments, if that is a pipe and the command has a placeholder for them. Without one, the
-/// pipe may be meant for another reader, such as the loop that contains the command.
-fn stdin_arguments(
-    command: &[String],
-    read: &mut dyn FnMut(&str) -> std::io::Result<String>,
-    parse_list: &dyn Fn(&str) -> Column,
-) -> Result<Option<Group>, EnsembleError> {
-    let stdin = std::io::stdin();
-    let Ok(found) = rustix::fs::fstat(&stdin) else {
-        return Ok(None);
-    };
-    let kind = FileType::from_raw_mode(found.st_mode);
-    if kind == FileType::RegularFile && found.st_size > 0 {
-        return match rustix::fs::tell(&stdin) {
-            Ok(0) => Err(InvalidArguments::UnusedInput.into()),
-            Ok(_) | Err(_) => Ok(None),
-        };
-    }
-    let one = ArgumentSources::new(vec![Group::from(Column::unnamed(Vec::new()))])?;
-    let has_placeholder = |word: &String| PlaceholderText::new(word, &one).has_placeholders();
-    // These have braces of their own.
-    let program = command[0].rsplit('/').next().unwrap_or_default();
-    let is_wanted = !matches!(program, "find" | "xargs" | "awk" | "parallel")
-        && command.iter().any(has_placeholder);
-    if kind != FileType::Fifo || !is_wanted {
-        return Ok(None);
-    }
-    let text = read("-").map_err(|source| InvalidArguments::File {
-        file: "standard input".to_owned(),
-        source,
-    })?;
-    Ok(Some(Group::from(parse_list(&text))))
-}
+use crate::arguments::{
+    ArgumentSources, CommandPattern, InvalidArguments, PlaceholderText, check_notation,
+};
 
 /// Returns the variables whose values have placeholders, or those without.
 pub(super) fn own_variables(
@@ -117,36 +17,40 @@ pub(super) fn own_variables(
     parsed.filter(move |(_, value)| value.has_placeholders() == has_placeholders)
 }
 
-/// Refuses braces that nearly name a column, and the slot where it is not known.
+/// Returns the texts of the options that name files, and may have placeholders.
+pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
+    let options = &spec.options;
+    let inputs = [
+        &options.input,
+        &options.unpack,
+        &options.piece,
+        &spec.filled_texts,
+    ];
+    let urls = options.url.iter().flat_map(|(name, url)| [name, url]);
+    let inputs = inputs.into_iter().flatten().chain(urls).map(String::as_str);
+    inputs.chain(options.outputs().map(|output| output.name))
+}
+
+/// Returns the values of the variables that `--env` sets.
+pub(super) fn variable_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
+    spec.options
+        .env
+        .iter()
+        .filter_map(|it| Some(it.split_once('=')?.1))
+}
+
+/// Checks the braces of the command and its options, and returns the warnings.
 pub(super) fn check_placeholders(
     spec: &EnsembleSpec,
-    words: &[String],
+    command: &CommandPattern,
     sources: &ArgumentSources,
-) -> Result<(), EnsembleError> {
-    let files = [
-        &spec.options.input,
-        &spec.options.unpack,
-        &spec.options.piece,
-        &spec.options.output,
-    ];
-    let more = [
-        &spec.options.output_on_success,
-        &spec.options.output_on_failure,
-        &spec.options.output_at_site,
-        &spec.options.checkpoint,
-    ];
-    let files = files.into_iter().chain(more).flatten();
-    for text in words.iter().chain(files.clone()) {
-        if let Some((text, column)) = arguments::find_misspelt(text, sources) {
-            return Err(InvalidArguments::Misspelt { text, column }.into());
-        }
+) -> Result<Vec<String>, EnsembleError> {
+    let parse = |text| PlaceholderText::new(text, sources);
+    if let Some(text) = file_texts(spec).find(|text| parse(text).has_slot()) {
+        return Err(InvalidArguments::SlotOfFile(text.to_owned()).into());
     }
-    for text in files {
-        if PlaceholderText::new(text, sources).has_slot() {
-            return Err(InvalidArguments::SlotOfFile(text.clone()).into());
-        }
-    }
-    Ok(())
+    let texts = Vec::from_iter(file_texts(spec).chain(variable_texts(spec)).map(parse));
+    Ok(check_notation(command, &texts, sources)?)
 }
 
 pub(super) fn input_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> Vec<InputOption> {

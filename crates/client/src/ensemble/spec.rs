@@ -2,6 +2,7 @@
 
 use muster_proto::task::Template;
 
+use crate::arguments::TableOptions;
 use crate::task_options::TaskOptions;
 
 /// The way in which lists of arguments are read and combined, as GNU parallel's options say.
@@ -9,14 +10,14 @@ use crate::task_options::TaskOptions;
 pub struct ArgumentOptions {
     /// Entries of lists end with NUL instead of a line break.
     pub is_null_separated: bool,
-    /// Each entry of a list has several arguments, between which this stands.
-    pub separator: Option<String>,
-    /// The first entry of each list names its arguments.
-    pub has_header: bool,
+    /// The separator, the header and the values of lists and tables.
+    pub table: TableOptions,
+    /// Whether the placeholders of `--plus` are filled.
+    pub has_plus: bool,
     /// All sources advance together.
     pub is_linked: bool,
-    /// A task takes so many arguments of a list.
-    pub arguments_per_task: Option<usize>,
+    /// A task takes so many arguments.
+    pub arguments_per_task: Option<u64>,
 }
 
 /// Describes the tasks of an ensemble. Texts may contain placeholders, and are as [`muster_proto::os_text`] says.
@@ -30,7 +31,9 @@ pub struct EnsembleSpec {
     pub each_line: Option<String>,
     /// A table with a task in each row.
     pub from_csv: Option<String>,
-    /// The options, of which the ensemble reads the files and the category.
+    /// Other texts that the tasks fill, such as the directory of outputs.
+    pub filled_texts: Vec<String>,
+    /// The options, of which the ensemble reads the files, the shell and the category.
     pub options: TaskOptions,
     /// The settings that all tasks share. The ensemble sets its command, files and category.
     pub settings: Template,

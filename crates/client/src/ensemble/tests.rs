@@ -4,6 +4,7 @@ use std::fs;
 use muster_proto::task::{InputFile, InputKind};
 
 use super::*;
+use crate::sandbox_name::SandboxName;
 
 /// The ensemble of a command line whose `@` stands for `dir`.
 fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
@@ -356,14 +357,13 @@ fn files_that_a_script_or_an_option_names_go_along_once() {
         .expect("its files")
         .value;
     let names = |inputs: &[InputFile]| -> Vec<String> {
-        let bases = inputs.iter().filter(|input| input.name.levels_up() == 0);
-        bases.map(|input| input.name.to_string()).collect()
+        inputs.iter().map(|input| input.name.to_string()).collect()
     };
-    assert_eq!(names(&template.inputs), ["a.txt", "b c.txt", "ref.txt"]);
+    assert_eq!(names(&template.inputs), [a, spaced, reference]);
     let prepared = ensemble.tasks(&mut input_files, 0..2).expect("two tasks");
-    for task in &prepared.value {
-        assert_eq!(names(&task.inputs), Vec::<String>::new());
-    }
+    // The command names an argument from another directory by its base name.
+    let own = prepared.value.iter().map(|task| names(&task.inputs));
+    assert_eq!(Vec::from_iter(own), [vec!["ref.txt"], vec![]]);
 }
 
 #[test]

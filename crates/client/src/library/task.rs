@@ -68,9 +68,15 @@ impl Task {
         Task::default().arg(program)
     }
 
-    /// Creates a task that runs a line of `/bin/sh`.
+    /// Creates a task that runs a line of `/bin/sh`, or of the program of [`Task::with_shell`].
     pub fn shell(line: impl AsRef<OsStr>) -> Task {
         Task::from_line(encode(line))
+    }
+
+    /// Runs the line of [`Task::shell`] in another shell, such as `bash` or `bash -o pipefail`.
+    /// This is the option `--shell`.
+    pub fn with_shell(self, program: impl AsRef<OsStr>) -> Task {
+        self.with("shell", text(program))
     }
 
     /// Adds an argument. No shell reads it.
@@ -476,9 +482,16 @@ impl Task {
     }
 
     /// Submits the task under a reserved number.
-    pub fn submit_to(self, queue: &QueueHandle, number: u64) -> Result<(), CallError> {
+    pub fn submit_to(mut self, queue: &QueueHandle, number: u64) -> Result<(), CallError> {
         if let Some(error) = self.error {
             return Err(CallError::Invalid(error));
+        }
+        if let Some(line) = self
+            .line
+            .as_ref()
+            .filter(|_| !self.options.shell.is_default())
+        {
+            self.body.command = [self.options.shell.words(), vec![line.clone()]].concat();
         }
         let program = match &self.line {
             Some(line) => line.split_whitespace().next(),
@@ -602,6 +615,7 @@ mod tests {
             (new().fast_abort(1.5), "fast-abort 1.5"),
             (new().speculate(2.0), "speculate"),
             (new().side_effects(), "side-effects"),
+            (new().with_shell("zsh"), "shell zsh"),
             (new().algorithm(Algorithm::Random), "algorithm random"),
             (new().prefer("site-b"), "prefer site-b"),
         ];

@@ -14,9 +14,10 @@ use super::{
 };
 use crate::ensemble::generated_files::parse_piece;
 use crate::ensemble::made_inputs::find_rival;
-use crate::ensemble::{sandbox_name_of, split_input, strip_archive_extension};
+use crate::ensemble::{split_input, strip_archive_extension};
 use crate::in_place::{DirectoryMarker, MarkerLifetime};
 use crate::input_pattern::{is_input_pattern, matching_paths};
+use crate::sandbox_name::sandbox_name_of;
 use crate::sandbox_path::{is_pattern, local_path};
 use crate::task_options::{TaskHosts, TaskOptions, default_category};
 use crate::url_inputs::parse_url;
@@ -66,6 +67,13 @@ impl CheckedOptions {
         check_template(&template)?;
         let template = Arc::new(template);
         Ok(CheckedOptions { options, template })
+    }
+
+    /// Lets the lines of the tasks run in bash instead of `sh`, where workers have it.
+    #[must_use]
+    pub fn preferring_bash(mut self) -> CheckedOptions {
+        Arc::make_mut(&mut self.template).prefers_bash = true;
+        self
     }
 
     /// Returns the options.
@@ -186,6 +194,7 @@ fn expand_patterns(task: &mut NewTask) -> Result<(), CallError> {
                 os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
             }
             InputSource::Path(_)
+            | InputSource::Named(_)
             | InputSource::Bytes(_)
             | InputSource::Piece(..)
             | InputSource::Software(_) => String::new(),

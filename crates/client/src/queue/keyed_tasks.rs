@@ -12,6 +12,8 @@ use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::KnownState;
 use muster_proto::{Capabilities, TaskId, tagged};
 
+use crate::task_options::identity_of;
+
 use super::{PendingTask, QueueState};
 use crate::{Client, ClientError};
 
@@ -158,7 +160,7 @@ impl KeyedSubmit {
 fn submit_key(template: &Template) -> SubmitKey {
     let mut bytes = format!("keyed tasks of {}", template.category).into_bytes();
     if template.running_max.is_some() || template.start_interval.is_some() {
-        tagged::append(template, &mut bytes);
+        tagged::append(&identity_of(template), &mut bytes);
     }
     let mut key = [0; 16];
     blake3::Hasher::new()
@@ -178,7 +180,7 @@ fn digest_of(task: &PendingTask) -> Option<u64> {
         // Each process marks its directory anew.
         in_place: None,
         software: None,
-        ..Template::clone(&task.template)
+        ..identity_of(&task.template)
     };
     let software = body.software.as_ref().or(task.template.software.as_ref());
     let software = software.map(|software| software.file.digest);

@@ -53,6 +53,8 @@ pub enum InputSource {
     Bytes(bytes::Bytes),
     /// A file, a directory, a URL, or the reference of an output that stays at a site.
     Path(PathBuf),
+    /// A file or directory that the command names. Its name in the sandbox may begin with `..`.
+    Named(PathBuf),
     /// The software in which the task runs.
     Software(PathBuf),
     /// The bytes of a file from the first to the last, both counted from 0.

@@ -2,9 +2,12 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use muster_proto::AttemptNo;
-use muster_proto::outcome::{ArchiveFault, Failure, Outcome, OutcomeKind, Resource, ResourceUsage};
+use muster_proto::outcome::{
+    ArchiveFault, Failure, Outcome, OutcomeKind, Resource, ResourceUsage, RunResult,
+};
 
 use crate::StreamContents;
 
@@ -33,6 +36,8 @@ pub struct EndedTask {
     pub usage: ResourceUsage,
     /// What a user must know although it may have succeeded.
     pub warning: Option<String>,
+    /// The result of the attempt that ran, if one did.
+    pub ran: Option<Arc<RunResult>>,
     /// The downloaded files.
     pub downloaded: DownloadedFiles,
 }
@@ -120,14 +125,12 @@ impl EndedTask {
         if let Some(error) = downloaded.error.take() {
             (kind, detail) = ("not_brought", error);
         }
-        let (worker, usage, attempt_no) = match &outcome.kind {
-            OutcomeKind::Ran { ran, attempt_no } => {
-                (ran.worker.clone(), ran.measured, Some(*attempt_no))
-            }
-            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => {
-                (String::new(), ResourceUsage::default(), None)
-            }
+        let (ran, attempt_no) = match &outcome.kind {
+            OutcomeKind::Ran { ran, attempt_no } => (Some(Arc::clone(ran)), Some(*attempt_no)),
+            OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => (None, None),
         };
+        let worker = ran.as_ref().map(|it| it.worker.clone()).unwrap_or_default();
+        let usage = ran.as_ref().map(|it| it.measured).unwrap_or_default();
         EndedTask {
             record,
             task: outcome.task.0,
@@ -139,6 +142,7 @@ impl EndedTask {
             attempts: outcome.attempts,
             attempt_no,
             usage,
+            ran,
             warning: outcome.mixed_input.as_ref().map(ToString::to_string),
             downloaded,
         }

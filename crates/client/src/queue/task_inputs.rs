@@ -10,6 +10,7 @@ use muster_proto::{Digest, RelPath};
 
 use super::{CallError, InputSource, NewInput, QueueInput, QueueInputs, parse_name};
 use crate::FileError;
+use crate::sandbox_name::relative_name;
 use crate::scratch::Scratch;
 use crate::url_inputs::{UrlInputs, parse_url};
 
@@ -58,10 +59,10 @@ impl TaskInputs {
         let added = task_inputs.into_iter().try_for_each(|input| {
             let added = match &input {
                 NewInput {
-                    source: InputSource::Path(path),
-                    name,
+                    source: InputSource::Path(path) | InputSource::Named(path),
                     kind: None,
-                } if path.is_dir() => add_directory(&mut inputs, path, name)?,
+                    ..
+                } if path.is_dir() => add_directory(&mut inputs, path, name_of(&input)?)?,
                 NewInput {
                     source: InputSource::Software(_),
                     ..
@@ -108,11 +109,10 @@ pub fn buffers(inputs: &[QueueInput]) -> Vec<Digest> {
 fn add_directory(
     inputs: &mut QueueInputs,
     path: &Path,
-    name: &str,
+    top: RelPath,
 ) -> Result<Vec<(InputFile, Option<QueueInput>)>, CallError> {
     let found = inputs.add_directory(path);
     let found = found.map_err(|error| FileError::new(path, error))?;
-    let top = parse_name(name)?;
     let named = found.into_iter().map(|(below, input)| {
         let name = match below.as_str() {
             "" => top.clone(),
@@ -149,19 +149,26 @@ fn check_names(files: &mut Vec<InputFile>) -> Result<(), CallError> {
     }
 }
 
+/// Returns the name of an input in the sandbox. Only one that the command names may be above it.
+fn name_of(input: &NewInput) -> Result<RelPath, CallError> {
+    let is_named = matches!(input.source, InputSource::Named(_));
+    let above = is_named.then(|| relative_name(&input.name)).flatten();
+    above.map_or_else(|| parse_name(&input.name), Ok)
+}
+
 /// Adds an input. The second value is `None` if its contents are not on this host.
 fn add_input(
     inputs: &mut QueueInputs,
-    NewInput { source, name, kind }: NewInput,
+    input: NewInput,
 ) -> Result<(InputFile, Option<QueueInput>), CallError> {
-    let name = parse_name(&name)?;
+    let (name, NewInput { source, kind, .. }) = (name_of(&input)?, input);
     let input = match source {
         InputSource::Piece(path, range) => {
             let added = inputs.add_piece(&path, range);
             added.map_err(|error| FileError::new(&path, error))?
         }
         InputSource::Bytes(bytes) => inputs.add_bytes(&bytes)?,
-        InputSource::Path(path) | InputSource::Software(path) => {
+        InputSource::Path(path) | InputSource::Named(path) | InputSource::Software(path) => {
             if let Some(file) = path.to_str().and_then(FileRef::of_reference) {
                 let kind = kind.unwrap_or(InputKind::Data);
                 return Ok((InputFile { name, file, kind }, None));

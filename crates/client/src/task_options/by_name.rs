@@ -11,6 +11,7 @@ use super::values::{
     parse_memory, parse_multiple, parse_name, parse_named_url, parse_resource, parse_time,
 };
 use super::{InvalidOption, TaskOptions};
+use crate::arguments::Shell;
 
 /// The value of an option, as a program gives it.
 #[derive(Clone, Debug, PartialEq)]
@@ -99,6 +100,7 @@ impl TaskOptions {
             "prefer" => self.prefer.push(value.text()?),
             "env" => self.env.push(value.variable()?),
             "env_all" => self.env_all = value.flag()?,
+            "shell" => self.shell = Shell::parse(&value.text()?)?,
             _ => return Err(Refusal::Unknown),
         }
         Ok(())

@@ -4,6 +4,7 @@
 mod parity;
 
 use clap::Args;
+use muster_client::arguments::{Cells, ColumnSeparator, Header, Shell, TableOptions};
 use muster_client::ensemble::{ArgumentOptions, EnsembleSpec};
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_client::task_options::values::{
@@ -30,15 +31,16 @@ pub struct TaskArgs {
     /// for its base name without extension, {#} for the task's number, {1} {1.} {1/} for one of several arguments,
     /// {name} for a column of a table. Without any, the argument is appended.
     ///
-    /// {..} and {...} leave out more extensions, {-1} is the last of several arguments, {%} the slot of the worker. In `sh -c '...
-    /// {} ...'` an argument stays one word, whatever it contains; {=uq=} is the bare text.
+    /// {..} and {...} leave out more extensions, {-1} is the last of several arguments, {%} the slot of the worker,
+    /// {= s/_R1/_R2/ =} the argument after a substitution. In a line or in `sh -c '... {} ...'` an argument stays one word,
+    /// whatever it contains; {=uq=} is the bare text.
     ///
     /// An argument, or a word of the command, that names an existing file becomes an input file. A relative path is the
     /// same in the task's directory. For an absolute path, or one with `..`, {} becomes the base name, which is also the
-    /// file's name there. Absolute paths among the command's own words are left as they are. Directories go along as files
-    /// do, up to 256 MiB. With --in-place nothing has to go along.
+    /// file's name there. Absolute paths among the command's own words are left as they are. Directories, and what the
+    /// wildcards of a line match, go along as files do, up to 256 MiB. With --in-place nothing has to go along.
     ///
-    /// A whole command line in one word, such as 'gzip -k {}', is run by sh -c, with each argument quoted.
+    /// A whole command line in one word, such as 'gzip -k {}', is run by bash, with each argument quoted.
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND", value_parser = os_text_parser())]
     command: Vec<String>,
     /// Create a task for each number, such as 1-1000, 0-100:5 or 1,5,9; with %10 at most ten run at once
@@ -64,15 +66,29 @@ pub struct TaskArgs {
     /// Entries of lists end with NUL, as find -print0 writes them
     #[arg(short = '0', long = "null", help_heading = "Sources of arguments")]
     is_null_separated: bool,
-    /// Divide each entry of a list into several arguments at this text
-    #[arg(short = 'C', long = "colsep", value_name = "TEXT", value_parser = parse_separator, help_heading = "Sources of arguments")]
-    separator: Option<String>,
-    /// The first entry of each list names its arguments; the value is :
-    #[arg(long, value_name = ":", value_parser = parse_header, help_heading = "Sources of arguments")]
-    header: Option<bool>,
-    /// Link all sources: a task for the first arguments of each, one for the second ones and so on
+    /// Divide the entries of lists, or the rows of a table, at this character or regular expression
+    #[arg(short = 'C', long = "colsep", value_name = "PATTERN", value_parser = ColumnSeparator::parse, help_heading = "Sources of arguments")]
+    separator: Option<ColumnSeparator>,
+    /// With :, the first entry of each list names its arguments. For a table, the line of its header, or none
+    #[arg(long, value_name = ":|LINE|none", value_parser = parse_header, help_heading = "Sources of arguments")]
+    header: Option<Header>,
+    /// Take the rows and values of a table as they are, without converting decimal commas and without warnings
+    #[arg(long, requires = "from_csv", help_heading = "Sources of arguments")]
+    verbatim: bool,
+    /// Numbers in the table have decimal commas: 1.250,5 becomes 1250.5 [default: if it has semicolons or tabs]
+    #[arg(
+        long,
+        requires = "from_csv",
+        conflicts_with = "verbatim",
+        help_heading = "Sources of arguments"
+    )]
+    decimal_comma: bool,
+    /// Link all sources: a task for the first arguments of each, one for the second ones and so on; shorter ones repeat
     #[arg(long, visible_alias = "xapply", help_heading = "Sources of arguments")]
     link: bool,
+    /// Fill the placeholders {%suffix}, {#prefix} and {/old/new} too
+    #[arg(long, help_heading = "Sources of arguments")]
+    plus: bool,
     /// Number of arguments that a task takes from a list
     #[arg(
         short = 'N',
@@ -234,6 +250,9 @@ pub struct TaskArgs {
     /// Pass all environment variables on, as they are here
     #[arg(long)]
     env_all: bool,
+    /// Shell that runs a command line in one word, such as zsh or 'bash -o pipefail' [default: bash, or sh where there is none]
+    #[arg(long, value_name = "PROGRAM", value_parser = Shell::parse)]
+    shell: Option<Shell>,
 }
 
 /// This directory cannot be marked for workers.
@@ -255,11 +274,6 @@ impl TaskArgs {
         self.each_line.is_some()
             || self.from_csv.is_some()
             || self.command.iter().any(|word| word.starts_with("::::"))
-    }
-
-    /// Returns the texts of `--input`.
-    pub fn inputs(&self) -> &[String] {
-        &self.inputs
     }
 
     /// Returns how many tasks of the array may run at once.
@@ -296,14 +310,23 @@ impl TaskArgs {
             from_csv: self.from_csv.clone(),
             settings: options.template(hosts, in_place),
             options,
+            filled_texts: Vec::new(),
             is_verbatim: false,
             may_read_stdin: true,
             argument_options: ArgumentOptions {
                 is_null_separated: self.is_null_separated,
-                separator: self.separator.clone(),
-                has_header: self.header.is_some(),
+                table: TableOptions {
+                    separator: self.separator.clone(),
+                    header: self.header.unwrap_or_default(),
+                    cells: match (self.verbatim, self.decimal_comma) {
+                        (true, _) => Cells::Verbatim,
+                        (false, true) => Cells::DecimalComma,
+                        (false, false) => Cells::BySeparator,
+                    },
+                },
+                has_plus: self.plus,
                 is_linked: self.link,
-                arguments_per_task: self.arguments_per_task.map(usize::from),
+                arguments_per_task: self.arguments_per_task.map(u64::from),
             },
         }
     }
@@ -347,6 +370,7 @@ impl TaskArgs {
             prefer: self.prefer.clone(),
             env: self.environment.clone(),
             env_all: self.env_all,
+            shell: self.shell.clone().unwrap_or_default(),
         }
     }
 }
@@ -360,18 +384,14 @@ fn split_limit(text: &str) -> (&str, Option<u32>) {
     })
 }
 
-/// Parses a text between arguments, with `\t` for a tab.
-fn parse_separator(text: &str) -> Result<String, String> {
-    match text {
-        "" => Err("it is a text such as , or \\t".to_owned()),
-        _ => Ok(text.replace("\\t", "\t")),
-    }
-}
-
-fn parse_header(text: &str) -> Result<bool, String> {
-    match text {
-        ":" => Ok(true),
-        _ => Err("it is :, for the first entry".to_owned()),
+fn parse_header(text: &str) -> Result<Header, String> {
+    match (text, text.parse()) {
+        (":", _) => Ok(Header::First),
+        ("none", _) | (_, Ok(0)) => Ok(Header::Absent),
+        (_, Ok(line)) => Ok(Header::Line(line)),
+        (_, Err(_)) => {
+            Err("it is : for the first entry, the number of a table's line, or none".to_owned())
+        }
     }
 }
 
@@ -417,7 +437,7 @@ mod tests {
              output-on-failure=j output-at-site=k checkpoint=l checkpoint-every=1h allow-unchanged cores=0.5 memory=4096 \
              disk=2GB gpus=1 allocation=min-waste time-limit=1:30 grace=0 jobs=50% delay=1h30m \
              feature=m keep-failed=2-12 priority=-1 retries=2 category=n speculate algorithm=time \
-             side-effects prefer=o env=P* env-all",
+             side-effects prefer=o env=P* env-all shell=zsh",
             "cores=1 in-place fast-abort=1.5 gpus=0.25 resource=a=2 resource=b",
         ];
         for line in lines {

@@ -10,8 +10,9 @@ use clap::Args;
 use muster_client::Client;
 use muster_client::download::{download, keep_unplaced};
 use muster_client::embedded::{Federation, FederationPlan};
-use muster_client::ensemble::{Ensemble, EnsembleSpec};
+use muster_client::ensemble::{Ensemble, EnsembleSpec, EnsembleTask};
 use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_client::notes::{RunNotes, Syntax};
 use muster_client::result_places::ResultPlaces;
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
 use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmitOptions, submit_ensemble};
@@ -29,7 +30,9 @@ use tokio::sync::{mpsc, watch};
 use crate::args::values::{os_text_parser, parse_cores, parse_memory, parse_span};
 use crate::args::{CatalogAddressArgs, MasterAddressArgs, NoMarker, RECONNECT_TIMEOUT};
 use crate::host_capacity::HostCapacity;
-use crate::output::{UnmatchedPatterns, describe_unplaced, print_error, stdout_error};
+use crate::output::{
+    UnmatchedPatterns, describe_unplaced, print_error, print_warnings, stdout_error,
+};
 use crate::runtime::{Interrupt, runtime};
 
 use streams::StreamPaths;
@@ -161,6 +164,7 @@ impl ExecArgs {
         scratch: &Scratch,
     ) -> Result<u8, CommandError> {
         let ensemble = Arc::new(Ensemble::new(spec)?);
+        print_warnings(ensemble.take_warnings());
         let mut interrupt = Interrupt::listen()?;
         if self.is_remote() {
             let master = MasterAddressArgs {
@@ -259,6 +263,11 @@ async fn run_task(
             .write_to(&mut io::stderr())
             .map_err(stdout_error)?;
         patterns.add(&outcome, streams);
+        if let (OutcomeKind::Ran { ran, .. }, None) = (&outcome.kind, ensemble.in_place()) {
+            let mut notes = RunNotes::new(Syntax::CommandLine, ensemble.related_files());
+            notes.add(ran, &streams.stderr, &EnsembleTask { ensemble, at: 0 });
+            print_warnings(notes.warnings());
+        }
     }
     patterns.warn();
     client.mark_delivered(&[outcome.task]).await?;

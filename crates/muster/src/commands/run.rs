@@ -24,6 +24,7 @@ use muster_client::embedded::{Federation, FederationPlan};
 use muster_client::ensemble::{Ensemble, TaskDependency};
 use muster_client::in_place::MarkerLifetime;
 use muster_client::left_results::{LeftResults, note_job_log};
+use muster_client::notes::{RunNotes, Syntax};
 use muster_client::result_places::{ResultNotes, ResultPlaces};
 use muster_client::sandbox_path::local_path;
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
@@ -42,7 +43,8 @@ use crate::args::{EventSource, LAST_RUN, read_history};
 use crate::host_capacity::HostCapacity;
 use crate::output::write_page;
 use crate::output::{
-    UnmatchedPatterns, UnsentFiles, describe_notes, describe_unplaced, run_on_done,
+    UnmatchedPatterns, UnreadPipe, describe_notes, describe_unplaced, hint_at_expanded_input,
+    print_warnings, run_on_done,
 };
 use crate::runtime::{Interrupt, runtime};
 
@@ -133,6 +135,9 @@ pub struct RunArgs {
     /// Print the command lines without running them
     #[arg(long)]
     dry_run: bool,
+    /// With --dry-run: also print the files that go along and come back
+    #[arg(long, requires = "dry_run")]
+    files: bool,
     /// Show no progress and no summary
     #[arg(short, long)]
     quiet: bool,
@@ -166,12 +171,17 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         let plan = capacity.plan(&spec.settings.resources, args.sites, args.workers)?;
         spec.settings.running_max = args.tasks.jobs.or(Some(plan.workers));
     }
+    spec.filled_texts =
+        Vec::from_iter([&args.output_dir].into_iter().chain(&args.results).cloned());
     let mut ensemble = Ensemble::new(&spec)?;
+    print_warnings(ensemble.take_warnings());
+    let mut pipe = UnreadPipe::default();
+    pipe.check();
     let output_dir = ensemble.parse_placeholders(&args.output_dir);
     ensemble.check_outputs(&output_dir)?;
     ensemble.check_places(&output_dir)?;
     if args.dry_run {
-        return dry_run(&ensemble);
+        return dry_run(&ensemble, args.files.then_some((&spec, &output_dir)));
     }
     if ensemble.task_count() == 0 {
         if !args.quiet {
@@ -198,11 +208,10 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     }
     let runtime = runtime()?;
     let patterns = UnmatchedPatterns::of_spec(&spec);
-    let unsent = UnsentFiles::new(&args.tasks, &ensemble);
+    let hint = hint_at_expanded_input(&spec, &ensemble);
     let exit = runtime.block_on(execute(args, ensemble, job_log, patterns));
-    if !args.quiet && matches!(exit, Ok(ExitCode::Failed)) {
-        eprint!("{}", unsent.hint());
-    }
+    print_warnings(hint.filter(|_| matches!(exit, Ok(ExitCode::Failed))));
+    pipe.check();
     // Does not wait for a file that is still being hashed.
     runtime.shutdown_background();
     let exit = with_skipped_failures(exit?, skipped_failures);
@@ -255,6 +264,7 @@ async fn execute(
         output_dir: ensemble.parse_placeholders(&args.output_dir),
         places: Arc::new(ResultPlaces::begin(&local_path(&args.output_dir))),
         window: Window::new(&ensemble),
+        notes: RunNotes::new(Syntax::CommandLine, ensemble.related_files()),
         ensemble,
         scratch: scratch.path().join("streams"),
         halt: args.halt_condition(),
@@ -283,7 +293,7 @@ async fn execute(
     let kept = keep_unplaced(client, &execution.places).await?;
     let events = args.keep_events(client, master_use, &scratch).await;
     execution.patterns.warn();
-    let notes = execution.places.notes();
+    let notes = (&execution.notes, &execution.places.notes());
     let (tally, elapsed) = (execution.tally, execution.progress.elapsed());
     tokio::select! {
         () = backend.stop(&end) => {}
@@ -296,22 +306,26 @@ async fn execute(
     let end = end?;
     args.write_report(events.as_deref())?;
     eprint!("{}", describe_unplaced(&kept));
-    print_summary(args, end, (&tally, &notes), elapsed);
+    print_summary(args, end, &tally, notes, elapsed);
     Ok(exit_code(end, &tally, &kept))
 }
 
 fn print_summary(
     args: &RunArgs,
     end: Completion,
-    (tally, notes): (&Tally, &ResultNotes),
+    tally: &Tally,
+    (notes, result_notes): (&RunNotes, &ResultNotes),
     elapsed: Span,
 ) {
     let _written = io::stderr().lock().write_all(tally.failures().as_bytes());
+    print_warnings(notes.warnings());
     if args.quiet {
         return;
     }
-    eprint!("{}", describe_notes(notes));
-    if let Some(missing) = tally.missing().filter(|_| !args.tasks.in_place) {
+    notes.summary().iter().for_each(|note| eprintln!(" {note}"));
+    eprint!("{}", describe_notes(result_notes));
+    let is_unexplained = !args.tasks.in_place && !notes.names_unsent_file();
+    if let Some(missing) = tally.missing().filter(|_| is_unexplained) {
         eprintln!("{}", missing.advice());
     }
     if tally.failed > 0 && args.tasks.keep_failed.is_some() {

@@ -11,6 +11,7 @@ use clap::Args;
 use muster_client::arguments::PlaceholderText;
 use muster_client::ensemble::{Ensemble, EnsembleSpec, TaskDependency};
 use muster_client::in_place::MarkerLifetime;
+use muster_client::notes::Syntax;
 use muster_client::result_places::ResultPlaces;
 use muster_client::sandbox_path::local_path;
 use muster_client::signer::{Signer, random_key};
@@ -32,7 +33,7 @@ use crate::args::{
     format_ranges,
 };
 use crate::error::SystemError;
-use crate::output::{print, stdout_error};
+use crate::output::{UnreadPipe, hint_at_expanded_input, print, print_warnings, stdout_error};
 use crate::receive::{self, Selection};
 use crate::runtime::runtime;
 use crate::submitted::{LastSubmit, RememberedSubmit, SubmitContext, TaskRows};
@@ -40,7 +41,6 @@ use again::{
     EarlierTasks, own_arguments, pair_with_new, remember_arguments, select_again, table_digest,
 };
 
-use crate::output::UnsentFiles;
 use crate::submitted::AgainTasks;
 
 /// Submit tasks to a running master and print their ids
@@ -81,7 +81,10 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
         return Ok(ExitCode::Success);
     };
     spec.settings.environment.clone_from(&context.environment);
+    let output_dir = os_text::encode(args.receive.output_dir().as_os_str().as_encoded_bytes());
+    spec.filled_texts = vec![output_dir.clone().into_owned()];
     let mut ensemble = Ensemble::new(&spec)?;
+    print_warnings(ensemble.take_warnings());
     let mut dependencies = context.predecessors.clone();
     dependencies.extend(args.after.outputs());
     if let Some(again) = args
@@ -106,29 +109,41 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
         }
         Some(_) | None => {}
     }
-    let output_dir = os_text::encode(args.receive.output_dir().as_os_str().as_encoded_bytes());
     let output_dir = ensemble.parse_placeholders(&output_dir);
     ensemble.check_outputs(&output_dir)?;
     let output_dir = args.receive.output_dir.is_some().then_some(output_dir);
-    let description = SubmitDescription {
-        category: ensemble.category().to_owned(),
-        patterns: OutputPatterns::of_spec(&spec),
-    };
     let submission = Submission {
         args,
         name,
         output_dir,
-        description,
+        description: describe(&spec, &ensemble),
         again,
         table,
         context,
     };
-    let unsent = UnsentFiles::new(&args.tasks, &ensemble);
+    let (related, hint) = (
+        ensemble.related_files(),
+        hint_at_expanded_input(&spec, &ensemble),
+    );
     let exit = run(&submission, ensemble)?;
-    if args.wait && exit == ExitCode::Failed {
-        eprint!("{}", unsent.hint());
-    }
+    let has_failed = args.wait && exit == ExitCode::Failed;
+    print_warnings(related.describe(Syntax::CommandLine, has_failed));
+    print_warnings(hint.filter(|_| has_failed));
+    UnreadPipe::default().check();
     Ok(exit)
+}
+
+/// Returns what a later `wait` needs to know of the tasks.
+fn describe(spec: &EnsembleSpec, ensemble: &Ensemble) -> SubmitDescription {
+    let directory = env::current_dir().ok();
+    let directory =
+        directory.map(|it| os_text::encode(it.as_os_str().as_encoded_bytes()).into_owned());
+    SubmitDescription {
+        category: ensemble.category().to_owned(),
+        patterns: OutputPatterns::of_spec(spec),
+        prefers_bash: ensemble.prefers_bash(),
+        files: directory.zip(ensemble.declared_files(RECORDED_FILES_MAX)),
+    }
 }
 
 /// Returns the variables and predecessors of the tasks: those of this moment, or for a retry the
@@ -236,6 +251,7 @@ impl Submission<'_> {
             &mut rows,
         )
         .await;
+        print_warnings(ensemble.take_warnings());
         let ranges = rows.ranges();
         let Some((_, last)) = ranges.last() else {
             // A master that does not answer may have tasks all the same.
@@ -397,6 +413,7 @@ async fn submit_last(
         command: Command::Exec(argv),
         resources: Resources::cores(1),
         category: "on-done".to_owned(),
+        prefers_bash: true,
         ..Template::default()
     };
     let last = TaskBody {
@@ -407,6 +424,9 @@ async fn submit_last(
     eprintln!(" {} runs when they have ended", format_ranges(&submitted));
     Ok(())
 }
+
+/// Inputs and outputs of one submit that are recorded, so that `wait` can name unsent files.
+const RECORDED_FILES_MAX: usize = 4_000;
 
 /// The command of `--on-done` is too long.
 #[derive(Debug, thiserror::Error)]

@@ -3,15 +3,17 @@
 use std::process::Command;
 
 use muster_proto::diagnostic::ExitCode;
+use muster_proto::shell::BASH_OR_SH;
 
-/// Runs `command` by the shell, with the exit code in `MUSTER_EXIT`, unless the user has interrupted the wait.
+/// Runs `command` as a command line, with the exit code in `MUSTER_EXIT`, unless the user has interrupted the wait.
 pub fn run_on_done(command: Option<&str>, exit: ExitCode) {
     let Some(command) = command.filter(|_| exit != ExitCode::Interrupted) else {
         return;
     };
     let mut shell = Command::new("/bin/sh");
     shell
-        .args(["-c", command])
+        .args(&BASH_OR_SH[1..])
+        .arg(command)
         .env("MUSTER_EXIT", (exit as u8).to_string());
     match shell.status() {
         Ok(status) if status.success() => {}

@@ -44,16 +44,6 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
             let _ = writeln!(text, " {count} {why} got another: {names}");
         }
     }
-    if notes.unnamed_tasks > 0 {
-        let tasks = counted(notes.unnamed_tasks, "task", "tasks");
-        let names = notes.unnamed.iter().map(|name| escape_control(name));
-        let names = list(names, notes.unnamed.len());
-        let pattern = common_pattern(&notes.unnamed);
-        let _ = writeln!(
-            text,
-            " {tasks} wrote files that no --output names: {names}; add --output '{pattern}' or --in-place"
-        );
-    }
     for (worker, limit, value) in notes.lower_limits.iter().take(NAMES_SHOWN_MAX) {
         let (worker, limit) = (escape_control(worker), escape_control(limit));
         let _ = writeln!(
@@ -82,21 +72,6 @@ fn list(names: impl Iterator<Item = String>, count: usize) -> String {
     format!("{}{rest}", shown.join(", "))
 }
 
-/// Returns a pattern that matches all names.
-fn common_pattern(names: &[String]) -> String {
-    let extension = |name: &String| {
-        name.rsplit_once('.')
-            .map(|(_, extension)| extension.to_owned())
-    };
-    let first = names.first().and_then(extension);
-    let is_common = names.iter().all(|name| extension(name) == first);
-    let is_plain = |text: &String| text.chars().all(char::is_alphanumeric);
-    match first.filter(|extension| is_common && is_plain(extension)) {
-        Some(extension) => format!("*.{extension}"),
-        None => "*".to_owned(),
-    }
-}
-
 fn shown(path: &Path) -> String {
     let path = path.strip_prefix("./").unwrap_or(path);
     escape_control(&path.to_string_lossy())
@@ -109,25 +84,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_that_stayed_behind_are_named_with_the_option_that_brings_them() {
+    fn results_that_are_elsewhere_or_stayed_behind_are_named() {
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let notes = ResultNotes {
-            unnamed_tasks: 2,
-            unnamed: names(&["a.html.gz", "b.html.gz"]),
             left_out: names(&["s.sock"]),
             lower_limits: [("w1".to_owned(), "open files".to_owned(), 256)].into(),
             apart: vec![("./run.log.t2".into(), ApartReason::SameName)],
             ..ResultNotes::default()
         };
         let told = describe_notes(&notes);
-        let wanted = " 2 tasks wrote files that no --output names: a.html.gz, b.html.gz; add --output '*.gz' or --in-place\n";
-        assert!(told.contains(wanted), "{told}");
         assert!(told.contains("got another: run.log.t2\n"), "{told}");
         assert!(told.contains("s.sock"), "{told}");
         assert!(
             told.contains("worker w1 the limit of open files is 256,"),
             "{told}"
         );
-        assert_eq!(common_pattern(&names(&["a.gz", "b"])), "*");
     }
 }

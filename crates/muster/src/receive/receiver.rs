@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_client::download::{TaskStreams, download, keep_unplaced};
+use muster_client::notes::{RunNotes, TaskFacts};
 use muster_client::result_places::{FileTime, ResultPlaces};
 use muster_client::scratch::{Cleanup, Scratch, command_scratch};
 use muster_client::signer::{Signer, locate};
-use muster_client::submitted_tasks::SubmittedTasks;
+use muster_client::submitted_tasks::{SubmitDescription, SubmittedTasks};
 use muster_client::{Client, OutcomeWatch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::outcome::Outcome;
+use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::submit::OutputDir;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
@@ -27,7 +28,7 @@ use super::{People, Selection, other_tasks, worse};
 use crate::args::{ReceiveArgs, describe_tasks};
 use crate::output::outcome_json;
 use crate::output::{
-    UnmatchedPatterns, describe_notes, describe_unplaced, shell_quote, stdout_error,
+    UnmatchedPatterns, describe_notes, describe_unplaced, print_warnings, shell_quote, stdout_error,
 };
 use crate::submitted::LastWait;
 use crate::task_list::TaskFilter;
@@ -48,6 +49,7 @@ pub struct Receiver<'a> {
     all_of: Option<MasterId>,
     /// The output patterns of each submit, by its first task.
     patterns: BTreeMap<TaskId, UnmatchedPatterns>,
+    notes: RunNotes,
     received: TaskSet,
     /// The exit code for the received outcomes.
     exit: ExitCode,
@@ -71,6 +73,7 @@ impl<'a> Receiver<'a> {
             people: selection.people,
             all_of: selection.all_of.is_some().then_some(selection.master),
             patterns: BTreeMap::new(),
+            notes: RunNotes::default(),
             received: TaskSet::default(),
             exit: ExitCode::Success,
         })
@@ -135,6 +138,11 @@ impl<'a> Receiver<'a> {
 
     /// Prints the notes about the results, and remembers that the user has them.
     pub fn finish(self) {
+        print_warnings(self.notes.warnings());
+        self.notes
+            .summary()
+            .iter()
+            .for_each(|note| eprintln!(" {note}"));
         eprint!("{}", describe_notes(&self.places.notes()));
         self.patterns.values().for_each(UnmatchedPatterns::warn);
         self.submitted.note_received(self.client, &self.received);
@@ -183,20 +191,46 @@ impl<'a> Receiver<'a> {
             } else if !outcome.is_done() {
                 self.note_exit(ExitCode::Failed);
             }
-            if let Some((submit, described)) = self.submitted.description(self.client, outcome.task)
-            {
-                let unmatched = self
-                    .patterns
-                    .entry(submit)
-                    .or_insert_with(|| UnmatchedPatterns::new(&described.patterns));
-                unmatched.add(outcome, &written);
+            let command = commands.get(&outcome.task).map(Vec::as_slice);
+            if self.add_notes(outcome, &written, command) && !self.args.json {
+                // A warning says it once for all tasks.
+                written
+                    .stdout
+                    .write_to(&mut io::stdout().lock())
+                    .map_err(stdout_error)?;
+            } else {
+                let command = command.map(shell_quote);
+                self.print(outcome, written, command.as_deref())
+                    .map_err(stdout_error)?;
             }
-            let command = commands.get(&outcome.task).map(String::as_str);
-            self.print(outcome, written, command)
-                .map_err(stdout_error)?;
             self.received.insert(outcome.task);
         }
         Ok(self.client.mark_delivered(&tasks).await?)
+    }
+
+    /// Adds an outcome to the notes. Returns whether a missing program is its whole failure.
+    fn add_notes(
+        &mut self,
+        outcome: &Outcome,
+        written: &TaskStreams,
+        command: Option<&[String]>,
+    ) -> bool {
+        let description = self.submitted.description(self.client, outcome.task);
+        if let Some((submit, described)) = description {
+            let unmatched = self.patterns.entry(submit);
+            let unmatched =
+                unmatched.or_insert_with(|| UnmatchedPatterns::new(&described.patterns));
+            unmatched.add(outcome, written);
+        }
+        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+            return false;
+        };
+        let task = RecordedTask {
+            submit: description.map(|(_, described)| described),
+            command: command.unwrap_or_default(),
+        };
+        let missing = self.notes.add(ran, &written.stderr, &task);
+        missing.is_some_and(|missing| missing.is_whole_failure)
     }
 
     /// Returns the output directories that were given to `submit`, unless this command has one.
@@ -250,12 +284,12 @@ impl<'a> Receiver<'a> {
     async fn commands_of(
         &self,
         outcomes: &[Outcome],
-    ) -> Result<BTreeMap<TaskId, String>, CommandError> {
+    ) -> Result<BTreeMap<TaskId, Vec<String>>, CommandError> {
         let mut commands = BTreeMap::new();
         let named = outcomes.iter();
         let named = named.filter(|outcome| self.args.json || !outcome.is_done());
         let add = |record: &TaskRecord| {
-            commands.insert(record.task, shell_quote(&record.command));
+            commands.insert(record.task, record.command.clone());
         };
         self.for_each_record(named.map(|it| it.task).collect(), add)
             .await?;
@@ -339,6 +373,33 @@ impl<'a> Receiver<'a> {
             )?;
         }
         Ok(())
+    }
+}
+
+/// A task as this computer and the master have recorded it.
+struct RecordedTask<'a> {
+    /// Its submit, if that was made here.
+    submit: Option<&'a SubmitDescription>,
+    /// Its command, if it has failed.
+    command: &'a [String],
+}
+
+impl TaskFacts for RecordedTask<'_> {
+    fn prefers_bash(&self) -> bool {
+        self.submit.is_some_and(|submit| submit.prefers_bash)
+    }
+
+    fn program(&self) -> String {
+        self.command.first().cloned().unwrap_or_default()
+    }
+
+    fn directory(&self) -> Option<&str> {
+        Some(&self.submit?.files.as_ref()?.0)
+    }
+
+    fn retain_unsent(&self, paths: &mut Vec<String>) {
+        let files = self.submit.and_then(|submit| submit.files.as_ref());
+        paths.retain(|path| files.is_some_and(|(_, files)| !files.overlaps(path)));
     }
 }
 

@@ -1,9 +1,12 @@
 //! Finds scenarios by name among those that ship with Muster, or by path.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
-use muster_client::arguments::to_plain_table;
+use crate::output::print_warnings;
+use muster_client::arguments::read_measurements;
 use muster_proto::os_text;
 use muster_sim::scenario::{self, Override, Scenario};
 
@@ -84,13 +87,16 @@ impl ScenarioSource {
 
 /// Returns the text of a trace with commas between its fields, whatever a spreadsheet has saved.
 fn trace_text(name: &str, bytes: Vec<u8>) -> Result<String, String> {
-    let bytes = match String::from_utf8(bytes) {
-        Ok(text) if scenario::is_no_table(&text) => return Ok(text),
-        Ok(text) if !text.contains(['\u{feff}', ';', '\t']) => return Ok(text),
-        Ok(text) => text.into_bytes(),
-        Err(error) => error.into_bytes(),
-    };
-    to_plain_table(name, &os_text::encode(&bytes)).map_err(|error| error.to_string())
+    let text = os_text::encode(&bytes);
+    if scenario::is_no_table(&text) || text.trim().is_empty() {
+        return Ok(text.into_owned());
+    }
+    let (plain, warnings) = read_measurements(name, &text).map_err(|error| error.to_string())?;
+    // A sweep reads its tables once for each variant.
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+    print_warnings(warnings.into_iter().filter(|it| printed.insert(it.clone())));
+    Ok(plain)
 }
 
 /// Returns the text of a scenario that ships with Muster.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import urllib.parse
 from typing import TYPE_CHECKING, Any, Iterable, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
 
@@ -24,6 +25,10 @@ class TaskOutput(NamedTuple):
 
     task: Maker
     name: str
+
+
+class NamedPath(str):
+    """The path of a file that a command names. It is no pattern or URL, and its name in the sandbox may begin with ``..``."""
 
 
 #: Inputs: a path or URL; several, with or without names in the sandbox; or names with paths, URLs or bytes.
@@ -90,6 +95,15 @@ def inputs(given: Inputs | None) -> list[tuple[Source, str]]:
     return pairs
 
 
+def other_input_names(unpack: Iterable[Any], url: Iterable[Any], piece: Iterable[Any]) -> list[str]:
+    """Returns the names in the sandbox that the values of these options give."""
+    names = [os.fspath(item[1]) for item in (*unpack, *url, *piece) if isinstance(item, tuple)]
+    texts = [[os.fspath(item) for item in items if not isinstance(item, tuple)] for items in (unpack, url, piece)]
+    names += [re.sub(r"\.(tar\.gz|tgz|tar)$", "", name_of(text.rpartition("=")[2])) for text in texts[0]]
+    names += [text.partition("=")[0] for text in texts[1]]
+    return names + [re.sub(r":\d+-\d+$", "", name_of(text.rpartition("=")[2])) for text in texts[2]]
+
+
 def present(given: Inputs | None) -> list[tuple[str | bytes, str]]:
     """As :func:`inputs`, for those who cannot wait for tasks."""
     pairs: list[tuple[str | bytes, str]] = []
@@ -111,7 +125,7 @@ def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[
     files: list[tuple[str | bytes, str, str]] = []
     for source, name in pairs:
         if not isinstance(source, TaskOutput):
-            files.append((source, name, "auto"))
+            files.append((source, name, "named" if isinstance(source, NamedPath) else "auto"))
             continue
         output = source.name
         # The master fails a task that needs a file of a failed one.

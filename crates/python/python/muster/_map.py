@@ -11,7 +11,8 @@ import warnings
 from typing import TYPE_CHECKING, Any, Iterable, Iterator, Mapping, Sequence
 
 from . import _files, _options
-from ._core import Pattern, find_matches, goes_along
+from ._core import MapFiles, Pattern, find_matches, goes_along
+from ._formats import find_formats, format_values
 from ._progress import track
 from ._task import Result, Task, TaskFailed, meant, task_list
 
@@ -26,7 +27,10 @@ _RESERVED = frozenset(
 #: Keywords that are options unless they are used as parameters. Released programs may have parameters of these names.
 _SHARED = frozenset({*inspect.signature(Task.__init__).parameters, "after_each"}) - {"self", "command"} - _RESERVED
 #: Those of them that take one value. With a list they are parameters.
-_SINGLE = _SHARED & {"key", *_options.NAMES} - set(_options.REPEATED)
+_SINGLE = _SHARED & {"key", "shell", *_options.NAMES} - set(_options.REPEATED)
+
+#: The options whose texts are checked for placeholders that nothing fills.
+_FILLED = ("input", "inputs", "outputs", "output_on_success", "output_on_failure", "output_at_site", "checkpoint", "unpack", "piece", "env")
 
 #: The directory of outputs whose names are the same for all tasks.
 _OUTPUT_DIR = "muster-run/{#}"
@@ -43,7 +47,8 @@ class Ensemble:
     :param command: A text for the shell or a list of words. In both, ``{name}`` stands for the value of a parameter,
         ``{name.}`` for it without its extension, ``{name/}`` for its base name, ``{name//}`` for its directory,
         ``{name/.}`` for its base name without extension, ``{}`` for all values and ``{#}`` for the number of the task, from
-        1 on: the placeholders of the command line. Other braces stay as they are. In a text, each value stays one word.
+        1 on: the placeholders of the command line. ``{name:.2f}`` formats a value as :func:`format` does. Other braces stay as they
+        are. In a text, each value stays one word. Files that the command names go along, as with ``muster run``.
     :param fields: Parameters, each a list of values or a single one, and the fields of :class:`muster.Task`, in which
         texts may hold placeholders as well. There is a
         task for each combination of values, also of parameters that the command does not name, such as ``run=[1, 2, 3]``; with ``link=True`` for the first values of all, the second ones and so on.
@@ -54,13 +59,17 @@ class Ensemble:
 
     A parameter may have the name of one of these options: ``input``, ``unpack``, ``url``, ``piece``, ``output``,
     ``output_on_success``, ``output_on_failure``, ``output_at_site``, ``allocation``, ``jobs``, ``delay``, ``feature``,
-    ``checkpoint_every``, ``keep_failed``, ``speculate``, ``side_effects``, ``env_all``, ``after_each``, ``after_end``,
+    ``checkpoint_every``, ``keep_failed``, ``speculate``, ``side_effects``, ``env_all``, ``shell``, ``after_each``, ``after_end``,
     ``after_failure`` and ``input_from``. Such a keyword
     is a parameter if a placeholder uses it, or if it has a list where the option takes one value. ``{}`` uses all keywords, so
     write ``{name}`` in a command that has these options. Lists of files are named ``inputs`` and ``outputs``.
+
+    When the results are taken, warnings name files that tasks have lacked, and files that they wrote and no output names.
     """
 
     def __init__(self, queue: Queue, command: str | Sequence[str], fields: Mapping[str, Any]) -> None:
+        for name in _project_keywords(command, fields):
+            warnings.warn(f"{name}= is a parameter here, and the tasks run at this queue: muster.map() takes a project", stacklevel=3)
         self._plan(command, fields)
         self._submit(queue)
 
@@ -75,19 +84,22 @@ class Ensemble:
         common["outputs"] = {**_files.outputs(common.pop("output", None)), **_files.outputs(common.get("outputs"))}
         rows = _rows(given, cases, link)
         names = [str(name) for name in rows[0]] if rows else []
-        pattern = Pattern(_text(command), names)
+        texts = list(_texts([common, output_dir]))
+        formats = find_formats([*_texts([command]), *texts], rows)
+        pattern = Pattern(_text(command), names, formats, common.get("shell"))
         _check_names(command, names, common, output_dir)
+        _warn(pattern.check(list(_texts([common.get(name) for name in _FILLED] + [output_dir]))))
+        filled = [_Row(pattern, number, row, formats) for number, row in enumerate(rows, 1)]
         #: The tasks, in the order of the parameters.
-        self.tasks: list[Task] = [
-            _task(pattern, _Row(pattern, number, row), common, output_dir, len(rows)) for number, row in enumerate(rows, 1)
-        ]
+        self.tasks: list[Task] = [_task(pattern, row, common, output_dir, len(rows)) for row in filled]
+        self._files: MapFiles | None = _add_named_files(pattern, self.tasks, filled, common)
         if after_each is not None:
             _wait_for_each(self.tasks, task_list(after_each))
         _check_shared_limits(self.tasks)
         self._directory = os.getcwd()
         #: The patterns of outputs that are not checked yet, each with its filled text for every task.
         self._patterns = {
-            name: [_Row(pattern, number, row).fill(name) for number, row in enumerate(rows, 1)]
+            name: [row.fill(name) for row in filled]
             for name in common["outputs"]
             if _files.is_pattern(name)
         }
@@ -102,7 +114,7 @@ class Ensemble:
 
     def __iter__(self) -> Iterator[Result]:
         yield from self._queue.as_completed(self.tasks)
-        self._warn_of_unmatched()
+        self._warn_of_results()
 
     def progress(self, label: str = "tasks") -> Iterator[Result]:
         """Iterates as usual, and shows in the terminal or notebook how far it is."""
@@ -114,7 +126,7 @@ class Ensemble:
         :raises TimeoutError: if some are missing after ``timeout`` seconds.
         """
         by_number = {result.id: result for result in self._queue.as_completed(self.tasks, timeout)}
-        self._warn_of_unmatched()
+        self._warn_of_results()
         return [by_number.get(task.id or 0) or _known(task) for task in self.tasks]
 
     def check(self) -> list[Result]:
@@ -132,6 +144,16 @@ class Ensemble:
         """All results as a data frame, a row for each task, with a column for each parameter."""
         return to_pandas(self.results())
 
+    def _warn_of_results(self) -> None:
+        """Gives the warnings about the results, once."""
+        files, self._files = self._files, None
+        if files is not None:
+            for at, task in enumerate(self.tasks):
+                if task.result is not None:
+                    files.add_result(at, task.words[0], task.result._outcome)
+            _warn(files.notes())
+        self._warn_of_unmatched()
+
     def _warn_of_unmatched(self) -> None:
         """Warns once of each pattern that has matched nothing, unless all tasks have failed."""
         patterns, self._patterns = self._patterns, {}
@@ -144,7 +166,7 @@ class Ensemble:
             else:
                 has_matched = any(name not in result._outcome.unmatched for result, name in ran)
             if not has_matched:
-                warnings.warn(f"the output pattern {pattern!r} matched nothing in any task", stacklevel=3)
+                warnings.warn(f"the output pattern {pattern!r} matched nothing in any task", stacklevel=4)
 
     def __repr__(self) -> str:
         ended = sum(task.result is not None for task in self.tasks)
@@ -152,15 +174,30 @@ class Ensemble:
 
 
 def map(command: str | Sequence[str], *, sites: int = 1, workers: int | None = None, **fields: Any) -> list[Result]:
-    """Runs ``command`` for every value of its parameters on a federation of its own, and returns the results in order.
+    """Runs ``command`` for every value of its parameters and returns the results in order.
+
+    The tasks run on a federation of their own on this host. With ``on="lab"`` or ``project="lab"`` they run at the master of that
+    project instead, unless the command has a placeholder of that name.
 
     :param sites: As for :meth:`muster.Federation.local`, like ``workers``.
     :param fields: As for :class:`muster.Ensemble`.
     """
     from ._federation import Federation
+    from ._queue import connect
 
+    projects = {fields.pop(name) for name in _project_keywords(command, fields)} - {None}
+    if len(projects) > 1 or projects and (sites != 1 or workers is not None):
+        raise ValueError("tasks run at one project, or on a federation of their own: give one of on, project, and sites or workers")
     ensemble = Ensemble.__new__(Ensemble)
     ensemble._plan(command, fields)
+    if projects:
+        with connect(projects.pop()) as queue:
+            ensemble._submit(queue)
+            try:
+                return ensemble.results()
+            except KeyboardInterrupt:
+                ensemble.cancel()
+                raise
     # Each worker is large enough for any task.
     cores = math.ceil(max((task._options().cores for task in ensemble.tasks), default=1))
     default = (os.cpu_count() or 1) // workers if workers else 1
@@ -199,6 +236,28 @@ def _known(task: Task) -> Result:
     return task.result
 
 
+def _warn(messages: Iterable[str]) -> None:
+    """Gives warnings that point at the first caller outside this package."""
+    frame, level = inspect.currentframe(), 1
+    while frame is not None and frame.f_globals.get("__package__") == __package__:
+        frame, level = frame.f_back, level + 1
+    for message in messages:
+        warnings.warn(message, stacklevel=level)
+
+
+def _project_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> list[str]:
+    """Returns those of the keywords ``on`` and ``project`` that have one value, and that no placeholder names."""
+    texts = list(_texts([command, [value for name, value in fields.items() if name in _RESERVED | _SHARED and name != "cases"]]))
+    single = [name for name in ("on", "project") if name in fields and (fields[name] is None or isinstance(fields[name], str))]
+    return [name for name in single if not _is_named(name, texts)]
+
+
+def _is_named(name: str, texts: Iterable[str]) -> bool:
+    """Whether a placeholder in one of the texts names the parameter."""
+    placeholder = re.compile(rf"(?<!\$)\{{(?:{re.escape(name)}(?:[+./]*|[:!][^{{}}]*)\}}|={re.escape(name)} )", re.IGNORECASE)
+    return any(placeholder.search(text) for text in texts)
+
+
 def _split_keywords(command: str | Sequence[str], fields: Mapping[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Returns the parameters and the options among the keywords of ``map``."""
     names = [name for name in fields if name not in _RESERVED]
@@ -232,12 +291,7 @@ def _is_used(name: str, names: list[str], command: str | Sequence[str], texts: l
         values = [f"{each}/{each}.{each}" for each in present]
         return [pattern.fill(1, values), *(pattern.fill_text(text, 1, values) for text in texts)]
 
-    filled = fill(names)
-    try:
-        return filled != fill([each for each in names if each != name])
-    except ValueError:
-        # Its placeholder now looks like another name that is misspelt.
-        return True
+    return _is_named(name, [*_texts([command]), *texts]) or fill(names) != fill([each for each in names if each != name])
 
 
 def _wait_for_each(tasks: list[Task], earlier: list[Task]) -> None:
@@ -287,7 +341,7 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
     """Raises an error for a parameter without a placeholder whose name resembles a field of tasks."""
     texts = [*_texts(command), *_texts(others)]
     has_all = any(re.search(r"\{[-+./\d]*\}", text) for text in texts)
-    unnamed = [name for name in names if not any(re.search(r"\{" + re.escape(name) + r"[+./]*\}", text) for text in texts)]
+    unnamed = [name for name in names if not _is_named(name, texts)]
     for name in () if has_all else unnamed:
         if name in _SHARED:
             continue
@@ -299,7 +353,7 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
         field = meant(name, _SHARED)
         if field is not None:
             warnings.warn(f"{name!r} is a parameter that no placeholder uses: did you mean the option {field!r}?", stacklevel=5)
-    if unnamed == names and not has_all and any(re.search(r"\{[A-Za-z_]\w*[+./]*\}", text) for text in _texts(command)):
+    if unnamed == names and not has_all and any(re.search(r"(?<!\$)\{[A-Za-z_]\w*[+./]*\}", text) for text in _texts(command)):
         for name in names:
             raise TypeError(f"{name!r} is neither a field of a task nor a parameter that the command names")
 
@@ -325,16 +379,20 @@ def _text(command: str | Sequence[str]) -> str | list[str]:
 class _Row:
     """The values of one task's parameters, which fill placeholders."""
 
-    def __init__(self, pattern: Pattern, number: int, values: Mapping[Any, Any]) -> None:
+    def __init__(self, pattern: Pattern, number: int, values: Mapping[Any, Any], formats: Sequence[str]) -> None:
         self._pattern = pattern
         self.number = number
         self.values = {str(name): value for name, value in values.items()}
-        self._words = [os.fspath(value) if isinstance(value, os.PathLike) else str(value) for value in self.values.values()]
+        formatted = format_values(formats, self.values)
+        #: The texts of the values as they were given, followed by the formatted ones.
+        self.given = [os.fspath(value) if isinstance(value, os.PathLike) else str(value) for value in self.values.values()] + formatted
+        #: The same, with files by their names in the sandbox.
+        self.inside = [_inside(value) for value in self.values.values()] + formatted
 
     def fill(self, value: Any) -> Any:
         """Returns the value with its placeholders filled, also in lists, tuples and mappings."""
         if isinstance(value, str):
-            return self._pattern.fill_text(value, self.number, self._words) if "{" in value else value
+            return self._pattern.fill_text(value, self.number, self.given) if "{" in value else value
         if isinstance(value, Mapping):
             return {self.fill(key): self.fill(item) for key, item in value.items()}
         if isinstance(value, _files.TaskOutput):
@@ -348,12 +406,10 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
     fields = {name: row.fill(value) for name, value in common.items()}
     inputs = _files.inputs(fields.pop("input", None)) + _files.inputs(fields.pop("inputs", None))
     known = {name for _, name in inputs}
-    words = []
-    for value in row.values.values():
-        words.append(_inside(value))
-        if _is_file(value) and words[-1] not in known:
-            known.add(words[-1])
-            inputs.append((os.fspath(value), words[-1]))
+    for value, name in zip(row.values.values(), row.inside):
+        if name not in known and _is_file(value):
+            known.add(name)
+            inputs.append((os.fspath(value), name))
     outputs = _files.outputs(fields.pop("outputs"))
     returned = [path or name for name, path in common["outputs"].items()] + list(_options.repeated(common.get("output_on_success")))
     places = returned or [*_options.repeated(common.get("output_on_failure")), *_options.repeated(common.get("checkpoint"))]
@@ -367,12 +423,26 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
         )
     base = row.fill(output_dir).replace("{#}", str(row.number))
     fields.setdefault("tag", row.values)
-    command = pattern.fill(row.number, words)
+    command = pattern.fill(row.number, row.given if fields.get("in_place") else row.inside)
     # A path that is given for an output does not begin at output_dir.
     outputs = {name: os.path.join(os.getcwd(), path) if path and path != _files.AT_SITE else path or None for name, path in outputs.items()}
     task = Task(command, output=outputs, output_dir=base if places else None, **fields)
     task.inputs += inputs
     return task
+
+
+def _add_named_files(pattern: Pattern, tasks: Sequence[Task], rows: Sequence[_Row], common: Mapping[str, Any]) -> MapFiles:
+    """Adds the files that the command names to the inputs of the tasks. Returns what collects the notes about their results."""
+    outputs = [(*task.outputs, *task.output_on_success, *task.output_on_failure, *task.output_at_site, *task.checkpoint) for task in tasks]
+    files = MapFiles(pattern, [os.fspath(name) for names in outputs for name in names], bool(common.get("in_place")))
+    for task, row in zip(tasks, rows):
+        given = [(source if isinstance(source, str) else name, name) for source, name in task.inputs]
+        given += [(name, name) for name in _files.other_input_names(task.unpack, task.url, task.piece)]
+        named = dict.fromkeys(files.add_task(row.given, row.inside, given))
+        task.inputs += [(_files.NamedPath(path), name) for path, name in named]
+    inputs = _files.inputs(common.get("input")) + _files.inputs(common.get("inputs"))
+    _warn(files.finish_tasks([source for source, _ in inputs if isinstance(source, str) and not pattern.fills(source)]))
+    return files
 
 
 def _inside(value: Any) -> str:
@@ -382,12 +452,7 @@ def _inside(value: Any) -> str:
 
 def _is_file(value: Any) -> bool:
     """Whether a value is a file or directory that is sent with the task."""
-    if not isinstance(value, (str, os.PathLike)):
-        return False
-    goes = goes_along(value)
-    if goes is False:
-        warnings.warn(f"{value} is too large to go along by itself: name it in inputs, or use in_place=True", stacklevel=2)
-    return bool(goes)
+    return isinstance(value, (str, os.PathLike)) and bool(goes_along(value))
 
 
 __all__ = ["Ensemble", "TaskFailed", "map", "to_pandas"]

@@ -57,18 +57,19 @@ def variables(given: Mapping[str, str] | str | Sequence[str] | None) -> dict[str
     return {name: value if equals else None for name, equals, value in parts}
 
 
-def for_program(program: str, env: Mapping[str, str | None], values: Sequence[Any], reads_process: bool) -> Options:
+def for_program(program: str, env: Mapping[str, str | None], values: Sequence[Any], reads_process: bool, prefers_bash: bool) -> Options:
     """Checks the options of a task. ``values`` are in the order of :data:`NAMES`.
 
     :param reads_process: The options take the directory or the variables that this process has now, so they are not cached.
+    :param prefers_bash: The command is a line for the default shell.
     """
     if not reads_process and None not in env.values():
         try:
-            return _cached(program, tuple(env.items()), *values)
+            return _cached(program, prefers_bash, tuple(env.items()), *values)
         except TypeError:
             # A value cannot be hashed, or the next call names its wrong type.
             pass
-    return _cached.__wrapped__(program, tuple(env.items()), *values)
+    return _cached.__wrapped__(program, prefers_bash, tuple(env.items()), *values)
 
 
 def for_server(server: Sequence[str], env: Mapping[str, str | None], given: Mapping[str, Any]) -> Options:
@@ -77,8 +78,8 @@ def for_server(server: Sequence[str], env: Mapping[str, str | None], given: Mapp
 
 
 @functools.lru_cache(maxsize=10_000, typed=True)
-def _cached(program: str, env: tuple[tuple[str, str | None], ...], *values: Any) -> Options:
-    return Options.for_program(program, list(_settings(env, zip(NAMES, values))))
+def _cached(program: str, prefers_bash: bool, env: tuple[tuple[str, str | None], ...], *values: Any) -> Options:
+    return Options.for_program(program, list(_settings(env, zip(NAMES, values))), prefers_bash)
 
 
 def _settings(env: Iterable[tuple[str, str | None]], given: Iterable[tuple[str, Any]]) -> Iterator[tuple[str, Any]]:

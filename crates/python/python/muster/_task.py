@@ -15,7 +15,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Callable, Iterable, Mapping, Sequence, TypeVar
 
 from . import _files, _options
-from ._core import describe_failure
+from ._core import describe_failure, shell_words
 
 if TYPE_CHECKING:
     from ._amounts import Seconds, Size
@@ -73,7 +73,9 @@ class Task(_files.Maker):
     ``"4G"``; a time is a number of seconds or a text such as ``"1h30m"``. Texts mean what they mean on the command line, so
     ``"4096"`` is 4 GiB of memory. An option that may be repeated there takes one value or a list.
 
-    :param command: A list of words, which is executed as it is, or a text for ``/bin/sh -c``.
+    :param command: A list of words, which is executed as it is, or a command line for bash. Where a worker has no bash, the line
+        runs in ``sh``, with a warning.
+    :param shell: Another shell for a command line, such as ``"sh"`` or ``"bash -o pipefail"``.
     :param input: Files and directories that go along, also tasks and their outputs (:meth:`output`): paths (a relative one keeps its name, an absolute one is known
         by its base name), pairs ``(path, name)``, or a mapping of names to paths or bytes. In place of a path a URL will do;
         it is fetched once, by ``curl``.
@@ -132,6 +134,9 @@ class Task(_files.Maker):
     :param inputs: Another name of ``input``, as ``outputs`` is of ``output``.
     """
 
+    #: Tasks that an earlier release has pickled have none.
+    shell: str | None = None
+
     @_known_fields
     def __init__(
         self,
@@ -173,6 +178,7 @@ class Task(_files.Maker):
         prefer: str | Sequence[str] = (),
         env: Mapping[str, str] | str | Sequence[str] | None = None,
         env_all: bool = False,
+        shell: str | None = None,
         after: Task | Iterable[Task] | Ensemble = (),
         after_end: Task | Iterable[Task] | Ensemble = (),
         after_failure: Task | Iterable[Task] | Ensemble = (),
@@ -183,7 +189,8 @@ class Task(_files.Maker):
         outputs: Outputs | None = None,
     ) -> None:
         self.command = command
-        self.words = _words(command)
+        self.shell = shell
+        self.words = _words(command, shell)
         self.inputs = _files.inputs(input) + _files.inputs(inputs) + _files.made_inputs(input_from)
         self.unpack = _options.repeated(unpack)
         self.software = software
@@ -244,7 +251,11 @@ class Task(_files.Maker):
     def _options(self) -> Options:
         """Checks the options as they are now."""
         program = self.words[0] if len(self.words) == 1 else _program(self.command)
-        return _options.for_program(program, self.env, _option_values(self), self.in_place or self.env_all)
+        return _options.for_program(program, self.env, _option_values(self), self.in_place or self.env_all, self._prefers_bash())
+
+    def _prefers_bash(self) -> bool:
+        """Whether the command is a line for the default shell. Its words name ``sh``, which workers replace."""
+        return self.shell is None and self.words == ["/bin/sh", "-c", self.command]
 
 
 def task_list(given: Task | Iterable[Task] | Ensemble) -> list[Task]:
@@ -272,6 +283,9 @@ class Result:
         self._outcome = outcome
         if outcome.warning:
             warnings.warn(f"task {outcome.number}: {outcome.warning}", stacklevel=2)
+        if task is not None and outcome.seconds > 0 and task._prefers_bash() and not getattr(outcome, "ran_in_bash", True):
+            message = f"a command line ran in sh: worker {outcome.worker} has no bash, or it, its foreman or the master is of an earlier release"
+            warnings.warn(message, stacklevel=2)
         #: The outputs that came back, by their names in the sandbox, with their paths.
         self.outputs: dict[str, Path] = {
             name: Path(path) for name, path, _ in outcome.outputs if path is not None
@@ -449,10 +463,12 @@ def _is_text(value: str) -> bool:
     return True
 
 
-def _words(command: str | Sequence[str]) -> list[str]:
+def _words(command: str | Sequence[str], shell: str | None) -> list[str]:
     if isinstance(command, str):
         if not command.strip():
             raise ValueError("a task needs a command")
+        if shell is not None:
+            return [*shell_words(shell), command]
         if _PLAIN.fullmatch(command):
             return command.split()
         return ["/bin/sh", "-c", command]

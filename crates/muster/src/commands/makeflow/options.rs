@@ -3,9 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use muster_client::arguments::Shell;
 use muster_engine::Unsupported;
 use muster_engine::makeflow::{CleanWhat, Language, MakeflowOptions, default_log};
 use muster_node::host;
+use muster_proto::shell::quote_line;
 use muster_workflow::makeflow::Collection;
 
 use super::other_options::OtherOptions;
@@ -96,6 +98,9 @@ pub struct MakeflowArgs {
     /// Put this before each command; {} or [] in it stands for the command, %% for the rule's number
     #[arg(long, value_name = "COMMAND")]
     pub wrapper: Vec<String>,
+    /// Shell that runs the commands of rules, such as bash [default: sh]
+    #[arg(long, value_name = "PROGRAM", value_parser = Shell::parse)]
+    shell: Option<Shell>,
     /// Run each command in this image by docker
     #[arg(long, value_name = "IMAGE")]
     docker: Option<String>,
@@ -227,6 +232,13 @@ impl MakeflowArgs {
             )
         });
         let images = docker.into_iter().chain(singularity);
-        self.wrapper.iter().cloned().chain(images).collect()
+        let shell = self
+            .shell
+            .iter()
+            .map(|it| format!("{} []", quote_line(&it.words())));
+        shell
+            .chain(self.wrapper.iter().cloned())
+            .chain(images)
+            .collect()
     }
 }

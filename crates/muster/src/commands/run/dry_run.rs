@@ -1,39 +1,103 @@
-//! `muster run --dry-run`: prints the command lines of an ensemble.
+//! `muster run --dry-run`: prints the command lines of an ensemble, and with `--files` their files.
 
+use std::fmt::Write as _;
 use std::io::{self, Write};
 
-use muster_client::ensemble::{Ensemble, InputFiles};
+use muster_client::arguments::PlaceholderText;
+use muster_client::ensemble::{Ensemble, EnsembleSpec, InputFiles};
+use muster_client::notes::Syntax;
+use muster_client::sandbox_path::local_path;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::os_text;
+use muster_proto::task::{OutputLocation, ReturnWhen};
+use muster_report::escape::escape_control;
 
-use crate::output::{shell_quote, stdout_error};
+use crate::output::{print_warnings, shell_quote, stdout_error};
 
-/// Prints the command lines, quoted for a shell, after checking every file.
+/// Prints the command lines, quoted for a shell, after checking every file. With `files`, the
+/// inputs and outputs of each task follow its line as comments.
 ///
 /// # Errors
 /// A file cannot be read, or the ensemble is invalid.
-pub fn dry_run(ensemble: &Ensemble) -> Result<ExitCode, CommandError> {
-    let mut files = InputFiles::default();
-    let template = ensemble.template(&mut files)?;
+pub fn dry_run(
+    ensemble: &Ensemble,
+    files: Option<(&EnsembleSpec, &PlaceholderText)>,
+) -> Result<ExitCode, CommandError> {
+    let mut input_files = InputFiles::default();
+    let template = ensemble.template(&mut input_files)?;
     let mut stdout = io::stdout().lock();
     for at in 0..ensemble.task_count() {
-        let prepared = ensemble.tasks(&mut files, at..at + 1)?;
-        let inputs = prepared.value.iter().flat_map(|task| task.inputs.iter());
-        let inputs: Vec<String> = template
-            .value
-            .inputs
-            .iter()
-            .chain(inputs)
-            .map(|input| input.name.to_string())
-            .collect();
-        let mut line = shell_quote(&ensemble.command_of(at));
-        if !inputs.is_empty() {
-            line += &format!("  # with {}", shell_quote(&inputs));
+        let prepared = ensemble.tasks(&mut input_files, at..at + 1)?;
+        let own = prepared.value.iter().flat_map(|task| task.inputs.iter());
+        let inputs = template.value.inputs.iter().chain(own);
+        let inputs: Vec<String> = inputs.map(|input| input.name.to_string()).collect();
+        let mut text = shell_quote(&ensemble.shown_command_of(at));
+        match files {
+            Some((spec, output_dir)) => text += &describe_files(ensemble, at, spec, output_dir),
+            None if inputs.is_empty() => {}
+            None => text += &format!("  # with {}", shell_quote(&inputs)),
         }
-        match writeln!(stdout, "{line}") {
+        match writeln!(stdout, "{text}") {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
             Err(source) => return Err(stdout_error(source).into()),
             Ok(()) => {}
         }
     }
+    print_warnings(ensemble.take_warnings());
+    print_warnings(
+        ensemble
+            .related_files()
+            .describe(Syntax::CommandLine, false),
+    );
     Ok(ExitCode::Success)
+}
+
+/// Describes the inputs and outputs of the task at `at`. Each line begins with a line break.
+fn describe_files(
+    ensemble: &Ensemble,
+    at: u64,
+    spec: &EnsembleSpec,
+    output_dir: &PlaceholderText,
+) -> String {
+    if ensemble.in_place().is_some() {
+        return "\n  # runs in this directory: no file goes along or comes back".to_owned();
+    }
+    let shown = |text: &str| escape_control(&os_text::display(text));
+    let mut text = String::new();
+    for input in ensemble.planned_inputs(at) {
+        let slash = if local_path(&input.source).is_dir() {
+            "/"
+        } else {
+            ""
+        };
+        let source = input.source.trim_start_matches("./").trim_end_matches('/');
+        let _ = write!(text, "\n  # goes along: {}{slash}", shown(source));
+        if source != input.name {
+            let _ = write!(text, " as {}", shown(&input.name));
+        }
+    }
+    let directory = ensemble.fill(output_dir, at);
+    for output in spec.options.outputs() {
+        let name = shown(&ensemble.fill_output(output.name, at));
+        let when = match output.when {
+            ReturnWhen::Always => "",
+            ReturnWhen::Success => " after a success",
+            ReturnWhen::Failure | ReturnWhen::Checkpoint => " after a failure",
+        };
+        let _ = match directory.trim_end_matches('/') {
+            _ if output.location == OutputLocation::Site => {
+                write!(text, "\n  # stays at its site: {name}")
+            }
+            "." => write!(text, "\n  # comes back{when}: {name}"),
+            directory => write!(
+                text,
+                "\n  # comes back{when}: {name} to {}/",
+                shown(directory)
+            ),
+        };
+    }
+    if spec.options.outputs().next().is_none() {
+        text += "\n  # comes back: no file; --output names some";
+    }
+    text
 }

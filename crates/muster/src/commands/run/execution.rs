@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use muster_client::arguments::PlaceholderText;
 use muster_client::download::{TaskStreams, download};
-use muster_client::ensemble::Ensemble;
+use muster_client::ensemble::{Ensemble, EnsembleTask};
 use muster_client::left_results::RecoveredResults;
+use muster_client::notes::RunNotes;
 use muster_client::result_places::ResultPlaces;
 use muster_client::sandbox_path::local_path;
 use muster_client::submit_ensemble::{
@@ -16,7 +17,7 @@ use muster_client::submit_ensemble::{
 };
 use muster_client::{Arrivals, Client, ClientError, MasterUse, OutcomeWatch, StreamContents};
 use muster_proto::diagnostic::CommandError;
-use muster_proto::outcome::Outcome;
+use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::ExplainSubject;
 use muster_proto::{Span, TaskId};
@@ -34,7 +35,7 @@ use super::streams::{Streams, TaggedStreams};
 use super::tally::Tally;
 use super::window::Window;
 use crate::output::outcome_json;
-use crate::output::{UnmatchedPatterns, shell_quote, stdout_error};
+use crate::output::{UnmatchedPatterns, print_warnings, shell_quote, stdout_error};
 use crate::runtime::Interrupt;
 use crate::submitted::TaskRows;
 
@@ -53,6 +54,8 @@ pub struct Execution<'a> {
     pub places: Arc<ResultPlaces>,
     /// The patterns of outputs that have matched nothing yet.
     pub patterns: UnmatchedPatterns,
+    /// The notes about files and programs that tasks have lacked or left.
+    pub notes: RunNotes,
     /// Directory for long streams until they are printed.
     pub scratch: PathBuf,
     /// More failures than this end the execution.
@@ -207,6 +210,11 @@ impl Execution<'_> {
 
     /// Notes which tasks were submitted, and which cannot be.
     fn add_part(&mut self, part: SubmittedPart) -> Result<(), CommandError> {
+        let warnings = self.ensemble.take_warnings();
+        if !warnings.is_empty() {
+            self.progress.clear();
+            print_warnings(warnings);
+        }
         for (row, error) in &part.unreadable {
             self.tally.count_unreadable(*row, error);
             self.streams
@@ -345,12 +353,17 @@ impl Execution<'_> {
         });
         self.job_log.add(logged)?;
         let mut last_printed = None;
-        for (outcome, written) in outcomes.iter().zip(written) {
+        for (outcome, mut written) in outcomes.iter().zip(written) {
             let row = self.rows.row(outcome.task).unwrap_or_default();
             let fill = |name: &str| self.ensemble.fill_output(name, row);
             self.patterns.add_filled(outcome, &written, fill);
             if let Some(files) = &self.result_files {
                 files.write(&self.ensemble, row, &written)?;
+            }
+            let lacks_program = self.add_notes(outcome, row, &written);
+            if lacks_program && self.format != StreamFormat::Json {
+                // A warning says it once for all tasks.
+                written.stderr = StreamContents::default();
             }
             let shown = self.show_streams(outcome, row, written)?;
             let streams = [&shown.written.stderr, &shown.written.stdout];
@@ -359,7 +372,9 @@ impl Execution<'_> {
                 last_printed = Some(last);
             }
             self.streams.add(row, shown).map_err(stdout_error)?;
-            self.tally.count(outcome, || self.ensemble.command_of(row));
+            let command = || self.ensemble.shown_command_of(row);
+            self.tally
+                .count(outcome, (!lacks_program).then_some(command));
             self.rows.mark_ended(outcome.task);
         }
         if let Some(last) = last_printed {
@@ -371,6 +386,16 @@ impl Execution<'_> {
         }
         self.client.mark_delivered(&tasks).await?;
         Ok(())
+    }
+
+    /// Adds an outcome to the notes. Returns whether a missing program is its whole failure.
+    fn add_notes(&mut self, outcome: &Outcome, at: u64, written: &TaskStreams) -> bool {
+        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+            return false;
+        };
+        let ensemble = &self.ensemble;
+        let missing = (self.notes).add(ran, &written.stderr, &EnsembleTask { ensemble, at });
+        missing.is_some_and(|missing| missing.is_whole_failure)
     }
 
     /// Returns what is printed of a task's streams.

@@ -25,6 +25,8 @@ pub struct Tally {
     pub retried: u64,
     /// The first failures, each described in a few lines.
     failures: Vec<String>,
+    /// The failures that a warning describes.
+    described_elsewhere: u64,
     /// What the first failed task that says so did not find.
     missing: Option<MissingPart>,
     sites: BTreeMap<String, Site>,
@@ -54,6 +56,7 @@ impl Tally {
             cancelled: 0,
             retried: 0,
             failures: Vec::new(),
+            described_elsewhere: 0,
             missing: None,
             sites: BTreeMap::new(),
             losses: Vec::new(),
@@ -62,8 +65,9 @@ impl Tally {
         }
     }
 
-    /// Counts an outcome; `command` returns the task's command line if it failed.
-    pub fn count(&mut self, outcome: &Outcome, command: impl FnOnce() -> Vec<String>) {
+    /// Counts an outcome. `command` returns the task's command line, unless a warning describes
+    /// its failure.
+    pub fn count(&mut self, outcome: &Outcome, command: Option<impl FnOnce() -> Vec<String>>) {
         if outcome.attempts > 1 {
             self.retried += 1;
         }
@@ -79,6 +83,10 @@ impl Tally {
             return;
         }
         self.failed += 1;
+        let Some(command) = command else {
+            self.described_elsewhere += 1;
+            return;
+        };
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
             let said = String::from_utf8_lossy(&ran.stderr.tail);
             self.missing = self.missing.take().or_else(|| MissingPart::find(&said));
@@ -145,7 +153,8 @@ impl Tally {
     /// Describes the first failures, and counts the others.
     pub fn failures(&self) -> String {
         let mut text: String = self.failures.concat();
-        let more = self.failed.saturating_sub(self.failures.len() as u64);
+        let more =
+            (self.failed - self.described_elsewhere).saturating_sub(self.failures.len() as u64);
         if more > 0 {
             text += &format!(" and {more} more\n");
         }
@@ -271,13 +280,13 @@ mod tests {
     #[test]
     fn the_summary_counts_every_outcome_once_and_names_the_causes_of_retries() {
         let mut tally = Tally::new(4);
-        tally.count(&outcome(1, ran(Ok(()), ""), 1), Vec::new);
-        tally.count(&outcome(2, ran(Ok(()), ""), 3), Vec::new);
+        tally.count(&outcome(1, ran(Ok(()), ""), 1), Some(Vec::new));
+        tally.count(&outcome(2, ran(Ok(()), ""), 3), Some(Vec::new));
         tally.count(
             &outcome(3, OutcomeKind::GivenUp(Failure::LostTooOften), 1),
-            Vec::new,
+            Some(Vec::new),
         );
-        tally.count(&outcome(4, OutcomeKind::Cancelled, 0), Vec::new);
+        tally.count(&outcome(4, OutcomeKind::Cancelled, 0), Some(Vec::new));
         tally.update_status(StatusReply {
             losses: vec![("link".to_owned(), 2), ("evicted".to_owned(), 0)],
             ..StatusReply::default()
@@ -295,7 +304,7 @@ mod tests {
         let words = || vec!["sim".to_owned(), "a b".to_owned()];
         let failed = ran(Err(Failure::Exit(3)), "reading\nno \u{1b}[31mforce field\n");
         for task in 1..=25 {
-            tally.count(&outcome(task, failed.clone(), 1), words);
+            tally.count(&outcome(task, failed.clone(), 1), Some(words));
         }
         let told = tally.failures();
         let first = " t1 ended with exit code 3 (on w1): sim 'a b'\n   | reading\n   | no \\u{1b}[31mforce field\n";

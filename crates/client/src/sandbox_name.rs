@@ -6,23 +6,23 @@
 
 use muster_proto::{RelPath, os_text};
 
-use super::EnsembleError;
+use crate::ensemble::EnsembleError;
 use crate::sandbox_path::parse_sandbox_path;
 
 /// A file's names in the sandbox, and the word by which the command refers to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SandboxName {
-    pub(super) word: String,
-    pub(super) name: RelPath,
+pub(crate) struct SandboxName {
+    pub(crate) word: String,
+    pub(crate) name: RelPath,
     /// The name by which a relative path leads to it from beside the working directory.
-    pub(super) beside: Option<RelPath>,
+    pub(crate) beside: Option<RelPath>,
     /// Whether the word is another one than the path.
-    pub(super) is_renamed: bool,
+    pub(crate) is_renamed: bool,
 }
 
 impl SandboxName {
     /// Returns the names of the file with this path.
-    pub(super) fn of(path: &str) -> Result<SandboxName, EnsembleError> {
+    pub(crate) fn of(path: &str) -> Result<SandboxName, EnsembleError> {
         let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
         if !leads_out {
             return Ok(SandboxName {
@@ -46,7 +46,7 @@ impl SandboxName {
     }
 
     /// Returns the word for the command line. A program gets a slash, or it would be searched in `PATH`.
-    pub(super) fn to_command_word(&self, program: bool) -> String {
+    pub(crate) fn to_command_word(&self, program: bool) -> String {
         match self.is_renamed && program {
             true => format!("./{}", self.word),
             false => self.word.clone(),
@@ -60,7 +60,7 @@ pub(crate) fn sandbox_name_of(path: &str) -> Result<RelPath, EnsembleError> {
 }
 
 /// Returns the name of a relative path that begins above the working directory, after its `..` are resolved.
-pub(super) fn relative_name(path: &str) -> Option<RelPath> {
+pub(crate) fn relative_name(path: &str) -> Option<RelPath> {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
         match part {
@@ -74,7 +74,7 @@ pub(super) fn relative_name(path: &str) -> Option<RelPath> {
 }
 
 /// Parses a name in the sandbox.
-pub(super) fn parse_name(text: &str) -> Result<RelPath, EnsembleError> {
+pub(crate) fn parse_name(text: &str) -> Result<RelPath, EnsembleError> {
     parse_sandbox_path(text).map_err(|source| EnsembleError::Name {
         name: os_text::display(text).into_owned(),
         source,

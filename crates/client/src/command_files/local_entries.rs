@@ -5,8 +5,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use muster_proto::os_text;
-
 use crate::sandbox_path::local_path;
 
 /// Whether something goes along with a task whose command line names it.
@@ -38,7 +36,7 @@ impl LocalEntries {
     }
 
     /// Nothing goes along.
-    pub(super) fn none() -> LocalEntries {
+    pub fn none() -> LocalEntries {
         LocalEntries {
             current_dir: None,
             small_directories: Mutex::default(),
@@ -46,8 +44,13 @@ impl LocalEntries {
     }
 
     /// Returns whether `text` names something that goes along.
-    pub(super) fn contains(&self, text: &str) -> bool {
+    pub(crate) fn contains(&self, text: &str) -> bool {
         self.find(text) == LocalEntry::GoesAlong
+    }
+
+    /// Whether anything goes along.
+    pub(super) fn sends_files(&self) -> bool {
+        self.current_dir.is_some()
     }
 
     /// Looks for what `text` names.
@@ -58,12 +61,12 @@ impl LocalEntries {
         let path = local_path(text);
         match fs::metadata(&path) {
             Ok(found) if found.is_file() => LocalEntry::GoesAlong,
-            Ok(found) if found.is_dir() => self.find_directory(current_dir, text, path),
+            Ok(found) if found.is_dir() => self.find_directory(current_dir, path),
             Ok(_) | Err(_) => LocalEntry::None,
         }
     }
 
-    fn find_directory(&self, current_dir: &Path, text: &str, path: PathBuf) -> LocalEntry {
+    fn find_directory(&self, current_dir: &Path, path: PathBuf) -> LocalEntry {
         let is_above = path
             .canonicalize()
             .is_ok_and(|path| current_dir.starts_with(path));
@@ -74,29 +77,41 @@ impl LocalEntries {
             .small_directories
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let is_small = *known.entry(path).or_insert_with_key(|path| {
-            let is_small = is_small(path);
-            if !is_small {
-                let mib = DIRECTORY_BYTES_MAX >> 20;
-                tracing::warn!(
-                    "{} has more than {mib} MiB or {DIRECTORY_FILES_MAX} files and does not go along: name it with --input, \
-                     or use --in-place",
-                    os_text::display(text),
-                );
-            }
-            is_small
-        });
-        match is_small {
-            true => LocalEntry::GoesAlong,
-            false => LocalEntry::Large,
+        if *known
+            .entry(path)
+            .or_insert_with_key(|path| is_small(vec![path.clone()], (0, 0)))
+        {
+            LocalEntry::GoesAlong
+        } else {
+            LocalEntry::Large
         }
     }
 }
 
-/// Returns whether a directory is within the limits. Counts no more than it has to.
-fn is_small(path: &Path) -> bool {
-    let (mut bytes, mut files) = (0, 0);
-    let mut pending = vec![path.to_owned()];
+/// Returns whether files and directories together are within the limit for one directory.
+pub(super) fn is_within_limit(paths: &[String]) -> bool {
+    if paths.len() as u64 > DIRECTORY_FILES_MAX {
+        return false;
+    }
+    let (directories, files): (Vec<PathBuf>, Vec<PathBuf>) = paths
+        .iter()
+        .map(|it| local_path(it))
+        .partition(|it| it.is_dir());
+    let bytes = files.iter().flat_map(fs::metadata).map(|it| it.len()).sum();
+    bytes <= DIRECTORY_BYTES_MAX && is_small(directories, (bytes, paths.len() as u64))
+}
+
+/// Returns the words for an amount above the limit.
+pub(super) fn describe_limit() -> String {
+    format!(
+        "more than {} MiB or {DIRECTORY_FILES_MAX} files",
+        DIRECTORY_BYTES_MAX >> 20
+    )
+}
+
+/// Returns whether directories are within the limits, beside so many bytes and files. Counts no
+/// more than it has to.
+fn is_small(mut pending: Vec<PathBuf>, (mut bytes, mut files): (u64, u64)) -> bool {
     while let Some(path) = pending.pop() {
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
             let Ok(found) = entry.metadata() else {

@@ -1,0 +1,87 @@
+//! The part of an argument that a placeholder stands for, exactly as GNU parallel computes it.
+
+use std::sync::Arc;
+
+use super::edit::Edit;
+
+/// A part of an argument.
+#[derive(Clone, Debug)]
+pub(super) enum ArgumentPart {
+    /// `{}`
+    Whole,
+    /// `{.}`, `{..}`, `{...}`: without so many extensions, if it has so many.
+    Stem(usize),
+    /// `{/}`: what follows its last slash.
+    Base,
+    /// `{//}`: its directory, as `dirname` prints it.
+    Directory,
+    /// `{+/}`: what precedes its last slash.
+    DirectoryOrNothing,
+    /// `{/.}`, `{/..}`, `{/...}`: its last component without so many extensions.
+    BaseStem(usize),
+    /// `{+.}`, `{+..}`, `{+...}`: so many extensions, without the first dot.
+    Extensions(usize),
+    /// `{= s/A/B/ =}`, and the forms of `--plus`.
+    Edited(Arc<Edit>),
+}
+
+/// The ends of placeholders, longer ones before those that they end with.
+const SUFFIXES: [(&str, ArgumentPart); 13] = [
+    ("+...", ArgumentPart::Extensions(3)),
+    ("+..", ArgumentPart::Extensions(2)),
+    ("+.", ArgumentPart::Extensions(1)),
+    ("+/", ArgumentPart::DirectoryOrNothing),
+    ("/...", ArgumentPart::BaseStem(3)),
+    ("/..", ArgumentPart::BaseStem(2)),
+    ("/.", ArgumentPart::BaseStem(1)),
+    ("//", ArgumentPart::Directory),
+    ("/", ArgumentPart::Base),
+    ("...", ArgumentPart::Stem(3)),
+    ("..", ArgumentPart::Stem(2)),
+    (".", ArgumentPart::Stem(1)),
+    ("", ArgumentPart::Whole),
+];
+
+impl ArgumentPart {
+    /// Splits the text between braces into a name or position, and the part that follows it.
+    pub(super) fn split(text: &str) -> (&str, ArgumentPart) {
+        let mut suffixes = SUFFIXES.into_iter();
+        let found = suffixes.find_map(|(suffix, part)| Some((text.strip_suffix(suffix)?, part)));
+        found.unwrap_or((text, ArgumentPart::Whole))
+    }
+
+    /// Returns this part of `value`.
+    pub(super) fn of(&self, value: &str) -> String {
+        let (directory, base) = value.rsplit_once('/').unwrap_or(("", value));
+        let part = match self {
+            ArgumentPart::Whole => value,
+            ArgumentPart::Base => base,
+            ArgumentPart::BaseStem(count) => &base[..base.len() - extensions(base, *count).len()],
+            ArgumentPart::Stem(count) => &value[..value.len() - extensions(base, *count).len()],
+            // GNU parallel finds a single extension also in the name of a directory.
+            ArgumentPart::Extensions(1) => value.rsplit_once('.').unwrap_or_default().1,
+            ArgumentPart::Extensions(count) => {
+                extensions(base, *count).get(1..).unwrap_or_default()
+            }
+            ArgumentPart::DirectoryOrNothing => directory,
+            ArgumentPart::Directory => dirname(value),
+            ArgumentPart::Edited(edit) => return edit.apply(value),
+        };
+        part.to_owned()
+    }
+}
+
+/// Returns the last `count` extensions of a name with their dots; nothing if it has fewer.
+fn extensions(base: &str, count: usize) -> &str {
+    let dot = base.rmatch_indices('.').nth(count - 1);
+    dot.map_or("", |(at, _)| &base[at..])
+}
+
+fn dirname(path: &str) -> &str {
+    let directory = path.trim_end_matches('/').rsplit_once('/');
+    match directory.map(|(directory, _)| directory.trim_end_matches('/')) {
+        Some("") | None if path.starts_with('/') => "/",
+        Some(directory) => directory,
+        None => ".",
+    }
+}

@@ -1,0 +1,92 @@
+//! The value of `--colsep`: a pattern, as in GNU parallel. A single character stands for itself.
+
+use regex_lite::Regex;
+
+use super::edit::compile;
+
+/// What stands between the arguments of one entry of a list.
+#[derive(Clone, Debug)]
+pub struct ColumnSeparator {
+    /// The text, with tabs for `\t`.
+    text: String,
+    /// The pattern, unless the text stands for itself.
+    pattern: Option<Regex>,
+}
+
+impl ColumnSeparator {
+    /// Parses the value of `--colsep`.
+    ///
+    /// # Errors
+    /// It is empty, or is a pattern that Muster cannot match as Perl does.
+    pub fn parse(written: &str) -> Result<ColumnSeparator, String> {
+        let text = written.replace("\\t", "\t");
+        if text.is_empty() {
+            return Err("it is a character such as , or \\t, or a pattern such as ' +'".to_owned());
+        }
+        if text.chars().count() == 1 || regex_lite::escape(&text) == text {
+            return Ok(ColumnSeparator::literal(&text));
+        }
+        let pattern = compile(written);
+        if pattern.is_none() && (text.contains('\\') || text.contains("(?")) {
+            return Err("Muster cannot match this pattern as Perl does".to_owned());
+        }
+        // A text such as `||` or `**` is no usable pattern.
+        let pattern = pattern.filter(|pattern| !pattern.is_match("") || text.ends_with('*'));
+        Ok(ColumnSeparator { text, pattern })
+    }
+
+    /// Creates a separator that stands for itself.
+    pub(super) fn literal(text: &str) -> ColumnSeparator {
+        let (text, pattern) = (text.to_owned(), None);
+        ColumnSeparator { text, pattern }
+    }
+
+    /// Returns the separator for these entries, and perhaps a warning. A pattern that every entry
+    /// contains as it is written, such as ` | `, stands for itself.
+    pub fn for_entries(&self, entries: &[String]) -> (ColumnSeparator, Option<String>) {
+        let literal = ColumnSeparator::literal(&self.text);
+        let is_written = entries.iter().all(|it| it.contains(&self.text));
+        // Signed numbers in aligned columns contain ` +`.
+        if self.pattern.is_none() || !is_written || self.text.ends_with(['+', '*']) {
+            return (self.clone(), None);
+        }
+        let differs = entries.iter().any(|it| self.split(it) != literal.split(it));
+        let warning = format!(
+            "--colsep '{}' is taken as text, because every entry contains it; GNU parallel takes \
+             it as a pattern. '{}' is the pattern for this text",
+            self.text,
+            regex_lite::escape(&self.text)
+        );
+        (literal, differs.then_some(warning))
+    }
+
+    /// Divides an entry, and removes the blanks around its parts.
+    pub(super) fn split<'a>(&self, entry: &'a str) -> Vec<&'a str> {
+        let (mut parts, mut rest) = (Vec::new(), entry);
+        while let Some((start, end)) = self.find(rest) {
+            parts.push(rest[..start].trim_ascii());
+            rest = &rest[end..];
+        }
+        parts.push(rest.trim_ascii());
+        parts
+    }
+
+    /// Returns the start and the end of the first separator in a text.
+    pub(super) fn find(&self, text: &str) -> Option<(usize, usize)> {
+        let Some(pattern) = &self.pattern else {
+            return text.find(&self.text).map(|at| (at, at + self.text.len()));
+        };
+        let found = pattern.find_iter(text).find(|found| !found.is_empty())?;
+        Some((found.start(), found.end()))
+    }
+
+    /// Whether a text contains it.
+    pub fn is_in(&self, text: &str) -> bool {
+        self.find(text).is_some()
+    }
+
+    /// Returns its text.
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+}

@@ -1,0 +1,301 @@
+//! Changes of an argument by patterns: Perl's `s/A/B/` in `{= =}`, and the forms of `--plus`.
+//!
+//! Perl matches bytes, not characters. So patterns and arguments are matched with one character
+//! for each byte.
+
+use muster_proto::os_text;
+use regex_lite::{Captures, Regex};
+
+/// The steps that change an argument.
+#[derive(Debug, Default)]
+pub(super) struct Edit {
+    steps: Vec<Step>,
+    /// Whether a script reads the result as it is, as after `uq()`.
+    pub is_unquoted: bool,
+}
+
+#[derive(Debug)]
+enum Step {
+    Substitute(Substitution),
+    /// Replaces an argument that Perl takes for false.
+    Default(String),
+    /// Keeps up to `length` bytes from `start`.
+    Substring {
+        start: usize,
+        length: usize,
+    },
+}
+
+#[derive(Debug)]
+struct Substitution {
+    pattern: Regex,
+    replacement: Vec<Replacement>,
+    is_global: bool,
+}
+
+#[derive(Debug)]
+enum Replacement {
+    Character(char),
+    Group(usize),
+    Uppercase,
+    Lowercase,
+}
+
+impl Edit {
+    /// Parses the text of `{= =}`: substitutions and `uq`, separated by semicolons. Returns `None`
+    /// for all other Perl.
+    pub(super) fn parse_perl(text: &str) -> Option<Edit> {
+        let mut edit = Edit::default();
+        let text = to_bytes(text);
+        let mut rest = text.trim_ascii_start();
+        while !rest.is_empty() {
+            if let Some(after) = rest.strip_prefix("uq") {
+                edit.is_unquoted = true;
+                rest = after.strip_prefix("()").unwrap_or(after);
+            } else if !rest.starts_with(';') {
+                let bound = rest.strip_prefix("$_").map(str::trim_ascii_start);
+                let bound = bound.and_then(|rest| rest.strip_prefix("=~"));
+                let substitution;
+                (substitution, rest) = parse_substitution(bound.unwrap_or(rest).trim_start())?;
+                edit.steps.push(Step::Substitute(substitution));
+            }
+            rest = rest.trim_ascii_start();
+            if !rest.is_empty() {
+                rest = rest.strip_prefix(';')?.trim_ascii_start();
+            }
+        }
+        Some(edit)
+    }
+
+    /// Parses a form of `--plus` without its braces and position, such as `%.txt`.
+    pub(super) fn parse_plus(text: &str) -> Option<Edit> {
+        let text = to_bytes(text);
+        let step = match text.strip_prefix(':') {
+            Some(rest) => parse_colon_form(rest)?,
+            None => Step::Substitute(parse_pattern_form(&text)?),
+        };
+        Some(Edit {
+            steps: vec![step],
+            is_unquoted: false,
+        })
+    }
+
+    /// Returns `value` after all steps.
+    pub(super) fn apply(&self, value: &str) -> String {
+        let change = |text: String, step: &Step| match step {
+            Step::Substitute(substitution) => substitution.apply(&text),
+            Step::Default(default) if matches!(text.as_str(), "" | "0") => default.clone(),
+            Step::Default(_) => text,
+            Step::Substring { start, length } => text.chars().skip(*start).take(*length).collect(),
+        };
+        let changed = self.steps.iter().fold(to_bytes(value), change);
+        os_text::encode(&Vec::from_iter(changed.chars().map(|byte| byte as u8))).into_owned()
+    }
+}
+
+impl Substitution {
+    fn apply(&self, text: &str) -> String {
+        let (mut changed, mut copied, mut start) = (String::new(), 0, 0);
+        while let Some(groups) = self.pattern.captures_at(text, start) {
+            let Some(found) = groups.get(0) else { break };
+            changed.push_str(&text[copied..found.start()]);
+            self.replace(&groups, &mut changed);
+            (copied, start) = (found.end(), found.end());
+            // Unlike `Regex::replace_all`, Perl accepts an empty match directly behind another.
+            let next = text[start..].chars().next();
+            if !self.is_global || found.is_empty() && next.is_none() {
+                break;
+            }
+            start += next.filter(|_| found.is_empty()).map_or(0, char::len_utf8);
+        }
+        changed + &text[copied..]
+    }
+
+    fn replace(&self, groups: &Captures<'_>, changed: &mut String) {
+        let group = |number| groups.get(number).map_or("", |found| found.as_str());
+        for part in &self.replacement {
+            match part {
+                Replacement::Character(character) => changed.push(*character),
+                Replacement::Group(number) => changed.push_str(group(*number)),
+                Replacement::Uppercase => changed.push_str(&group(0).to_ascii_uppercase()),
+                Replacement::Lowercase => changed.push_str(&group(0).to_ascii_lowercase()),
+            }
+        }
+    }
+}
+
+/// Parses `s/A/B/FLAGS` with any delimiter, and returns the text behind it.
+fn parse_substitution(text: &str) -> Option<(Substitution, &str)> {
+    let text = text.strip_prefix('s')?;
+    let open = text.chars().next()?;
+    let close = match open {
+        '{' => '}',
+        '(' => ')',
+        '[' => ']',
+        '<' => '>',
+        '\'' | '\\' | '_' => return None,
+        _ if open.is_ascii_punctuation() => open,
+        _ => return None,
+    };
+    let (pattern, mut rest) = split_delimited(&text[1..], open, close)?;
+    if open != close {
+        rest = rest.trim_ascii_start().strip_prefix(open)?;
+    }
+    let (replacement, rest) = split_delimited(rest, open, close)?;
+    let after = rest.trim_start_matches(['g', 'i']);
+    let flags = &rest[..rest.len() - after.len()];
+    let case = if flags.contains('i') { "(?i)" } else { "" };
+    // Perl removes the backslash before a delimiter, which then may be an operator of the pattern.
+    let pattern = if open == close {
+        pattern.replace(&format!("\\{open}"), &open.to_string())
+    } else {
+        pattern.to_owned()
+    };
+    let substitution = Substitution {
+        // To Perl, an empty pattern is the last one that has matched.
+        pattern: compile(&format!("{case}{pattern}")).filter(|_| !pattern.is_empty())?,
+        replacement: parse_replacement(replacement)?,
+        is_global: flags.contains('g'),
+    };
+    Some((substitution, after))
+}
+
+/// Splits a text at the delimiter that closes it.
+fn split_delimited(text: &str, open: char, close: char) -> Option<(&str, &str)> {
+    let (mut depth, mut characters) = (0, text.char_indices());
+    while let Some((at, character)) = characters.next() {
+        match character {
+            '\\' => drop(characters.next()),
+            _ if character == close && depth == 0 => return Some((&text[..at], &text[at + 1..])),
+            _ if character == close => depth -= 1,
+            _ if character == open => depth += 1,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Compiles a pattern, unless Perl would read it in another way than `regex_lite` does.
+pub(super) fn compile(pattern: &str) -> Option<Regex> {
+    let mut plain = String::new();
+    let mut characters = pattern.chars().peekable();
+    while let Some(character) = characters.next() {
+        match (character, characters.peek().copied()) {
+            ('\\', Some('<' | '>')) => continue,
+            ('\\', Some('v' | 'u' | 'U')) => return None,
+            ('\\', _) => plain.extend([character, characters.next()?]),
+            // Variables, and possessive repetitions.
+            ('$', Some(next)) if !"()|".contains(next) => return None,
+            ('@', Some(next)) if starts_array(next) => return None,
+            ('*' | '+' | '?' | '}', Some('+')) => return None,
+            _ => plain.push(character),
+        }
+    }
+    Regex::new(&plain).ok()
+}
+
+/// Whether Perl takes an `@` before this character for the start of a variable.
+fn starts_array(next: char) -> bool {
+    next.is_ascii_alphanumeric() || "_{$:".contains(next)
+}
+
+/// Parses text with `$1`, `${1}`, `\1` and `$&`.
+fn parse_replacement(text: &str) -> Option<Vec<Replacement>> {
+    let mut parts = Vec::new();
+    let mut characters = text.chars().peekable();
+    while let Some(character) = characters.next() {
+        parts.push(match (character, characters.peek().copied()) {
+            ('\\', _) => match characters.next()? {
+                't' => Replacement::Character('\t'),
+                'n' => Replacement::Character('\n'),
+                digit @ '1'..='9' if !characters.peek().is_some_and(char::is_ascii_digit) => {
+                    Replacement::Group(digit.to_digit(10)? as usize)
+                }
+                letter if letter.is_ascii_alphanumeric() => return None,
+                sign => Replacement::Character(sign),
+            },
+            ('$', Some('&')) => {
+                characters.next();
+                Replacement::Group(0)
+            }
+            ('$', Some(_)) => {
+                let has_braces = characters.next_if_eq(&'{').is_some();
+                let digits = std::iter::from_fn(|| characters.next_if(char::is_ascii_digit));
+                let number = digits
+                    .collect::<String>()
+                    .parse()
+                    .ok()
+                    .filter(|it| *it > 0)?;
+                // Behind a bare variable, a bracket or brace would be an index.
+                let is_closed = if has_braces {
+                    characters.next() == Some('}')
+                } else {
+                    !matches!(characters.peek(), Some('[' | '{'))
+                };
+                is_closed.then_some(Replacement::Group(number))?
+            }
+            ('@', Some(next)) if starts_array(next) => return None,
+            _ => Replacement::Character(character),
+        });
+    }
+    Some(parts)
+}
+
+/// Parses what follows the colon of `{:-default}`, `{:2}` or `{:2:3}`.
+fn parse_colon_form(text: &str) -> Option<Step> {
+    if let Some(default) = text.strip_prefix('-') {
+        return (!default.is_empty()).then(|| Step::Default(default.to_owned()));
+    }
+    let (start, length) = match text.split_once(':') {
+        Some((start, length)) => (start, length.parse().ok()?),
+        None => (text, usize::MAX),
+    };
+    let start = start.parse().ok()?;
+    Some(Step::Substring { start, length })
+}
+
+/// Parses the forms that remove, replace or change the case of what a pattern matches.
+fn parse_pattern_form(text: &str) -> Option<Substitution> {
+    const OPERATORS: [&str; 12] = [
+        "##", "#", "%%", "%", "//", "/#", "/%", "/", "^^", "^", ",,", ",",
+    ];
+    let operator = OPERATORS.into_iter().find(|it| text.starts_with(it))?;
+    let (pattern, mut replacement) = match &text[operator.len()..] {
+        rest if operator.starts_with('/') => {
+            let (pattern, replacement) = rest.split_once('/')?;
+            (
+                pattern,
+                replacement.chars().map(Replacement::Character).collect(),
+            )
+        }
+        rest => (rest, Vec::new()),
+    };
+    let whole = match operator {
+        "#" => format!("^(?U){pattern}"),
+        "%" => format!("(.*)(?U){pattern}$"),
+        "##" | "/#" => format!("^{pattern}"),
+        "%%" | "/%" => format!("{pattern}$"),
+        "^" | "," => format!("^({pattern})"),
+        _ => pattern.to_owned(),
+    };
+    match operator {
+        "%" => replacement.push(Replacement::Group(1)),
+        "^" | "^^" => replacement.push(Replacement::Uppercase),
+        "," | ",," => replacement.push(Replacement::Lowercase),
+        _ => {}
+    }
+    Some(Substitution {
+        pattern: compile(&whole).filter(|_| !pattern.is_empty())?,
+        replacement,
+        is_global: matches!(operator, "//" | "/#" | "/%" | "^^" | ",,"),
+    })
+}
+
+/// Returns a text with one character for each of its bytes.
+fn to_bytes(text: &str) -> String {
+    os_text::decode(text)
+        .iter()
+        .copied()
+        .map(char::from)
+        .collect()
+}

@@ -1,0 +1,111 @@
+//! The errors of arguments, tables and placeholders.
+
+use std::io;
+
+/// The reason why arguments are invalid or cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidArguments {
+    /// There is no command before the first `:::`.
+    #[error(
+        "there is no command: write it after --, as in: muster run -- convert {{}} {{.}}.png ::: *.jpg"
+    )]
+    NoCommand,
+    /// `:::+` or `::::+` is not after anything.
+    #[error("{0} links its arguments to those of a ::: before it, and there is none")]
+    Unlinked(&'static str),
+    /// A file of arguments cannot be read.
+    #[error("cannot read arguments from {file}: {source}")]
+    File {
+        /// The file.
+        file: String,
+        /// The system's error.
+        source: io::Error,
+    },
+    /// A table has no header, or a quote in it is never closed.
+    #[error("{file} is no table: its first line names the columns, and every quote is closed")]
+    NoTable {
+        /// The file.
+        file: String,
+    },
+    /// A row of a table is not as wide as its header.
+    #[error(
+        "row {row} of {file} has {found} fields; its header has {wanted}. Correct the row, or name the separator with --colsep and the line of the header with --header"
+    )]
+    Ragged {
+        /// The file.
+        file: String,
+        /// The row; the header is row 1.
+        row: usize,
+        /// The number of fields that it has.
+        found: usize,
+        /// The wanted number of fields.
+        wanted: usize,
+    },
+    /// Braces nearly name a column of a table.
+    #[error("{{{text}}} is no column; there is {{{column}}}")]
+    Misspelt {
+        /// The text between the braces.
+        text: String,
+        /// The column.
+        column: String,
+    },
+    /// Braces name no column, and the command uses no other.
+    #[error("{written} is no column; {columns}")]
+    NoColumn {
+        /// The braces.
+        written: String,
+        /// A sentence about the columns.
+        columns: String,
+    },
+    /// Braces have a position that no argument has.
+    #[error(
+        "{written} stands for no argument, because a task has {width}; add a source with :::, or divide entries with --colsep"
+    )]
+    NoPosition {
+        /// The braces.
+        written: String,
+        /// The number of arguments of a task.
+        width: usize,
+    },
+    /// `{= =}` has Perl that Muster does not run.
+    #[error(
+        "{0} cannot be filled: Muster runs no Perl but s/PATTERN/TEXT/ with the flags g and i, without variables or look-around; compute the value in the command line instead"
+    )]
+    Perl(String),
+    /// Braces have a form of `--plus` that Muster lacks.
+    #[error(
+        "{0} cannot be filled: Muster lacks this form of --plus, or its pattern is no regular expression"
+    )]
+    UnsupportedForm(String),
+    /// `--header` has a number, and there is no table.
+    #[error(
+        "--header takes a line number only with --from-csv; --header : names the arguments of a list"
+    )]
+    HeaderLine,
+    /// The name of a file has `{%}`.
+    #[error(
+        "{0}: {{%}} is known only when a task runs, so it stands in the command and --env; {{#}} is the task's number"
+    )]
+    SlotOfFile(String),
+    /// Standard input is a file, and the command takes no arguments.
+    #[error(
+        "standard input is a file: take arguments from its lines with :::: -, or write < /dev/null"
+    )]
+    UnusedInput,
+    /// A row or a value of a table may mean several things.
+    #[error("{file}, line {line}: {what}")]
+    UnclearTable {
+        /// The file.
+        file: String,
+        /// The line, counted from 1.
+        line: u64,
+        /// The error and a remedy.
+        what: String,
+    },
+    /// A text is no range of numbers.
+    #[error("{0:?} is no array: write FIRST-LAST or FIRST-LAST:STEP, such as 1-1000")]
+    NoArray(String),
+    /// There are more combinations than can be counted.
+    #[error("that is more tasks than can be counted")]
+    TooMany,
+}

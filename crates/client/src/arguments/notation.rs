@@ -1,0 +1,230 @@
+//! Refuses, or warns of, the parts of a command that Muster reads otherwise than GNU parallel.
+
+use super::braces::Doubt;
+use super::command_pattern::{CommandPattern, PatternWord};
+use super::error::InvalidArguments;
+use super::placeholders::{Piece, Placeholder, PlaceholderText};
+use super::script::{Word, WordPart};
+use super::sources::ArgumentSources;
+
+/// Checks a command, and the texts of its options. Returns the warnings.
+///
+/// # Errors
+/// Braces are clearly meant as a placeholder, and none can fill them.
+pub fn check_notation(
+    command: &CommandPattern,
+    options: &[PlaceholderText],
+    sources: &ArgumentSources,
+) -> Result<Vec<String>, InvalidArguments> {
+    let own_words = command.words.iter().filter(|_| !command.appends_arguments);
+    let texts = own_words.map(|word| &word.text).chain(options);
+    let mut placeholders = texts.flat_map(PlaceholderText::placeholders);
+    let mut check = Check {
+        sources,
+        uses_arguments: placeholders.any(|it| matches!(it, Placeholder::Argument(..))),
+        warnings: Vec::new(),
+    };
+    for word in &command.words {
+        check.check_braces(&word.text, &written_words(word))?;
+        check.check_several_values(word);
+    }
+    for text in options {
+        check.check_braces(text, &[outline(text)])?;
+    }
+    check.check_operators(command);
+    Ok(check.warnings)
+}
+
+struct Check<'a> {
+    sources: &'a ArgumentSources,
+    /// Whether any placeholder stands for an argument.
+    uses_arguments: bool,
+    warnings: Vec<String>,
+}
+
+impl Check<'_> {
+    fn warn(&mut self, warning: String) {
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+
+    /// Checks the braces of a text that stay text. `words` are the words that it consists of.
+    fn check_braces(
+        &mut self,
+        text: &PlaceholderText,
+        words: &[String],
+    ) -> Result<(), InvalidArguments> {
+        for (braces, doubt) in text.doubts() {
+            let (written, width) = (braces.clone(), self.sources.width());
+            let is_whole_word = words.contains(braces);
+            match doubt {
+                Doubt::Perl => return Err(InvalidArguments::Perl(written)),
+                Doubt::UnsupportedForm => return Err(InvalidArguments::UnsupportedForm(written)),
+                Doubt::Position if is_whole_word || braces.starts_with("{=") => {
+                    return Err(InvalidArguments::NoPosition { written, width });
+                }
+                Doubt::Position => self.warn(format!(
+                    "{braces} stays text, because a task has only {width} argument(s)"
+                )),
+                Doubt::NeedsPlus if is_whole_word => self.warn(format!(
+                    "{braces} stays text; with --plus it is a placeholder"
+                )),
+                Doubt::NeedsPlus => {}
+                Doubt::Name(name) => self.check_name(braces, name, words)?,
+                Doubt::Repetition => self.warn(format!(
+                    "{braces} follows a class of a regular expression and stays text; \
+                     write {{={}=}} for the argument",
+                    braces.trim_matches(['{', '}'])
+                )),
+                Doubt::Variable(at) => self.check_variable(*at, words),
+                Doubt::Format => self.warn(format!(
+                    "{braces} stays text: only Python formats the values of columns"
+                )),
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks a name in braces that no column has.
+    fn check_name(
+        &mut self,
+        braces: &str,
+        name: &str,
+        words: &[String],
+    ) -> Result<(), InvalidArguments> {
+        if let Some(column) = self.sources.nearest(name) {
+            let (text, column) = (
+                braces.trim_matches(['{', '}']).to_owned(),
+                column.to_owned(),
+            );
+            return Err(InvalidArguments::Misspelt { text, column });
+        }
+        let columns = self.sources.describe_columns();
+        if !self.uses_arguments {
+            let written = braces.to_owned();
+            return Err(InvalidArguments::NoColumn { written, columns });
+        }
+        // Code of other languages has blanks, quotes or parentheses around its braces.
+        let is_path = |word: &String| {
+            let is_plain = |it: char| it.is_alphanumeric() || "_-./=:,+{}".contains(it);
+            word.contains(braces) && word.replace(braces, "").chars().all(is_plain)
+        };
+        if words.iter().any(is_path) {
+            self.warn(format!("{braces} is no column and stays text; {columns}"));
+        }
+        Ok(())
+    }
+
+    /// Checks `${name}` where a column has that name.
+    fn check_variable(&mut self, column: usize, words: &[String]) {
+        let name = self.sources.name_of(column).unwrap_or_default();
+        let assignment = format!("{name}=");
+        if !words
+            .iter()
+            .any(|it| it.starts_with(&assignment) || it == name)
+        {
+            self.warn(format!(
+                "${{{name}}} is a variable of the shell and stays text; {{{name}}} is the column"
+            ));
+        }
+    }
+
+    /// Warns where GNU parallel would make several words of one.
+    fn check_several_values(&mut self, word: &PatternWord) {
+        let pieces = &word.text.pieces;
+        // A shell divides a script as GNU parallel does, except that `-N` repeats the text around.
+        let is_blank = |it: char| word.script.is_some() && it.is_whitespace();
+        let is_inside = |at: usize| {
+            let before = at.checked_sub(1).map(|at| &pieces[at]);
+            before.is_some_and(|it| !matches!(it, Piece::Text(text) if text.ends_with(is_blank)))
+                || (pieces.get(at + 1)).is_some_and(
+                    |it| !matches!(it, Piece::Text(text) if text.starts_with(is_blank)),
+                )
+        };
+        let is_several =
+            |at: &usize| matches!(&pieces[*at], Piece::Placeholder(it) if it.has_several_values());
+        let is_joined = (word.script.is_none() || self.sources.takes_several())
+            && (0..pieces.len()).filter(is_several).any(is_inside);
+        if is_joined {
+            self.warn(
+                "{} stands for several arguments inside a longer word, which GNU parallel would \
+                 divide or repeat; write {1}, {2} and so on"
+                    .to_owned(),
+            );
+        }
+    }
+
+    /// Warns of an operator of the shell, or of quotes for one, in an argument of a program.
+    fn check_operators(&mut self, command: &CommandPattern) {
+        let words = command
+            .words
+            .iter()
+            .take_while(|word| word.script.is_none());
+        let words: Vec<String> = words.map(|word| outline(&word.text)).collect();
+        for (at, word) in words.iter().enumerate().skip(1) {
+            let is_of_find = word == ";" && words[..at].iter().any(|it| it.starts_with("-exec"));
+            if let Some(operator) = find_operator(word).filter(|_| !is_of_find) {
+                self.warn(format!(
+                    "'{operator}' is an argument of {}, and no shell reads it; to use it as an \
+                     operator, put the whole command in one pair of quotes",
+                    words[0]
+                ));
+            } else if word.len() > 2 && word.starts_with('\'') && word.ends_with('\'') {
+                self.warn(format!(
+                    "{} gets {word} with these quotes, because no shell reads a command of several words",
+                    words[0]
+                ));
+            }
+        }
+    }
+}
+
+/// Returns an operator that is a word of its own, or that stands where users of GNU parallel put
+/// one, as in `>{}.out` and `{};`. In other places it belongs to a pattern or to code.
+fn find_operator(word: &str) -> Option<&'static str> {
+    const OPERATORS: [&str; 17] = [
+        "2>&1", ">&2", "&>>", "2>>", "<<<", "&>", "2>", "1>", ">>", "||", "&&", "|&", ">", "<",
+        "|", ";", "&",
+    ];
+    OPERATORS.into_iter().find(|operator| {
+        let Some((before, after)) = word.split_once(operator) else {
+            return false;
+        };
+        let is_redirection = operator.ends_with(['>', '<']);
+        let has_target = is_redirection && (after.starts_with("{}") || after.starts_with("/dev/"));
+        let is_path = |it: char| it.is_alphanumeric() || "_-./{}".contains(it);
+        if before.is_empty() {
+            after.is_empty() || after.starts_with(' ') || has_target && !after.contains('>')
+        } else if after.is_empty() {
+            matches!(*operator, ";" | "&&") && before.chars().all(is_path)
+        } else {
+            let is_command = *operator != "&" && after.starts_with(char::is_alphabetic);
+            before == "{}" && (has_target || is_command)
+        }
+    })
+}
+
+/// Returns the words of a word or script, with `{}` for each placeholder.
+fn written_words(word: &PatternWord) -> Vec<String> {
+    let text_of = |word: &Word| {
+        let text = |part: &WordPart| match part {
+            WordPart::Bare(character) | WordPart::Quoted(character) => character.to_string(),
+            WordPart::Placeholder(_) => "{}".to_owned(),
+        };
+        word.parts.iter().map(text).collect()
+    };
+    match &word.script {
+        Some(script) => script.words.iter().map(text_of).collect(),
+        None => vec![outline(&word.text)],
+    }
+}
+
+/// Returns a text with `{}` for each placeholder.
+fn outline(text: &PlaceholderText) -> String {
+    let outline = |piece: &Piece| match piece {
+        Piece::Text(plain) => plain.clone(),
+        Piece::Placeholder(_) => "{}".to_owned(),
+    };
+    text.pieces.iter().map(outline).collect()
+}

@@ -1,0 +1,183 @@
+//! Places arguments in scripts for a shell so that each stays one word, whatever it contains.
+//!
+//! Plain arguments stand in the script as they are. Others are assigned to variables, and the
+//! script has a quoted variable in their place. So no part of an argument is ever read as a script,
+//! even where the quotes around a placeholder are misjudged.
+//!
+//! The exact text is part of stored data: job logs and the digests of tasks contain it.
+
+use muster_proto::shell::single_quote;
+
+use super::script::Context;
+
+/// The language of a shell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Dialect {
+    /// That of `sh`. Variables are assigned at the head of the script.
+    Posix,
+    /// Another one, such as that of csh or fish. Variables come from the environment.
+    Other,
+}
+
+/// The arguments of one script that need variables.
+pub(super) struct Variables {
+    dialect: Dialect,
+    values: Vec<String>,
+}
+
+impl Variables {
+    pub(super) fn new(dialect: Dialect) -> Variables {
+        let values = Vec::new();
+        Variables { dialect, values }
+    }
+
+    /// Returns what stands in a script for the arguments `values`, in the place of one placeholder.
+    pub(super) fn place(&mut self, values: &[String], context: Context) -> String {
+        if values.iter().all(|value| is_plain(value)) {
+            return values.join(" ");
+        }
+        match context {
+            Context::Plain => {
+                let words = values
+                    .iter()
+                    .map(|value| format!("\"{}\"", self.assign(value)));
+                words.collect::<Vec<_>>().join(" ")
+            }
+            Context::Double => self.assign(&values.join(" ")),
+            Context::Single => format!("'\"{}\"'", self.assign(&values.join(" "))),
+            Context::Escaped => format!("'\"{}\"$'", self.assign(&values.join(" "))),
+            // No number: the shell says so.
+            Context::Arithmetic => "?".to_owned(),
+            // A line break could end the document or the comment.
+            Context::Literal => values.join(" ").replace(['\n', '\r'], " "),
+        }
+    }
+
+    fn assign(&mut self, value: &str) -> String {
+        self.values.push(value.to_owned());
+        match self.dialect {
+            Dialect::Posix => format!("${{muster_{}}}", self.values.len()),
+            // fish has no `${name}`, so empty quotes end the name.
+            Dialect::Other => format!("$muster_{}\"\"", self.values.len()),
+        }
+    }
+
+    /// Returns the assignments that precede a script in the dialect of `sh`.
+    pub(super) fn head(&self) -> String {
+        let assign =
+            |(value, number): (&String, u32)| format!("muster_{number}={}; ", single_quote(value));
+        self.values.iter().zip(1..).map(assign).collect()
+    }
+
+    /// Returns the arguments of `env` that set the variables for a script in another dialect.
+    pub(super) fn environment(&self) -> impl Iterator<Item = String> {
+        let numbered = self.values.iter().zip(1_u32..);
+        numbered.map(|(value, number)| format!("muster_{number}={value}"))
+    }
+}
+
+/// Returns whether a shell takes the text for one word as it is, within quotes and outside.
+fn is_plain(value: &str) -> bool {
+    let is_plain = |character: char| {
+        character.is_alphanumeric() && !('\u{e000}'..='\u{f8ff}').contains(&character)
+            || "_-./:@%+".contains(character)
+    };
+    !value.is_empty() && value.chars().all(is_plain)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::super::script::{Script, Token};
+    use super::*;
+
+    /// Runs a script in which `@` is a placeholder, and returns what it prints.
+    fn run(shell: &str, script: &str, value: &str) -> String {
+        let tokens: Vec<Token> = script
+            .chars()
+            .map(|character| match character {
+                '@' => Token::Placeholder,
+                character => Token::Character(character),
+            })
+            .collect();
+        let mut contexts = Script::read(&tokens).contexts.into_iter();
+        let mut variables = Variables::new(Dialect::Posix);
+        let mut filled = String::new();
+        for token in tokens {
+            match token {
+                Token::Character(character) => filled.push(character),
+                Token::Placeholder => {
+                    let context = contexts.next().expect("one for each placeholder");
+                    filled += &variables.place(&[value.to_owned()], context);
+                }
+            }
+        }
+        let output = Command::new(shell)
+            .arg("-c")
+            .arg(variables.head() + &filled)
+            .output();
+        String::from_utf8_lossy(&output.expect("a shell").stdout).into_owned()
+    }
+
+    #[test]
+    fn an_argument_comes_out_of_a_script_as_it_went_in() {
+        let values = [
+            "plain.txt",
+            "two words",
+            "it's",
+            "a\"b",
+            "$HOME",
+            "`id`",
+            "$(id)",
+            "x;id;",
+            "a\\nb",
+            "a\nb",
+            "-n",
+            "*",
+            "~",
+            "",
+            " ",
+            "'",
+            "'; id; '",
+            "\\",
+            "a&b",
+            "#x",
+            "é日",
+            "!!",
+        ];
+        let scripts = [
+            "printf %s @",
+            "printf %s \"@\"",
+            "printf %s '@'",
+            "printf %s \"$(printf %s @)\"",
+            "printf %s \"`printf %s @`\"",
+            "echo \\' >/dev/null; printf %s @",
+            ": # it's\nprintf %s @",
+            "case @ in *) printf %s @;; esac",
+            "x=@; printf %s \"$x\"",
+            "(printf %s @)",
+            "printf %s '' \"a\" >/dev/null; printf %s \"\"@''",
+        ];
+        for script in scripts {
+            for value in values {
+                assert_eq!(run("sh", script, value), value, "{script}");
+            }
+        }
+        for value in values {
+            let document = run("sh", "cat <<END\n@\nEND\n", value);
+            assert_eq!(document, format!("{value}\n"));
+        }
+    }
+
+    #[test]
+    fn nothing_of_an_argument_runs_in_expressions_literal_documents_and_comments() {
+        for value in ["a[$(echo ran >&2)]", "1\nEND\necho ran"] {
+            for script in ["echo $((@ + 1))", "cat <<'END'\n@\nEND\n", "true # @\n"] {
+                let said = run("sh", script, value);
+                assert!(!said.lines().any(|line| line == "ran"), "{script}: {said}");
+            }
+        }
+        assert_eq!(run("sh", "echo $((@ + 1))", "41"), "42\n");
+    }
+}

@@ -1,0 +1,174 @@
+//! Expands the words of a script as bash does before it looks for files.
+
+use muster_proto::os_text;
+
+use super::script::{Context, Script, Token, Word, WordPart};
+use super::shell_line::script_positions;
+
+/// A word of a command after the shell has removed its quotes and expanded its braces.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommandWord {
+    /// Its text.
+    pub text: String,
+    /// The same as a glob pattern, if it has wildcards outside quotes.
+    pub pattern: Option<String>,
+}
+
+impl CommandWord {
+    /// Creates a word that no shell reads.
+    pub(super) fn literal(text: String) -> CommandWord {
+        let pattern = None;
+        CommandWord { text, pattern }
+    }
+}
+
+/// Returns the words of a script without placeholders, and those of the scripts in it.
+pub(super) fn words_of_text(text: &str, depth: u32) -> Vec<CommandWord> {
+    let script = Script::read(&Vec::from_iter(text.chars().map(Token::Character)));
+    let words = script.words.iter();
+    let words = words.flat_map(|word| expand(word, &script, &[]));
+    with_inner_scripts(words.collect(), depth)
+}
+
+/// Adds the words of the scripts that a script passes to a shell, as in `timeout 5 sh -c '...'`.
+pub(super) fn with_inner_scripts(mut words: Vec<CommandWord>, depth: u32) -> Vec<CommandWord> {
+    if depth < SCRIPT_DEPTH_MAX {
+        let texts: Vec<&str> = words.iter().map(|word| word.text.as_str()).collect();
+        let inner = script_positions(&texts).into_iter();
+        let inner = Vec::from_iter(inner.flat_map(|at| words_of_text(texts[at], depth + 1)));
+        words.extend(inner);
+    }
+    words
+}
+
+/// Returns the words that one word of a script becomes. `values` has those of each placeholder.
+pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Vec<CommandWord> {
+    if word.is_computed {
+        return Vec::new();
+    }
+    let (mut split, mut last) = (Vec::new(), Vec::new());
+    for part in &word.parts {
+        let WordPart::Placeholder(index) = *part else {
+            last.push(*part);
+            continue;
+        };
+        for (at, value) in values.get(index).into_iter().flatten().enumerate() {
+            match script.contexts[index] {
+                _ if at == 0 => {}
+                Context::Plain => split.push(std::mem::take(&mut last)),
+                Context::Double
+                | Context::Single
+                | Context::Escaped
+                | Context::Arithmetic
+                | Context::Literal => last.push(WordPart::Quoted(' ')),
+            }
+            last.extend(value.chars().map(WordPart::Quoted));
+        }
+    }
+    split.push(last);
+    let expanded = split.into_iter().flat_map(expand_braces);
+    expanded.map(|parts| to_command_word(&parts)).collect()
+}
+
+fn to_command_word(parts: &[WordPart]) -> CommandWord {
+    let is_wildcard = |character| matches!(character, '*' | '?' | '[');
+    let mut pattern = String::new();
+    for part in parts {
+        match *part {
+            WordPart::Quoted(character) if is_wildcard(character) => {
+                pattern += &os_text::encode_except(&[character as u8], is_wildcard);
+            }
+            WordPart::Bare(character) | WordPart::Quoted(character) => pattern.push(character),
+            WordPart::Placeholder(_) => {}
+        }
+    }
+    let has_set = pattern
+        .split_once('[')
+        .is_some_and(|(_, it)| it.contains(']'));
+    let is_pattern = has_set || pattern.contains(['*', '?']);
+    CommandWord {
+        text: text_of(parts),
+        pattern: is_pattern.then_some(pattern),
+    }
+}
+
+fn text_of(parts: &[WordPart]) -> String {
+    let character = |part: &WordPart| match part {
+        WordPart::Bare(character) | WordPart::Quoted(character) => Some(*character),
+        WordPart::Placeholder(_) => None,
+    };
+    parts.iter().filter_map(character).collect()
+}
+
+/// Expands `{a,b}` and `{1..3}`, up to [`EXPANSIONS_MAX`] steps.
+fn expand_braces(word: Vec<WordPart>) -> Vec<Vec<WordPart>> {
+    let (mut done, mut pending) = (Vec::new(), vec![word]);
+    for _ in 0..EXPANSIONS_MAX {
+        let Some(word) = pending.pop() else { break };
+        match expand_first(&word) {
+            Some(words) => pending.extend(words.into_iter().rev()),
+            None => done.push(word),
+        }
+    }
+    done
+}
+
+/// Expands the pair of braces that closes first, among those that are an expansion.
+fn expand_first(word: &[WordPart]) -> Option<Vec<Vec<WordPart>>> {
+    let mut opened = Vec::new();
+    for (close, part) in word.iter().enumerate() {
+        if *part == WordPart::Bare('{') {
+            opened.push(close);
+        } else if *part == WordPart::Bare('}')
+            && let Some(open) = opened.pop()
+        {
+            let inside = &word[open + 1..close];
+            let items = inside.split(|part| *part == WordPart::Bare(','));
+            let items = Some(Vec::from_iter(items.map(<[_]>::to_vec)));
+            let items = items.filter(|items| items.len() > 1);
+            if let Some(items) = items.or_else(|| sequence(&text_of(inside))) {
+                let join = |item: Vec<_>| [&word[..open], &item, &word[close + 1..]].concat();
+                return Some(items.into_iter().map(join).collect());
+            }
+        }
+    }
+    None
+}
+
+/// Returns the items of `1..3`, `01..10..2` or `a..c`.
+fn sequence(text: &str) -> Option<Vec<Vec<WordPart>>> {
+    let mut ends = text.split("..");
+    let (first, last) = (ends.next()?, ends.next()?);
+    let step = ends.next().map_or(Ok(1), str::parse::<i32>).ok()?;
+    let values = |first: i32, last: i32| {
+        let direction = if first <= last { 1 } else { -1 };
+        let offsets = (0..=first.abs_diff(last)).step_by(step.unsigned_abs().max(1) as usize);
+        let values = offsets.map(move |offset| i64::from(first) + direction * i64::from(offset));
+        values.take(EXPANSIONS_MAX)
+    };
+    let items: Vec<String> = match (first.as_bytes(), last.as_bytes()) {
+        ([first], [last]) if first.is_ascii_alphabetic() && last.is_ascii_alphabetic() => {
+            let letters = values(i32::from(*first), i32::from(*last));
+            letters.map(|it| char::from(it as u8).to_string()).collect()
+        }
+        _ => {
+            let is_padded = [first, last]
+                .iter()
+                .any(|it| it.len() > 1 && it.starts_with('0'));
+            let digits = if is_padded {
+                first.len().max(last.len())
+            } else {
+                0
+            };
+            let numbers = values(first.parse().ok()?, last.parse().ok()?);
+            numbers.map(|it| format!("{it:0digits$}")).collect()
+        }
+    };
+    let quoted = |item: &String| item.chars().map(WordPart::Quoted).collect();
+    Some(items.iter().map(quoted).collect())
+}
+
+/// Steps of the brace expansion of one word. Files that later items name do not go along.
+const EXPANSIONS_MAX: usize = 20_000;
+/// Scripts within scripts that are read.
+const SCRIPT_DEPTH_MAX: u32 = 3;

@@ -1,0 +1,300 @@
+//! Chooses the separator of a table, its titles and its header.
+//!
+//! Each separator gives one reading. The best reading has a row with the names that the command
+//! uses, and rows of one width. Without such names, the kinds of the values show whether the first
+//! row is a header.
+
+use super::cells::{ValueKind, column_kind};
+use super::records::{Record, Separator, read_records};
+use super::{Header, TableDoubt, TableOptions};
+
+/// The use of a table.
+#[derive(Clone, Copy)]
+pub(super) enum Purpose<'a> {
+    /// Its rows fill a command, whose braces have these names and positions.
+    Arguments(&'a [&'a str]),
+    /// The simulator reads it, and finds its columns itself.
+    Measurements,
+}
+
+/// One reading of a table.
+pub(super) struct Layout {
+    pub separator: Separator,
+    /// The rows above the table.
+    titles: Vec<Record>,
+    pub header: Option<Record>,
+    pub rows: Vec<Record>,
+    pub width: usize,
+    /// Whether the header has a name that the command uses.
+    has_used_name: bool,
+}
+
+/// Returns the best reading with its doubts; `None` if the text has no row, or an open quote.
+pub(super) fn find(
+    text: &str,
+    options: &TableOptions,
+    purpose: Purpose<'_>,
+) -> Option<(Layout, Vec<TableDoubt>)> {
+    let (text, marked) = strip_frame(text);
+    let read = |separator| Layout::read(&text, separator, options.header, purpose);
+    let given = options.separator.clone().map(|given| match given.text() {
+        " " | " +" | r"\s+" => Separator::Blanks,
+        _ => Separator::Given(given),
+    });
+    let mut doubts = Vec::new();
+    let mut layout = match given.or(marked) {
+        Some(separator) => read(separator)?,
+        None => {
+            let present = ['\t', ';', ',', '|'].into_iter();
+            let present = present.filter(|it| *it == ',' || text.contains(*it));
+            let readings = present.filter_map(|it| read(Separator::of(it)));
+            // A table of one column has commas, like any table that shows no separator.
+            let readings = readings
+                .filter(|it| it.width > 1 || it.separator.text() == ",")
+                .collect();
+            choose(readings, || read(Separator::Blanks), purpose, &mut doubts)?
+        }
+    };
+    if options.header == Header::Unknown {
+        doubts.extend(layout.describe_titles());
+        if !layout.has_used_name {
+            let doubt = layout.decide_on_header();
+            doubts.extend(doubt.filter(|_| matches!(purpose, Purpose::Arguments(_))));
+        }
+    }
+    Some((layout, doubts))
+}
+
+/// Chooses among the readings by single characters, and the one by blanks.
+fn choose(
+    mut readings: Vec<Layout>,
+    read_blanks: impl FnOnce() -> Option<Layout>,
+    purpose: Purpose<'_>,
+    doubts: &mut Vec<TableDoubt>,
+) -> Option<Layout> {
+    // The sort is stable, so the order of the separators decides among equals.
+    readings.sort_by_key(|it| std::cmp::Reverse(it.rank()));
+    let mut readings = readings.into_iter();
+    let best = readings.next()?;
+    let mut rival = readings.find(|it| it.width > 1 && it.rank() == best.rank());
+    if !best.has_used_name && (best.width == 1 || best.ragged_row().is_some()) {
+        let blanks =
+            read_blanks().filter(|it| it.has_used_name || it.rank() == (false, true, true));
+        let is_needed = |blanks: &Layout| blanks.has_used_name || uses_second_column(purpose);
+        match blanks {
+            Some(blanks) if is_needed(&blanks) => return Some(blanks),
+            blanks => rival = rival.or(blanks.filter(|it| !it.rows.is_empty())),
+        }
+    }
+    // A decimal comma in each row is no second separator.
+    let is_decimal = |rival: &Layout| best.separator.text() == ";" && rival.separator.text() == ",";
+    if let Some(rival) = rival.filter(|it| !is_decimal(it)) {
+        let [used, other] = [&best, &rival].map(|it| it.separator.text().replace('\t', r"\t"));
+        doubts.push(TableDoubt::new(
+            best.first_line(),
+            format!("both '{used}' and '{other}' could separate the fields, and '{used}' is used"),
+            format!("choose with --colsep '{used}' or --colsep '{other}'"),
+        ));
+    }
+    Some(best)
+}
+
+fn uses_second_column(purpose: Purpose<'_>) -> bool {
+    let is_later = |name: &&str| name.parse::<i32>().is_ok_and(|it| !matches!(it, 0 | 1));
+    match purpose {
+        Purpose::Arguments(names) => names.iter().any(is_later),
+        Purpose::Measurements => true,
+    }
+}
+
+impl Layout {
+    fn read(
+        text: &str,
+        separator: Separator,
+        place: Header,
+        purpose: Purpose<'_>,
+    ) -> Option<Layout> {
+        let mut rows = read_records(text, &separator)?;
+        let used_names = match purpose {
+            Purpose::Arguments(names) => names,
+            Purpose::Measurements => {
+                rows.retain(|row| !row.is_comment());
+                &[]
+            }
+        };
+        let title_count = match place {
+            Header::First | Header::Absent => 0,
+            Header::Line(line) => rows.partition_point(|row| row.line < line),
+            Header::Unknown => {
+                find_named_header(&rows, used_names).unwrap_or_else(|| count_titles(&rows))
+            }
+        };
+        let titles = rows.drain(..title_count).collect();
+        let width = drop_empty_end(&mut rows)?;
+        let header = (place != Header::Absent).then(|| rows.remove(0));
+        Some(Layout {
+            has_used_name: header
+                .as_ref()
+                .is_some_and(|it| has_any_name(it, used_names)),
+            separator,
+            titles,
+            header,
+            rows,
+            width,
+        })
+    }
+
+    /// Returns the first row of another width than the table.
+    pub(super) fn ragged_row(&self) -> Option<&Record> {
+        self.rows.iter().find(|row| row.fields.len() != self.width)
+    }
+
+    fn rank(&self) -> (bool, bool, bool) {
+        let is_rectangular = self.ragged_row().is_none();
+        // A ragged table with columns is an error to report, and no table of one column.
+        let has_columns = self.width > 1;
+        (
+            self.has_used_name,
+            has_columns || self.has_used_name && is_rectangular,
+            is_rectangular,
+        )
+    }
+
+    fn first_line(&self) -> u64 {
+        self.header
+            .iter()
+            .chain(&self.rows)
+            .next()
+            .map_or(1, |it| it.line)
+    }
+
+    fn describe_titles(&self) -> Option<TableDoubt> {
+        let (first, header) = (self.titles.first()?, self.first_line());
+        let title: String = first.text(0).chars().take(TITLE_CHARS_MAX).collect();
+        Some(TableDoubt::new(
+            first.line,
+            format!("the title {title:?} is skipped, and the table begins on line {header}"),
+            format!("--header {header} confirms that"),
+        ))
+    }
+
+    /// Makes the first row a row of data if its values are of the kinds of those below it.
+    fn decide_on_header(&mut self) -> Option<TableDoubt> {
+        let first = self.header.as_ref()?;
+        let (line, votes) = (first.line, Votes::count(first, &self.rows));
+        let is_all_numbers =
+            (first.fields.iter()).all(|it| ValueKind::of(&it.text) == ValueKind::Number);
+        let remedy = format!("choose with --header {line} or --header none");
+        if votes.is_header() {
+            return None;
+        }
+        if is_all_numbers || votes.for_header == 0 && votes.for_data > 0 {
+            self.rows.splice(0..0, self.header.take());
+            let cause = "this row looks like data, so it runs, and the table has no header";
+            return (!is_all_numbers).then(|| TableDoubt::new(line, cause, remedy));
+        }
+        let cause = "this row is taken as the header and does not run, but it could be data";
+        Some(TableDoubt::new(line, cause, remedy))
+    }
+}
+
+/// The columns that speak for and against a row being the header of those below it.
+#[derive(Default)]
+struct Votes {
+    for_header: usize,
+    for_data: usize,
+    /// Whether a number stands above numbers.
+    has_number: bool,
+}
+
+impl Votes {
+    fn count(row: &Record, below: &[Record]) -> Votes {
+        let mut votes = Votes::default();
+        for at in 0..row.fields.len() {
+            let (own, column) = (ValueKind::of(row.text(at)), column_kind(below, at));
+            if own == ValueKind::Missing || column <= ValueKind::Word {
+                continue;
+            }
+            votes.for_header += usize::from(own < column);
+            votes.for_data += usize::from(own == column && own > ValueKind::Code);
+            votes.has_number |= own == ValueKind::Number;
+        }
+        votes
+    }
+
+    fn is_header(&self) -> bool {
+        self.for_header > 0 && !self.has_number
+    }
+}
+
+/// Returns the index of the first row with a name that the command uses, if only titles precede it.
+fn find_named_header(rows: &[Record], used_names: &[&str]) -> Option<usize> {
+    let mut first_rows = rows.iter().take(TITLES_MAX);
+    let at = first_rows.position(|row| has_any_name(row, used_names))?;
+    let is_title = |row: &Record| row.is_comment() || row.filled_count() < rows[at].filled_count();
+    rows[..at].iter().all(is_title).then_some(at)
+}
+
+fn has_any_name(row: &Record, used_names: &[&str]) -> bool {
+    // `{2}` is a position, whatever the first row holds. `{2020}` can only be a name.
+    let is_position = |name: &str| {
+        name.parse::<i64>()
+            .is_ok_and(|it| it <= row.fields.len() as i64)
+    };
+    let names = used_names
+        .iter()
+        .filter(|it| !it.trim().is_empty() && !is_position(it));
+    let names: Vec<String> = names.map(|name| name.trim().to_lowercase()).collect();
+    (row.fields.iter()).any(|field| names.contains(&field.text.to_lowercase()))
+}
+
+/// Counts the first rows that can be neither header nor data: comments of another width than the
+/// table, and single texts above an evident header.
+fn count_titles(rows: &[Record]) -> usize {
+    let width = rows.last().map_or(0, |row| row.fields.len());
+    let is_comment = |row: &&Record| row.is_comment() && row.fields.len() != width;
+    let comments = rows.iter().take_while(is_comment).count();
+    let is_sparse = |row: &&Record| {
+        row.is_comment() || row.filled_count() <= width / 2 && !row.text(0).is_empty()
+    };
+    let sparse = rows.iter().take(TITLES_MAX).take_while(is_sparse).count();
+    match rows[sparse..].split_first() {
+        Some((header, below)) if Votes::count(header, below).is_header() => sparse,
+        Some(_) | None => comments,
+    }
+}
+
+/// Removes the last columns if they have neither name nor value. Returns the width of the first row.
+fn drop_empty_end(rows: &mut [Record]) -> Option<usize> {
+    let first_width = rows.first()?.fields.len();
+    let used_width = |row: &Record| {
+        let last = (row.fields.iter()).rposition(|it| it.is_quoted || !it.text.is_empty());
+        last.map_or(0, |at| at + 1)
+    };
+    let width = rows.iter().map(used_width).max()?;
+    if width < first_width {
+        rows.iter_mut().for_each(|row| row.fields.truncate(width));
+    }
+    Some(width.min(first_width))
+}
+
+/// Empties a first line `sep=;`, and the fences of a code block. Returns the separator that is named.
+fn strip_frame(text: &str) -> (String, Option<Separator>) {
+    let (first, rest) = text.split_at(text.find(['\n', '\r']).unwrap_or(text.len()));
+    let mark = first.trim_matches([' ', '"']).to_ascii_lowercase();
+    let named = mark
+        .strip_prefix("sep=")
+        .map(|it| Vec::from_iter(it.chars()));
+    match named.as_deref() {
+        Some([separator]) => (rest.to_owned(), Some(Separator::of(*separator))),
+        _ if first.starts_with("```") => {
+            let inside = rest.trim_end().strip_suffix("```");
+            (inside.unwrap_or(rest).to_owned(), None)
+        }
+        _ => (text.to_owned(), None),
+    }
+}
+
+/// Rows above a header that are looked at.
+const TITLES_MAX: usize = 100;
+const TITLE_CHARS_MAX: usize = 40;

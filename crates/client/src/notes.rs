@@ -1,0 +1,222 @@
+//! Tells the user where tasks have met something else than the typed command would have (U1).
+//!
+//! A front end creates one [`RunNotes`], adds each result with the [`TaskFacts`] that it knows, and
+//! shows the notes at the end. The commands and Python's `map` differ only in their [`Syntax`].
+
+mod dropped_files;
+mod missing_program;
+mod related_files;
+mod unsent_files;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::escape::escape_control;
+use muster_proto::os_text;
+use muster_proto::outcome::RunResult;
+use muster_proto::shell::single_quote;
+
+use crate::StreamContents;
+use dropped_files::DroppedFiles;
+pub use missing_program::MissingProgram;
+pub use related_files::RelatedFiles;
+use unsent_files::UnsentFiles;
+
+/// What a front end knows of a task that has ended.
+pub trait TaskFacts {
+    /// Whether its command is a line for the default shell.
+    fn prefers_bash(&self) -> bool;
+    /// Returns its program.
+    fn program(&self) -> String;
+    /// Returns the directory from which its files were sent; `None` if it ran in place, or if its
+    /// files are unknown.
+    fn directory(&self) -> Option<&str>;
+    /// Keeps those paths that are neither among its inputs nor declared as an output.
+    fn retain_unsent(&self, paths: &mut Vec<String>);
+}
+
+/// The way in which notes write options.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Syntax {
+    /// `--input 'a'`
+    #[default]
+    CommandLine,
+    /// `inputs=['a']`
+    Python,
+}
+
+/// The notes about the tasks of one command.
+#[derive(Debug, Default)]
+pub struct RunNotes {
+    syntax: Syntax,
+    related: RelatedFiles,
+    unsent: UnsentFiles,
+    dropped: DroppedFiles,
+    missing_programs: BTreeMap<String, Occurrences>,
+    /// The workers at which a line ran in `sh`.
+    without_bash: Occurrences,
+    /// The names of processes that were killed when their task ended.
+    killed: Occurrences,
+    has_failure: bool,
+}
+
+/// The number of tasks with something in common, and some names that belong to it.
+#[derive(Debug, Default)]
+struct Occurrences {
+    tasks: u64,
+    names: BTreeSet<String>,
+}
+
+impl RunNotes {
+    /// Begins the notes of tasks whose inputs have these related files.
+    pub fn new(syntax: Syntax, related: RelatedFiles) -> RunNotes {
+        RunNotes {
+            syntax,
+            related,
+            ..RunNotes::default()
+        }
+    }
+
+    /// Adds a result. Returns the program that it did not find, which the warnings report.
+    pub fn add(
+        &mut self,
+        ran: &RunResult,
+        stderr: &StreamContents,
+        task: &dyn TaskFacts,
+    ) -> Option<MissingProgram> {
+        let is_read = ran.stderr.file.is_some() && ran.stderr.bytes <= STDERR_BYTES_MAX;
+        let whole = is_read.then(|| stderr.read().ok()).flatten();
+        let stderr = os_text::encode(whole.as_ref().unwrap_or(&ran.stderr.tail));
+        self.has_failure |= ran.result.is_err();
+        self.related.remove_written(ran);
+        self.unsent.add(ran, &stderr, task);
+        self.dropped.add(ran);
+        let has_started = ran.measured.wall.0 > 0;
+        if has_started && task.prefers_bash() && !ran.ran_in_bash {
+            self.without_bash.add([ran.worker.clone()]);
+        }
+        if !ran.killed_processes.is_empty() {
+            self.killed.add(ran.killed_processes.iter().cloned());
+        }
+        let missing = MissingProgram::find(ran, &stderr, task)?;
+        let is_known = self.missing_programs.contains_key(&missing.name);
+        if !is_known && self.missing_programs.len() >= NAMES_NOTED_MAX {
+            return None;
+        }
+        let workers = self.missing_programs.entry(missing.name.clone());
+        workers.or_default().add([ran.worker.clone()]);
+        Some(missing)
+    }
+
+    /// Returns the notes that may mean a wrong result. Even a quiet command prints them.
+    pub fn warnings(&self) -> Vec<String> {
+        let programs = self.missing_programs.iter().map(|(name, workers)| {
+            let advice = missing_program::advice(name);
+            let (name, tasks) = (shown(name), workers.tasks());
+            format!(
+                "{name}: command not found on {}.{advice} ({tasks})",
+                workers.names()
+            )
+        });
+        let without_bash = (self.without_bash.tasks > 0).then(|| {
+            format!(
+                "{} ran in sh, where a line for bash can mean something else: worker {} has no \
+                 bash, or it, its foreman or the master is of an earlier release",
+                self.without_bash.tasks(),
+                self.without_bash.names()
+            )
+        });
+        let mut warnings: Vec<String> = programs.chain(without_bash).collect();
+        warnings.extend(self.unsent.describe(self.syntax));
+        warnings.extend(self.related.describe(self.syntax, self.has_failure));
+        warnings
+    }
+
+    /// Returns the other notes, which belong to a summary.
+    pub fn summary(&self) -> Vec<String> {
+        let killed = (self.killed.tasks > 0).then(|| {
+            format!(
+                "{} left background processes running, which were killed: {}; \
+                 `wait` at the end of the line or script lets them finish",
+                self.killed.tasks(),
+                self.killed.names()
+            )
+        });
+        killed
+            .into_iter()
+            .chain(self.dropped.describe(self.syntax))
+            .collect()
+    }
+
+    /// Whether a note names a file that a task did not get.
+    pub fn names_unsent_file(&self) -> bool {
+        self.unsent.describe(self.syntax).is_some()
+    }
+}
+
+impl Occurrences {
+    fn add(&mut self, names: impl IntoIterator<Item = String>) {
+        self.tasks += 1;
+        let room = NAMES_NOTED_MAX.saturating_sub(self.names.len());
+        self.names.extend(names.into_iter().take(room));
+    }
+
+    fn tasks(&self) -> String {
+        format!(
+            "{} task{}",
+            self.tasks,
+            if self.tasks == 1 { "" } else { "s" }
+        )
+    }
+
+    fn names(&self) -> String {
+        list(&Vec::from_iter(self.names.iter().cloned()))
+    }
+}
+
+impl Syntax {
+    /// Returns the option that sends a path or pattern.
+    pub(crate) fn input(self, path: &str) -> String {
+        self.option("input", &[path.to_owned()])
+    }
+
+    pub(crate) fn in_place(self) -> &'static str {
+        match self {
+            Syntax::CommandLine => "--in-place",
+            Syntax::Python => "in_place=True",
+        }
+    }
+
+    /// Returns an option that may be repeated, with its values quoted.
+    fn option(self, name: &str, values: &[String]) -> String {
+        let values = values.iter().map(|value| shown(value));
+        match self {
+            Syntax::CommandLine => {
+                let with_name = |value: String| {
+                    // Behind a blank, a value with a leading dash would be an option.
+                    let between = if value.starts_with('-') { '=' } else { ' ' };
+                    format!("--{name}{between}{}", single_quote(&value))
+                };
+                Vec::from_iter(values.map(with_name)).join(" ")
+            }
+            Syntax::Python => format!("{name}s={:?}", Vec::from_iter(values)),
+        }
+    }
+}
+
+/// Returns a text of a user or a task as it may be printed.
+pub(crate) fn shown(text: &str) -> String {
+    escape_control(&os_text::display(text))
+}
+
+/// Lists the first names.
+fn list(names: &[String]) -> String {
+    let first = names.iter().take(NAMES_SHOWN_MAX).map(|name| shown(name));
+    let rest = (names.len() > NAMES_SHOWN_MAX).then(|| "...".to_owned());
+    Vec::from_iter(first.chain(rest)).join(", ")
+}
+
+const NAMES_SHOWN_MAX: usize = 5;
+/// Names that are kept for one note.
+const NAMES_NOTED_MAX: usize = 20;
+/// Standard error up to this length is searched as a whole. Of a longer one, the end is.
+const STDERR_BYTES_MAX: u64 = 1 << 20;

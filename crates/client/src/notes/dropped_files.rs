@@ -1,0 +1,96 @@
+//! Files that tasks have written and no output names, and the patterns that bring them back.
+
+use std::collections::BTreeMap;
+
+use muster_proto::outcome::RunResult;
+use muster_proto::task::OutputLocation;
+
+use super::{Occurrences, Syntax};
+
+/// The files that are gone with their sandboxes.
+#[derive(Debug, Default)]
+pub(super) struct DroppedFiles {
+    files: Occurrences,
+    /// The components of a pattern for each depth and extension.
+    patterns: BTreeMap<(usize, String), Vec<String>>,
+    /// Whether two tasks have written a file of one name.
+    has_same_name: bool,
+}
+
+impl DroppedFiles {
+    pub(super) fn add(&mut self, ran: &RunResult) {
+        let unnamed = ran
+            .outputs
+            .iter()
+            .filter(|it| it.location == OutputLocation::Unnamed);
+        let names: Vec<String> = unnamed.map(|it| it.name.as_str().to_owned()).collect();
+        if names.is_empty() {
+            return;
+        }
+        names.iter().for_each(|name| self.widen_patterns(name));
+        self.has_same_name |= names.iter().any(|name| self.files.names.contains(name));
+        self.files.add(names);
+    }
+
+    fn widen_patterns(&mut self, name: &str) {
+        let is_plain = |text: &str| {
+            text.chars()
+                .all(|it| it.is_alphanumeric() || " _-.".contains(it))
+        };
+        let (directory, base) = name.rsplit_once('/').unwrap_or(("", name));
+        let extension = base.rsplit_once('.').map(|(_, it)| it);
+        // An extension with a number differs from task to task.
+        let extension = extension.filter(|it| is_plain(it) && it.starts_with(char::is_alphabetic));
+        let last = extension.map_or("*".to_owned(), |it| format!("*.{it}"));
+        let directories = directory.split('/').filter(|it| !it.is_empty());
+        let mut parts: Vec<String> = directories
+            .map(|it| if is_plain(it) { it } else { "*" }.to_owned())
+            .collect();
+        let mut key = (parts.len(), last);
+        if self.patterns.len() >= PATTERNS_MAX && !self.patterns.contains_key(&key) {
+            (key, parts) = ((0, "*".to_owned()), Vec::new());
+        }
+        let known = self.patterns.entry(key).or_insert_with(|| parts.clone());
+        for (known, _) in known
+            .iter_mut()
+            .zip(&parts)
+            .filter(|(known, part)| known != part)
+        {
+            "*".clone_into(known);
+        }
+    }
+
+    pub(super) fn describe(&self, syntax: Syntax) -> Option<String> {
+        let join = |((_, last), parts): (&(usize, String), &Vec<String>)| {
+            String::from_iter(parts.iter().map(|part| format!("{part}/"))) + last
+        };
+        let mut patterns: Vec<String> = self.patterns.iter().map(join).collect();
+        if patterns.iter().any(|pattern| pattern == "*") {
+            patterns = vec!["*".to_owned()];
+        }
+        // Python's `map` gives each task a directory by itself.
+        let is_apart = self.has_same_name && syntax == Syntax::CommandLine;
+        (self.files.tasks > 0).then(|| {
+            format!(
+                "{} wrote files that no {} names: {}; add {}{} or {}",
+                self.files.tasks(),
+                if syntax == Syntax::Python {
+                    "output"
+                } else {
+                    "--output"
+                },
+                self.files.names(),
+                syntax.option("output", &patterns),
+                if is_apart {
+                    " --output-dir 'run{#}'"
+                } else {
+                    ""
+                },
+                syntax.in_place()
+            )
+        })
+    }
+}
+
+/// Patterns in one hint. For more, it names the pattern that matches everything.
+const PATTERNS_MAX: usize = 4;

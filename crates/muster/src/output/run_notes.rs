@@ -1,0 +1,54 @@
+//! Prints the warnings and notes about a command's tasks.
+
+use std::io;
+use std::os::fd::AsFd as _;
+
+use muster_client::ensemble::{Ensemble, EnsembleSpec};
+use muster_proto::os_text;
+use muster_report::escape::escape_control;
+use rustix::fs::FileType;
+
+/// Prints warnings to standard error.
+pub fn print_warnings(warnings: impl IntoIterator<Item = String>) {
+    for warning in warnings {
+        eprintln!(" warning: {}", escape_control(&os_text::display(&warning)));
+    }
+}
+
+/// Returns a hint for a failed run whose program is a file of data. That happens if the user's
+/// shell has expanded the pattern of an `--input`.
+pub fn hint_at_expanded_input(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<String> {
+    use std::os::unix::fs::PermissionsExt as _;
+    let program = ensemble.given_command_of(0).into_iter().next()?;
+    let found = std::fs::metadata(&program).ok()?;
+    let is_data = found.is_file() && found.permissions().mode() & 0o111 == 0;
+    (is_data && !spec.options.input.is_empty()).then(|| {
+        format!(
+            "{program} became the program; if the shell has expanded a pattern of --input, put that in quotes"
+        )
+    })
+}
+
+/// Warns once if standard input is a pipe with data, which no task reads.
+#[derive(Debug, Default)]
+pub struct UnreadPipe {
+    has_warned: bool,
+}
+
+impl UnreadPipe {
+    /// Looks at the pipe. Its writer may be slow, so commands look at their start and at their end.
+    pub fn check(&mut self) {
+        let stdin = io::stdin();
+        let found = rustix::fs::fstat(stdin.as_fd());
+        let is_pipe = found.is_ok_and(|it| FileType::from_raw_mode(it.st_mode) == FileType::Fifo);
+        if !self.has_warned && is_pipe && rustix::io::ioctl_fionread(&stdin).is_ok_and(|it| it > 0)
+        {
+            self.has_warned = true;
+            print_warnings([
+                "standard input is a pipe with data, which no task reads; end the command with \
+                 :::: - to take arguments from its lines, or with < /dev/null"
+                    .to_owned(),
+            ]);
+        }
+    }
+}

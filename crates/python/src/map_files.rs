@@ -1,0 +1,193 @@
+//! The files of the tasks of one `muster.map`, and the notes about them, by the code of the commands.
+
+use std::path::PathBuf;
+
+use muster_client::arguments::Row;
+use muster_client::command_files::{
+    CommandFiles, Declarations, DeclaredOutputs, LocalEntries, NamedFile, SentFiles,
+};
+use muster_client::notes::{RelatedFiles, RunNotes, Syntax, TaskFacts};
+use muster_client::sandbox_path::local_path;
+use muster_proto::os_text;
+use pyo3::prelude::*;
+
+use crate::outcome::Outcome;
+use crate::pattern::Pattern;
+
+/// Finds the files that the tasks' commands name, and collects the notes about their results.
+#[pyclass(module = "muster._core")]
+#[derive(Debug)]
+pub struct MapFiles {
+    pattern: Py<Pattern>,
+    files: CommandFiles,
+    outputs: DeclaredOutputs,
+    /// The directory from which files are sent; none for tasks in place.
+    directory: Option<String>,
+    /// The files that the command names for all tasks, once the first task is known.
+    shared: Vec<NamedFile>,
+    /// The paths and names of each task's other inputs.
+    sent: Vec<SentFiles>,
+    /// The paths and words of the first tasks, beside which related files are looked for.
+    sample: Vec<Vec<String>>,
+    notes: RunNotes,
+}
+
+/// A path on this host, and its name in the sandbox.
+type Input = (PathBuf, String);
+
+#[pymethods]
+impl MapFiles {
+    /// Begins the tasks of a command. `outputs` are the filled outputs of all of them.
+    #[new]
+    fn new(pattern: Py<Pattern>, outputs: Vec<PathBuf>, in_place: bool) -> PyResult<MapFiles> {
+        let mut declared = DeclaredOutputs::default();
+        outputs.iter().for_each(|name| declared.add(&text_of(name)));
+        let entries = if in_place {
+            LocalEntries::none()
+        } else {
+            LocalEntries::of_current_dir()
+        };
+        Ok(MapFiles {
+            pattern,
+            files: CommandFiles::new(entries, Syntax::Python),
+            outputs: declared,
+            directory: Some(text_of(&std::env::current_dir()?)).filter(|_| !in_place),
+            shared: Vec::new(),
+            sent: Vec::new(),
+            sample: Vec::new(),
+            notes: RunNotes::default(),
+        })
+    }
+
+    /// Adds the next task, with its values as given and as its command has them, and with its
+    /// inputs. Returns the other files that its command names.
+    fn add_task(
+        &mut self,
+        given: Vec<String>,
+        values: Vec<String>,
+        inputs: Vec<Input>,
+    ) -> Vec<Input> {
+        let command = &self.pattern.get().command;
+        let number = self.sent.len() as u64 + 1;
+        let (row, sandbox_row) = (
+            Row {
+                number,
+                values: given,
+            },
+            Row { number, values },
+        );
+        let mut paths = Vec::from_iter(
+            inputs
+                .iter()
+                .flat_map(|it| self.files.expand(&text_of(&it.0))),
+        );
+        let names: SentFiles = inputs.iter().map(|(_, name)| name).collect();
+        let mut sent = names.clone();
+        sent.extend(&paths);
+        let declared = Declarations {
+            outputs: &|| &self.outputs,
+            inputs: &|| sent.clone(),
+        };
+        if number == 1 {
+            self.shared = self.files.shared(command, &declared);
+        }
+        let own = self.files.own(command, (&row, &sandbox_row), &declared);
+        sent.extend(
+            own.iter()
+                .flat_map(|it| [it.path.as_str(), it.name.as_str()]),
+        );
+        self.sent.push(sent);
+        if self.sample.len() < SAMPLED_TASKS {
+            paths.extend(command.own_words(&row).into_iter().map(|word| word.text));
+            self.sample.push(paths);
+        }
+        // An input that is given wins over a file of its name.
+        let named = self
+            .shared
+            .iter()
+            .chain(&own)
+            .filter(|it| !names.covers(it.name.as_str()));
+        named
+            .map(|it| (local_path(&it.path), it.name.as_str().to_owned()))
+            .collect()
+    }
+
+    /// Ends the list of tasks, whose option `inputs` names `shared_inputs` for all. Returns the
+    /// warnings about files that stay behind.
+    fn finish_tasks(&mut self, shared_inputs: Vec<PathBuf>) -> Vec<String> {
+        let words = self.pattern.get().command.shared_words().into_iter();
+        let given = shared_inputs
+            .iter()
+            .flat_map(|it| self.files.expand(&text_of(it)));
+        let shared = Vec::from_iter(words.map(|word| word.text).chain(given));
+        let is_declared = |path: &str| {
+            self.directory.is_none()
+                || self.outputs.covers(path)
+                || self.shared_files().covers(path)
+                || self.sent.iter().any(|sent| sent.covers(path))
+        };
+        let related = RelatedFiles::find(&shared, &self.sample, &is_declared);
+        self.notes = RunNotes::new(Syntax::Python, related);
+        self.files.take_warnings()
+    }
+
+    /// Adds the outcome of the task at `at`, counted from 0, whose command begins with `program`.
+    fn add_result(&mut self, at: usize, program: String, outcome: &Outcome) {
+        let mut notes = std::mem::take(&mut self.notes);
+        let ended = outcome.ended();
+        if let Some(ran) = &ended.ran {
+            let task = MapTask {
+                files: self,
+                at,
+                program,
+            };
+            notes.add(ran, &ended.downloaded.stderr, &task);
+        }
+        self.notes = notes;
+    }
+
+    /// Returns the notes about the results.
+    fn notes(&self) -> Vec<String> {
+        [self.notes.warnings(), self.notes.summary()].concat()
+    }
+}
+
+impl MapFiles {
+    fn shared_files(&self) -> SentFiles {
+        self.shared.iter().map(|file| &file.path).collect()
+    }
+}
+
+struct MapTask<'a> {
+    files: &'a MapFiles,
+    at: usize,
+    program: String,
+}
+
+impl TaskFacts for MapTask<'_> {
+    fn prefers_bash(&self) -> bool {
+        // Each result warns of a missing bash itself, also outside a map.
+        false
+    }
+
+    fn program(&self) -> String {
+        self.program.clone()
+    }
+
+    fn directory(&self) -> Option<&str> {
+        self.files.directory.as_deref()
+    }
+
+    fn retain_unsent(&self, paths: &mut Vec<String>) {
+        let (shared, own) = (self.files.shared_files(), self.files.sent.get(self.at));
+        let is_sent = |path: &str| shared.overlaps(path) || own.is_some_and(|it| it.overlaps(path));
+        paths.retain(|path| !is_sent(path) && !self.files.outputs.has_name(path));
+    }
+}
+
+fn text_of(path: &std::path::Path) -> String {
+    os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
+}
+
+/// The first tasks, beside whose files related ones are looked for.
+const SAMPLED_TASKS: usize = 8;

@@ -1,0 +1,128 @@
+//! U1: generated commands give the bytes that GNU parallel gives with bash, in place and in a sandbox.
+//!
+//! A case with a known difference may instead be refused or warned of, in words that name it. Any
+//! other case must succeed without a warning. `MUSTER_SEED` repeats a failed case as the first one.
+
+mod generate;
+
+use std::fs;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::Path;
+use std::process::Command;
+
+use muster_testkit::require_program;
+
+use crate::coming_from::files;
+use crate::fixture::{Fixture, Running, is_soak};
+use crate::wait::SOON;
+use generate::Case;
+
+/// What Muster has done with a case. A later verdict is further from GNU parallel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    SameBytes,
+    Warned,
+    Refused,
+}
+
+#[test]
+fn u1_generated_commands_give_the_bytes_of_gnu_parallel_or_name_the_difference() {
+    if !require_program("the comparison", "parallel") {
+        return;
+    }
+    let variable = |name| std::env::var(name).ok();
+    let first: u64 = variable("MUSTER_SEED").map_or(1, |it| it.parse().expect("a number"));
+    let count = match variable("MUSTER_SOAK").as_deref() {
+        Some("parallel") => 2_000,
+        _ if is_soak() => 200,
+        _ => 80,
+    };
+
+    let verdicts: Vec<Verdict> = (first..first + count).map(compare).collect();
+
+    let share =
+        |verdict| verdicts.iter().filter(|it| **it == verdict).count() as f64 / count as f64;
+    let [same, warned, refused] =
+        [Verdict::SameBytes, Verdict::Warned, Verdict::Refused].map(|it| 100.0 * share(it));
+    println!("{count} cases: {same:.1} % same bytes, {warned:.1} % warned, {refused:.1} % refused");
+    assert!(same >= 90.0);
+}
+
+/// Runs the case of a seed in all three ways.
+fn compare(seed: u64) -> Verdict {
+    let (fixture, case) = (Fixture::new(), Case::generate(seed));
+    let mut parallel = Command::new("parallel");
+    parallel
+        .args(["--will-cite", "-k"])
+        .args(case.arguments(&case.for_parallel));
+    parallel
+        .env("PARALLEL_SHELL", "bash")
+        .env("HOME", fixture.path("tmp"));
+    let (wanted, said) = run(parallel, &case, &fixture.path("parallel"));
+    assert!(
+        wanted.code == Some(0) || case.difference.is_some(),
+        "seed {seed}: {case:#?}: {said}"
+    );
+
+    let verdicts = ["--in-place", "--sites=1"].map(|place| {
+        let mut muster = fixture.muster(&["run", "-q", "-k", "--workers=1", place]);
+        for output in case.outputs.iter().filter(|_| place != "--in-place") {
+            muster.args(["--output", output]);
+        }
+        muster.args(case.arguments(&case.for_muster));
+        let (got, said) = run(muster, &case, &fixture.path(place));
+        let names_it = case.difference.is_some_and(|words| said.contains(words));
+        match got.code {
+            _ if got == wanted && (said.is_empty() || names_it) => Verdict::SameBytes,
+            Some(2) if names_it && got.stdout.is_empty() => Verdict::Refused,
+            _ if names_it && said.contains(" warning: ") => Verdict::Warned,
+            _ => {
+                panic!("seed {seed}, {place}: {case:#?}\nwanted {wanted:#?}\ngot {got:#?}\n{said}")
+            }
+        }
+    });
+    verdicts[0].max(verdicts[1])
+}
+
+/// What a command has left. Bytes are escaped, so that a failure can be read.
+#[derive(Debug, PartialEq, Eq)]
+struct Effects {
+    code: Option<i32>,
+    stdout: String,
+    files: Vec<(String, String)>,
+}
+
+/// Runs a command among the files of a case. Returns also its standard error.
+fn run(mut command: Command, case: &Case, top: &Path) -> (Effects, String) {
+    let directory = top.join("here");
+    for (name, contents) in &case.files {
+        let path = directory.join(std::ffi::OsString::from_vec(name.clone()));
+        fs::create_dir_all(path.parent().expect("a directory")).expect("it is made");
+        fs::write(path, contents).expect("a file");
+    }
+    let before = files(&directory);
+    let [stdout, stderr] = ["stdout", "stderr"].map(|name| top.join(name));
+    command
+        .current_dir(&directory)
+        .env("LC_ALL", "C")
+        .stdin(std::process::Stdio::null());
+    command.stdout(fs::File::create(&stdout).expect("a file"));
+    command.stderr(fs::File::create(&stderr).expect("a file"));
+    let code = Running::with_its_streams(command).finish(SOON).code;
+    let escape = |bytes: &[u8]| bytes.escape_ascii().to_string();
+    let read = |path| escape(&fs::read(path).expect("a stream"));
+    let written = files(&directory)
+        .into_iter()
+        .filter(|(path, it)| before.get(path) != Some(it));
+    let files =
+        written.map(|(path, it)| (escape(path.as_os_str().as_encoded_bytes()), escape(&it)));
+    let (stdout, files) = (read(stdout), files.collect());
+    (
+        Effects {
+            code,
+            stdout,
+            files,
+        },
+        String::from_utf8_lossy(&fs::read(stderr).expect("a stream")).into_owned(),
+    )
+}

@@ -1,0 +1,316 @@
+//! Generates commands as users of GNU parallel write them, with their sources and files.
+//!
+//! In the templates, `@` stands for the position of a file argument: nothing, or `1`.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::os::unix::ffi::OsStringExt as _;
+
+use muster_proto::rng::Rng;
+
+/// A command, its sources, and the files that it finds.
+#[derive(Default)]
+pub struct Case {
+    /// Paths and contents.
+    pub files: Vec<(Vec<u8>, Vec<u8>)>,
+    options: Vec<&'static str>,
+    pub for_parallel: Vec<String>,
+    pub for_muster: Vec<String>,
+    sources: Vec<Vec<u8>>,
+    /// The files that the tasks write.
+    pub outputs: Vec<String>,
+    /// Words of the message by which Muster may name a difference.
+    pub difference: Option<&'static str>,
+}
+
+/// The stems of file names. None has a backslash, which `echo` reads as that of `sh` does.
+const STEMS: [&[u8]; 20] = [
+    b"s1",
+    b"s2",
+    b"liver.v2",
+    b"two words",
+    b"it's",
+    b"a\"b",
+    b"$HOME",
+    b"A>G",
+    b"x;y",
+    b"a&b",
+    b"[ab]",
+    b"st*r",
+    b"what?",
+    b"{}",
+    b"a=b",
+    b"#1",
+    b"~",
+    b"caf\xc3\xa9",
+    b"caf\xe9",
+    b"(1)",
+];
+
+/// Arguments that name no file.
+const VALUES: [&str; 14] = [
+    "1",
+    "20",
+    "0",
+    "0.5",
+    "a b",
+    "x.tar.gz",
+    ".hidden",
+    "d.x/plain",
+    "d/e/",
+    "*",
+    "-v",
+    "AbC_R1",
+    "größe",
+    "a:b",
+];
+
+/// Commands that read the files of the first argument.
+const READERS: [&str; 22] = [
+    "cat {@}",
+    "wc -c < {@}",
+    "cksum {@} ref.txt",
+    "cat {=@ s/_R1/_R2/ =}",
+    r"cat {=@ s:_R1\.(\w+)$:_R2.$1: =} | wc -c",
+    "cat {=@ s/_R1.fq// =}_L*.txt | wc -l",
+    "cat {=@ s/1.fq$// =}{1,2}.fq",
+    "cat {@.}.f? ref.[st]xt",
+    "dd if={@} status=none",
+    "dd if=ref.txt bs=2 count=1 status=none",
+    "diff <(sort {@}) <(sort ref.txt) | wc -l",
+    "printf '%s' \"$(cat ref.txt)\" `wc -c < {@}`",
+    "[[ -s {@} ]] && echo full",
+    "source ./settings.sh; echo $SETTING {@/}",
+    "awk '{n += length($0)} END {print n}' {@}",
+    "sed -n '/./{p;q}' {@}",
+    "grep -cE '[0-9]{7}|.' {@}",
+    "for f in parts/*.txt; do cat \"$f\" {@}; done",
+    "while read -r line; do echo ${#line}; done < {@}",
+    "cat parts/{1..2}.txt {@} 2>&1 |& cksum",
+    "cat {@//}/beside.txt",
+    "timeout 60 sh -c 'cat ref.txt'; cat <<< {@/.}",
+];
+
+/// Commands that print their arguments.
+const PRINTERS: [&str; 18] = [
+    "printf '<%s>' {}",
+    "printf '<%s>' {.} {/} {//} {/.}",
+    "printf '<%s>' {1} {-1} {#}",
+    "printf '<%s>' pre{1}post {1/.}.out",
+    "echo x {} R{1,2} {a..c}",
+    "echo -e 'a\\tb' {#}",
+    "x={1}; printf '<%s>' \"${x%.*}\" \"${x//a/b}\" ${#x}",
+    "a=({}); echo ${#a[@]} $(({#} * 2))",
+    "printf '<%s>' '{\"n\": 1}' {1}",
+    "printf '<%s>' {= s/a/X/g; s/^/-/ =}",
+    r"printf '<%s>' {=1 s/(.)(.)/$2${1}/ =} {=-1 s/\W+/_/g =}",
+    "printf '<%s>' {= s/x*/-/g =} {= s/B/[$&]/i =}",
+    r"printf '<%s>' {= s{\.[^.]*$}{} =} {= s/.$// =}",
+    "case {1} in *.fq) echo reads;; *) echo other;; esac",
+    "function f { printf '<%s>' \"$@\"; }; f {}",
+    "set -o pipefail; true | printf '<%s>' {1}",
+    "printf '<%s>' {1} # {1} it's a comment",
+    "printf '<%s>'",
+];
+
+/// Commands for `--plus`.
+const PLUS: [&str; 8] = [
+    "printf '<%s>' {%.fq} {%%_.*} {1%R.*}",
+    "printf '<%s>' {#s} {##.*/} {#.*a}",
+    "printf '<%s>' {/R1/R2} {//a/o} {1/#s/t} {/%q/k}",
+    "printf '<%s>' {..} {...} {/..} {/...}",
+    "printf '<%s>' {+.} {+..} {+...} {+/}",
+    "printf '<%s>' {:-none} {1:1} {:0:2}",
+    "printf '<%s>' {^a} {^^[a-s]} {,A} {,,R}",
+    "echo {##} {0#}",
+];
+
+/// Programs with their arguments, which mean the same with and without a shell.
+const WORDS: [&str; 7] = [
+    "cksum {@} ref.txt",
+    "cat {=@ s/_R1/_R2/ =}",
+    "dd if={@} status=none",
+    "printf %s, {}",
+    "printf %s, {1/.}.out --seed={#} {-1}",
+    "printf %s, {.} {//}",
+    "printf %s,",
+];
+
+/// Commands that Muster does not read as GNU parallel does, and words of its message.
+const DIFFERENT: [(&str, &str); 9] = [
+    ("echo {= $_=uc =}", "runs no Perl"),
+    ("echo {= s/(?<=s)1/2/ =}", "runs no Perl"),
+    ("echo {1} {7}", "{7} stands for no argument"),
+    ("echo {1} out_{7}.txt", "{7} stays text"),
+    ("echo {1} '[0-9]{1}'", "regular expression"),
+    ("ls -d * | wc -l; echo {1}", "* matches only"),
+    ("printf %s, {1} | wc -c", "'|' is an argument"),
+    ("printf %s, {1}; true", "';' is an argument"),
+    ("printf %s, {1} > /dev/null", "'>' is an argument"),
+];
+
+impl Case {
+    /// Returns the case of a seed.
+    pub fn generate(seed: u64) -> Case {
+        let (mut rng, mut case) = (Rng::new(seed), Case::default());
+        for name in [
+            "ref.txt",
+            "beside.txt",
+            "in/beside.txt",
+            "parts/1.txt",
+            "parts/2.txt",
+        ] {
+            case.add_file(name.as_bytes());
+        }
+        case.files
+            .push((b"settings.sh".to_vec(), b"SETTING=7\n".to_vec()));
+        let has_files = rng.permille(600);
+        let first = if has_files {
+            case.draw_files(&mut rng)
+        } else {
+            draw_values(&mut rng)
+        };
+        let position = case.draw_sources(&mut rng, first);
+        match rng.below(100) {
+            0..5 => case.draw_difference(&mut rng),
+            5..25 => {
+                let template = rng.pick(if has_files { &WORDS[..] } else { &WORDS[3..] });
+                let words = template.replace('@', position);
+                case.for_muster = words.split(' ').map(str::to_owned).collect();
+                case.for_parallel.clone_from(&case.for_muster);
+            }
+            _ => case.draw_line(&mut rng, has_files.then_some(position)),
+        }
+        case
+    }
+
+    /// Returns the options, a command and the sources.
+    pub fn arguments(&self, command: &[String]) -> Vec<OsString> {
+        let options = self.options.iter().map(OsString::from);
+        let sources = self.sources.iter().cloned().map(OsString::from_vec);
+        options
+            .chain(command.iter().map(OsString::from))
+            .chain(sources)
+            .collect()
+    }
+
+    fn add_file(&mut self, path: &[u8]) {
+        let contents = [b"of ", path, b"\nline 2\n"].concat();
+        self.files.push((path.to_vec(), contents));
+    }
+
+    /// Adds samples of four files each, and returns the first file of each.
+    fn draw_files(&mut self, rng: &mut Rng) -> Vec<Vec<u8>> {
+        let start = rng.below(STEMS.len() as u64) as usize;
+        let stems = STEMS.iter().cycle().skip(start).step_by(3);
+        let mut arguments = Vec::new();
+        for stem in stems.take(rng.between(1, 3) as usize) {
+            let directory = rng.pick(&["", "", "./", "in/"]).as_bytes();
+            for ending in ["_R1.fq", "_R2.fq", "_L1.txt", "_L2.txt"] {
+                self.add_file(&[directory, stem, ending.as_bytes()].concat());
+            }
+            arguments.push([directory, stem, b"_R1.fq"].concat());
+        }
+        arguments
+    }
+
+    /// Adds sources whose first arguments are `first`. Returns the position that names these.
+    fn draw_sources(&mut self, rng: &mut Rng, first: Vec<Vec<u8>>) -> &'static str {
+        let kind = rng.below(12);
+        let second = draw_values(rng);
+        let paired = |between: &[u8], end: &[u8]| {
+            let pairs = first.iter().zip(second.iter().cycle());
+            Vec::from_iter(pairs.flat_map(|(one, other)| [one, between, other, end].concat()))
+        };
+        let ended = |end: &[u8]| Vec::from_iter(first.iter().flat_map(|it| [it, end].concat()));
+        let (options, list): (&[&str], _) = match kind {
+            0..3 => (&[], None),
+            3 => (&[], Some(ended(b"\n"))),
+            4 => (&["-0"], Some(ended(b"\0"))),
+            5 => (&["--colsep", ","], Some(paired(b" , ", b"\n"))),
+            6 => (&["--colsep", r"\t+"], Some(paired(b"\t\t", b"\n"))),
+            7 => (
+                &["--colsep", "[,%]", "--header", ":"],
+                Some([b"file,n\n".to_vec(), paired(b"%", b"\n")].concat()),
+            ),
+            8 => (&["--link"], None),
+            9 => (&["-N", "2"], None),
+            _ => (&[], None),
+        };
+        self.options.extend(options);
+        self.difference = options
+            .contains(&"-N")
+            .then_some("several arguments inside a longer word");
+        if let Some(list) = list {
+            self.files.push((b"list".to_vec(), list));
+            self.sources.extend([b"::::".to_vec(), b"list".to_vec()]);
+        } else {
+            self.sources
+                .extend([b":::".to_vec()].into_iter().chain(first));
+        }
+        if matches!(kind, 8 | 10 | 11) {
+            let separator = if kind == 11 { ":::+" } else { ":::" };
+            self.sources
+                .extend([separator.into()].into_iter().chain(second));
+        }
+        if kind < 5 { "" } else { "1" }
+    }
+
+    /// Draws a line of one or two commands. `position` is that of the arguments that are files.
+    fn draw_line(&mut self, rng: &mut Rng, position: Option<&str>) {
+        let has_plus = rng.permille(150);
+        self.options.extend(has_plus.then_some("--plus"));
+        let draw = |rng: &mut Rng| match position {
+            _ if has_plus => (*rng.pick(&PLUS)).to_owned(),
+            Some(position) if rng.permille(700) => rng.pick(&READERS).replace('@', position),
+            Some(_) | None => (*rng.pick(&PRINTERS)).to_owned(),
+        };
+        let mut line = draw(rng);
+        // The arguments are appended only to a line without placeholders.
+        if line.contains('{') {
+            if rng.permille(400) {
+                line = format!("{line}\n{}", draw(rng));
+            }
+            if rng.permille(400) {
+                let (operator, output) =
+                    *rng.pick(&[(">", "{#}.out"), ("&>", "{#}.log"), ("| cat >", "o{#}")]);
+                line = format!("( {line}\n) {operator} {output}");
+                self.outputs.push(output.to_owned());
+            }
+        }
+        self.for_parallel = vec![line.clone()];
+        self.for_muster = vec![line.clone()];
+        if line.contains('{') && rng.permille(150) {
+            let shell = *rng.pick(&[
+                "bash -c",
+                "bash --norc -O extglob -c",
+                "bash -uo nounset -c",
+            ]);
+            self.for_muster
+                .splice(0..0, shell.split(' ').map(str::to_owned));
+        }
+    }
+
+    fn draw_difference(&mut self, rng: &mut Rng) {
+        let (command, words) = *rng.pick(&DIFFERENT);
+        self.for_muster = if words.contains("is an argument") {
+            command.split(' ').map(str::to_owned).collect()
+        } else {
+            vec![command.to_owned()]
+        };
+        self.for_parallel.clone_from(&self.for_muster);
+        self.difference = Some(words);
+    }
+}
+
+impl fmt::Debug for Case {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = self.files.iter().find(|(name, _)| name == b"list");
+        let list = list.map(|(_, contents)| contents.escape_ascii().to_string());
+        write!(f, "{:?}, list: {list:?}", self.arguments(&self.for_muster))
+    }
+}
+
+fn draw_values(rng: &mut Rng) -> Vec<Vec<u8>> {
+    Vec::from_iter((0..rng.between(1, 3)).map(|_| rng.pick(&VALUES).as_bytes().to_vec()))
+}
