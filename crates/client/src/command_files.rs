@@ -161,6 +161,11 @@ impl Search<'_, '_> {
 
     /// Adds what a word names. `given` is the same word with the arguments as the user gave them.
     fn add_word(&mut self, given: &CommandWord, word: &CommandWord) {
+        let exists = || self.files.entries.contains(&word.text);
+        if word.is_overwritten && exists() && (self.declared.outputs)().covers(&word.text) {
+            // It is the result of an earlier run.
+            return;
+        }
         if let Some((given, pattern)) = given.pattern.as_ref().zip(word.pattern.as_ref()) {
             self.add_matches(given, pattern);
         }

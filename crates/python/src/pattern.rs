@@ -4,6 +4,7 @@ use muster_client::arguments::{
     ArgumentSources, Column, CommandPattern, Group, InvalidArguments, PlaceholderText, Row, Shell,
     check_notation,
 };
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 
 use crate::errors::value_error;
@@ -64,8 +65,7 @@ impl Pattern {
         let texts = texts
             .iter()
             .map(|text| PlaceholderText::new(text, &self.sources));
-        check_notation(&self.command, &Vec::from_iter(texts), &self.sources)
-            .map_err(|error| value_error(describe(error)))
+        check_notation(&self.command, &Vec::from_iter(texts), &self.sources).map_err(to_exception)
     }
 
     /// Returns the command with these values, of which each stays one word.
@@ -90,12 +90,13 @@ impl Pattern {
 }
 
 /// Describes an error with the terms of Python, whose columns are parameters.
-fn describe(error: InvalidArguments) -> String {
+fn to_exception(error: InvalidArguments) -> PyErr {
     if let InvalidArguments::Misspelt { text, column } = &error {
-        return format!("{{{text}}} is no parameter; there is {{{column}}}");
+        return value_error(format!("{{{text}}} is no parameter; there is {{{column}}}"));
     }
     if let InvalidArguments::NoColumn { written, columns } = &error {
-        return format!("{written} is no parameter; {columns}");
+        // The keyword is missing, or has another name.
+        return PyTypeError::new_err(format!("{written} is no parameter; {columns}"));
     }
-    error.to_string()
+    value_error(error.to_string())
 }

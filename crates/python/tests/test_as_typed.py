@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import os
+import subprocess
 import warnings
 from pathlib import Path
 
 import muster
 import pytest
-from conftest import until
-from muster import Federation
+from muster import Federation, _binary
 
 
 @pytest.fixture
@@ -84,10 +84,14 @@ def test_values_are_formatted(federation: Federation, quiet) -> None:
 
 @pytest.mark.parametrize("keyword", ["on", "project"])
 def test_map_runs_at_a_project_unless_the_command_uses_the_name(keyword: str, quiet) -> None:
-    with Federation.local(sites=0, workers=1, project="lab") as lab:
-        until("the worker is there", lambda: lab.stats().workers)
-        results = muster.map("echo $MUSTER_MASTER {}", x=[1], **{keyword: lab.address})
-        own = lab.wait_for(lab.submit("echo $MUSTER_MASTER 1"))
+    with muster.Queue("lab") as lab:
+        worker = subprocess.Popen([_binary.find(), "worker", lab.address, "--cores", "1"], stderr=subprocess.DEVNULL)
+        try:
+            results = muster.map("echo $MUSTER_MASTER {}", x=[1], **{keyword: "lab"})
+            own = lab.wait_for(lab.submit("echo $MUSTER_MASTER 1"))
+        finally:
+            worker.terminate()
+            worker.wait()
     assert [result.stdout for result in results] == [own.stdout]
     assert muster.map(f"echo {{{keyword}}}", **{keyword: "lab"})[0].stdout == "lab\n"
     with pytest.raises(ValueError, match="one project"):

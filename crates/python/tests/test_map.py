@@ -12,7 +12,8 @@ from muster import Federation
 
 
 def test_there_is_a_task_for_each_combination(federation: Federation) -> None:
-    ensemble = federation.map("echo {x} {y} {#} {other} '{}' {", x=[1, 2], y=["a", "b c"])
+    with pytest.warns(UserWarning, match="{other} is no column and stays text"):
+        ensemble = federation.map("echo {x} {y} {#} {other} '{}' {", x=[1, 2], y=["a", "b c"])
     assert len(ensemble) == 4
     outs = [result.stdout for result in ensemble.results()]
     assert outs == ["1 a 1 {other} 1 a {\n", "1 b c 2 {other} 1 b c {\n", "2 a 3 {other} 2 a {\n", "2 b c 4 {other} 2 b c {\n"]
@@ -40,7 +41,7 @@ def test_files_among_the_values_go_along_and_outputs_have_places_of_their_own(fe
 
 
 def test_what_cannot_be_meant_is_refused(federation: Federation) -> None:
-    with pytest.raises(TypeError, match="neither a field of a task nor a parameter"):
+    with pytest.raises(TypeError, match="{x} is no parameter; the names are {y}"):
         federation.map("echo {x}", y=[1])
     with pytest.raises(ValueError, match="as many values"):
         federation.map("echo {x} {y}", x=[1, 2], y=[1], link=True)

@@ -40,6 +40,8 @@ pub(super) struct Word {
     pub parts: Vec<WordPart>,
     /// Whether a part of it is known only when the script runs, such as a variable.
     pub is_computed: bool,
+    /// Whether it follows `>`, which empties the file of this name.
+    pub is_overwritten: bool,
 }
 
 /// A part of a word.
@@ -164,6 +166,9 @@ impl Parser<'_> {
 
     fn end_word(&mut self) {
         let mut word = std::mem::take(&mut self.word);
+        // Blanks may stand between `>` and its word.
+        self.word.is_overwritten =
+            word.is_overwritten && word.parts.is_empty() && self.peek(0) == Some(' ');
         match word.literal().as_deref() {
             Some("case") => self.open_cases += 1,
             Some("esac") => self.open_cases = self.open_cases.saturating_sub(1),
@@ -210,13 +215,17 @@ impl Parser<'_> {
             '#' if self.begins_word() => self.skip_comment(),
             '<' if self.peek(1) == Some('<') && self.peek(2) == Some('<') => self.at += 3,
             '<' if self.peek(1) == Some('<') => self.read_document_start(),
+            '>' => {
+                self.word.is_overwritten = !matches!(self.character_before(), Some('>' | '<'));
+                self.at += 1;
+            }
             '\n' => {
                 self.at += 1;
                 for document in std::mem::take(&mut self.documents) {
                     self.read_document(&document);
                 }
             }
-            _ if character.is_ascii_whitespace() || "|&;<>)".contains(character) => self.at += 1,
+            _ if character.is_ascii_whitespace() || "|&;<)".contains(character) => self.at += 1,
             _ => self.add(WordPart::Bare(character)),
         }
     }

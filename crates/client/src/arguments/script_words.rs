@@ -12,13 +12,18 @@ pub struct CommandWord {
     pub text: String,
     /// The same as a glob pattern, if it has wildcards outside quotes.
     pub pattern: Option<String>,
+    /// Whether it follows `>`, which empties the file of this name.
+    pub is_overwritten: bool,
 }
 
 impl CommandWord {
     /// Creates a word that no shell reads.
     pub(super) fn literal(text: String) -> CommandWord {
-        let pattern = None;
-        CommandWord { text, pattern }
+        CommandWord {
+            text,
+            pattern: None,
+            is_overwritten: false,
+        }
     }
 }
 
@@ -67,10 +72,12 @@ pub(super) fn expand(word: &Word, script: &Script, values: &[Vec<String>]) -> Ve
     }
     split.push(last);
     let expanded = split.into_iter().flat_map(expand_braces);
-    expanded.map(|parts| to_command_word(&parts)).collect()
+    expanded
+        .map(|parts| to_command_word(&parts, word))
+        .collect()
 }
 
-fn to_command_word(parts: &[WordPart]) -> CommandWord {
+fn to_command_word(parts: &[WordPart], word: &Word) -> CommandWord {
     let is_wildcard = |character| matches!(character, '*' | '?' | '[');
     let mut pattern = String::new();
     for part in parts {
@@ -89,6 +96,7 @@ fn to_command_word(parts: &[WordPart]) -> CommandWord {
     CommandWord {
         text: text_of(parts),
         pattern: is_pattern.then_some(pattern),
+        is_overwritten: word.is_overwritten,
     }
 }
 

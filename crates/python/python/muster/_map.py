@@ -353,9 +353,6 @@ def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -
         field = meant(name, _SHARED)
         if field is not None:
             warnings.warn(f"{name!r} is a parameter that no placeholder uses: did you mean the option {field!r}?", stacklevel=5)
-    if unnamed == names and not has_all and any(re.search(r"(?<!\$)\{[A-Za-z_]\w*[+./]*\}", text) for text in _texts(command)):
-        for name in names:
-            raise TypeError(f"{name!r} is neither a field of a task nor a parameter that the command names")
 
 
 def _texts(value: Any) -> Iterator[str]:
