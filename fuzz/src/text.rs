@@ -1,6 +1,6 @@
 //! Targets for what users write.
 
-use muster_client::arguments::{
+use muster_frontend::describe::arguments::{
     ArgumentSources, Column, CommandPattern, Group, PlaceholderText, Shell, TableOptions,
     check_notation, names_in_braces, plain_text, read_table,
 };

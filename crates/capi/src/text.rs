@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::{ptr, slice};
 
-use muster_client::queue::CallError;
+use muster_frontend::queue::CallError;
 use muster_proto::os_text;
 
 use crate::boundary::present;

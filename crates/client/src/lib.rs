@@ -57,87 +57,8 @@
 //! # Ok::<(), Error>(())
 //! ```
 
-// The hidden items serve Muster's own front ends. They may change in any release.
-#[doc(hidden)]
-pub mod address;
-#[doc(hidden)]
-pub mod arguments;
 pub mod blocking;
-mod client;
-#[doc(hidden)]
-pub mod command_files;
-#[doc(hidden)]
-pub mod dirs;
-#[doc(hidden)]
-pub mod download;
-#[doc(hidden)]
-pub mod embedded;
-mod embedded_master;
-#[doc(hidden)]
-pub mod ensemble;
-#[doc(hidden)]
-pub mod find_master;
-#[doc(hidden)]
-pub mod in_place;
-mod input_pattern;
-#[doc(hidden)]
-pub mod joined;
-#[doc(hidden)]
-pub mod left_results;
 mod library;
-#[doc(hidden)]
-pub mod local_sites;
-mod master_use;
-#[doc(hidden)]
-pub mod notes;
-#[doc(hidden)]
-pub mod program;
-#[doc(hidden)]
-pub mod queue;
-#[doc(hidden)]
-pub mod result_places;
-#[doc(hidden)]
-pub mod running_runs;
-mod sandbox_name;
-#[doc(hidden)]
-pub mod sandbox_path;
-#[doc(hidden)]
-pub mod scratch;
-#[doc(hidden)]
-pub mod signer;
-#[doc(hidden)]
-pub mod status_json;
-mod stream_contents;
-#[doc(hidden)]
-pub mod submit_ensemble;
-#[doc(hidden)]
-pub mod submitted_tasks;
-#[doc(hidden)]
-pub mod task_options;
-#[doc(hidden)]
-pub mod task_places;
-mod unpack_results;
-#[doc(hidden)]
-pub mod url_inputs;
-mod user_credentials;
-#[doc(hidden)]
-pub mod work_queue;
-
-#[doc(hidden)]
-pub use client::{
-    Arrivals, Client, ClientError, ClientOptions, DownloadTarget, NewTasks, OutcomeStream,
-    OutcomeWatch, Relocation, ResultFile, ShareDir, TaskRange, to_ranges,
-};
-#[doc(hidden)]
-pub use embedded_master::{EmbeddedMaster, EmbeddedMasterOptions};
-#[doc(hidden)]
-pub use master_use::MasterUse;
-#[doc(hidden)]
-pub use muster_store::FileError;
-#[doc(hidden)]
-pub use stream_contents::StreamContents;
-#[doc(hidden)]
-pub use user_credentials::{issue_user_credentials, user_credentials};
 
 pub use library::{
     ConnectOptions, Error, FailureKind, FinishedTask, LocalOptions, Outcome, Outcomes, Queue, Size,

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use muster_client::blocking::{Queue, TimedOut};
-use muster_client::local_sites::StopMode;
-use muster_client::queue::{LocalWorkers, MasterSettings, QueueHandle};
 use muster_client::{ConnectOptions, Error, FailureKind, LocalOptions, Outcome, Task};
+use muster_frontend::local::local_sites::StopMode;
+use muster_frontend::queue::{LocalWorkers, MasterSettings, QueueHandle};
 use muster_testkit::built_program;
 use tempfile::{TempDir, tempdir};
 

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_node::runtime::SystemError;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};

@@ -3,7 +3,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use rustix::fs::{Access, access};
 
 /// Finds a program: by its path, on `PATH`, or in this directory.

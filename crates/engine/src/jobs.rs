@@ -12,7 +12,7 @@ mod signals;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_client::queue::QueueFailed;
+use muster_frontend::queue::QueueFailed;
 use muster_proto::task::InPlace;
 use muster_proto::{Resources, Span, TaskId};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_report::csv;
 
 /// The format of a file by its name.

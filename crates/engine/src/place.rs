@@ -5,9 +5,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::mpsc::Sender;
 
-use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
-use muster_client::queue::catalog_addresses;
-use muster_client::{FileError, dirs, joined};
+use muster_frontend::FileError;
+use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
+use muster_frontend::connect::joined;
+use muster_frontend::queue::catalog_addresses;
+use muster_frontend::records::dirs;
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::Policy;
@@ -156,7 +158,7 @@ impl Place {
             None => joined::keys_for_own_master(dirs::keys()?),
             Some(file) => {
                 let password = fs::read(file).map_err(|source| FileError::new(file, source))?;
-                muster_client::work_queue::keys_of_password(&password)?
+                muster_frontend::work_queue::keys_of_password(&password)?
             }
         };
         let place = ManagerPlace::Here {

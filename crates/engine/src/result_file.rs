@@ -5,7 +5,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::escape::escape_control;
 use muster_transport::clock::wall_ms;
 

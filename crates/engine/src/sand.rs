@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write as _};
 use std::path::Path;
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_sand::reads::{ReadsError, read_fasta, write_packed};
 
 /// Packs reads in FASTA. Returns their number, and that of the reads that got a number behind their

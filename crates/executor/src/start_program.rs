@@ -68,13 +68,8 @@ impl ProgramStarter {
         let own_dirs = self.own_directories(run);
         let environment = merge_environment(run, place.sandbox, &own_dirs);
         let mut words = self.words_of(run);
-        let bash = run
-            .shared
-            .prefers_bash
-            .then(|| find_bash(&environment, place));
-        self.has_started_bash = bash
-            .flatten()
-            .is_some_and(|bash| use_bash(&mut words, bash));
+        self.has_started_bash = run.shared.prefers_bash
+            && find_bash(&environment, place).is_some_and(|bash| use_bash(&mut words, bash));
         let name = words.first().ok_or(ExitReason::NotFound)?;
         let program = match place.software {
             None => match find_program(name, &environment, place.dir) {

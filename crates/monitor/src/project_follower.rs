@@ -6,8 +6,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
-use muster_client::{Client, ClientError};
+use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
+use muster_frontend::{Client, ClientError};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::load_history::LoadHistory;

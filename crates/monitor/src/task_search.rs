@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use muster_client::task_places::TaskPlaces;
-use muster_client::{Client, ClientError, TaskRange};
+use muster_frontend::connect::task_places::TaskPlaces;
+use muster_frontend::{Client, ClientError, TaskRange};
 use muster_proto::TaskId;
 use muster_proto::phase::Phase;
 use muster_proto::task_record::{TaskRecord, TaskState};

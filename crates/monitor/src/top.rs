@@ -10,7 +10,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use muster_client::{Client, ClientError, FileError};
+use muster_frontend::{Client, ClientError, FileError};
 use muster_node::runtime::SystemError;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;

@@ -26,7 +26,7 @@ pub use journal_dir::journal_dir;
 pub use keys::KeysArgs;
 pub use manager::ManagerListenArgs;
 pub use master::{MasterAddressArgs, RECONNECT_TIMEOUT};
-pub use muster_client::task_options::TaskHosts;
+pub use muster_frontend::describe::task_options::TaskHosts;
 pub use people::PersonArgs;
 pub use place::{DebugArgs, PlaceArgs};
 pub use receive::ReceiveArgs;

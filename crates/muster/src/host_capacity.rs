@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use muster_client::embedded::FederationPlan;
+use muster_frontend::local::embedded::FederationPlan;
 use muster_node::host;
 use muster_node::task_runner::Gpus;
 use muster_proto::Resources;

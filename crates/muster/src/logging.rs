@@ -47,9 +47,8 @@ pub fn init(format: LogFormat) {
     };
 }
 
-/// Adds to each directive for a module of `muster_node` those for the crates that hold its former modules.
-///
-/// Release 0.1 had them all in that one crate, and its users' settings go on working.
+/// Adds to each directive for a module of an earlier release those for the crates that hold it now.
+/// So users' settings go on working.
 fn with_present_names(directives: &str) -> String {
     let mut all = Vec::new();
     for directive in directives.split(',') {
@@ -65,19 +64,20 @@ fn with_present_names(directives: &str) -> String {
     all.join(",")
 }
 
-/// Modules of release 0.1, and where their log lines come from today.
-const FORMER_MODULES: [(&str, &[&str]); 15] = [
+/// Modules of earlier releases, and where their log lines come from today.
+const FORMER_MODULES: [(&str, &[&str]); 16] = [
+    ("muster_client", &["muster_frontend"]),
     (
         "muster_node",
         &[
             "muster_transport",
             "muster_transfer",
             "muster_executor",
-            "muster_client",
+            "muster_frontend",
         ],
     ),
     ("muster_node::bulk", &["muster_transfer"]),
-    ("muster_node::client", &["muster_client"]),
+    ("muster_node::client", &["muster_frontend"]),
     (
         "muster_node::driver::chain",
         &["muster_node::driver::link_task"],
@@ -121,7 +121,7 @@ mod tests {
     fn a_directive_for_the_former_crate_covers_those_made_from_it() {
         assert_eq!(
             with_present_names("info,muster_node=trace"),
-            "info,muster_node=trace,muster_transport=trace,muster_transfer=trace,muster_executor=trace,muster_client=trace"
+            "info,muster_node=trace,muster_transport=trace,muster_transfer=trace,muster_executor=trace,muster_frontend=trace"
         );
         assert_eq!(
             with_present_names("muster_node::warden=debug"),

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_client::{Client, ClientOptions, ShareDir, user_credentials};
+use muster_frontend::{Client, ClientOptions, ShareDir, user_credentials};
 use muster_node::pools::{ParentLink, PoolParent, SiteAnswer};
 use muster_pool::WorkerUse;
 use muster_proto::Role;
@@ -56,7 +56,7 @@ pub async fn connect(address: SocketAddr, role: Role, keys: &Path) -> Result<Cli
         address,
         role,
         project: None,
-        relocation: muster_client::Relocation::None,
+        relocation: muster_frontend::Relocation::None,
         credentials: Arc::new(user_credentials(Some(keys.to_owned()))?),
         reconnect_timeout: CONNECT_TIMEOUT,
         share_dir: ShareDir::PerUser,

@@ -9,9 +9,9 @@ mod selection;
 
 use std::time::Duration;
 
-use muster_client::Client;
-use muster_client::result_places::ResultPlaces;
-use muster_client::submitted_tasks::SubmitHistory;
+use muster_frontend::Client;
+use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::records::submitted_tasks::SubmitHistory;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use tokio::time::timeout;
 

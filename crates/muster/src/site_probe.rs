@@ -3,7 +3,7 @@
 use std::env;
 use std::process::Command;
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 
 use crate::args::MasterAddressArgs;

@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
-use muster_client::task_places::TaskPlaces;
-use muster_client::{Client, TaskRange, to_ranges};
+use muster_frontend::connect::task_places::TaskPlaces;
+use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::numbering::Numbering;
 use muster_proto::phase::Phase;

@@ -5,12 +5,13 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use muster_client::local_sites::StopMode;
-use muster_client::queue::{
+use muster_frontend::connect::status_json;
+use muster_frontend::local::local_sites::StopMode;
+use muster_frontend::local::program;
+use muster_frontend::queue::{
     LocalWorkers, MasterSettings, NewTask, OutputReceiver, QueueHandle, QueueRequest, RemoteMaster,
     ReplySender, WatchedOutput,
 };
-use muster_client::{program, status_json};
 use muster_proto::TaskId;
 use muster_proto::task::SERVER_REFUSED;
 use muster_proto::wire::{LogPosition, OutputSource};

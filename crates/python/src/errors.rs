@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use muster_client::queue::CallError;
+use muster_frontend::queue::CallError;
 use muster_proto::diagnostic::Diagnostic;
 use pyo3::create_exception;
 use pyo3::exceptions::{PyConnectionError, PyOSError, PyRuntimeError, PyValueError};

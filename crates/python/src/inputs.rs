@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use muster_client::command_files::{LocalEntries, LocalEntry};
-use muster_client::queue::{InputSource, NewInput, parse_name};
+use muster_frontend::describe::command_files::{LocalEntries, LocalEntry};
+use muster_frontend::queue::{InputSource, NewInput, parse_name};
 use muster_proto::task::{Dependency, DependencyKind, InputKind};
 use muster_proto::{TaskId, os_text};
 use pyo3::prelude::*;

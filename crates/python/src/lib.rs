@@ -1,7 +1,7 @@
 //! The extension module `muster._core`: Muster's client and an embedded master for Python.
 //!
 //! Two packages use it: `muster` for new programs, and `work_queue`, which replaces the package of that name.
-//! `muster_client::queue` does the work on its own threads, which never hold Python's global lock. This crate converts
+//! `muster_frontend::queue` does the work on its own threads, which never hold Python's global lock. This crate converts
 //! between Python objects and its types.
 
 use pyo3::prelude::*;

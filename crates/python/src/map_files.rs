@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use muster_client::arguments::Row;
-use muster_client::command_files::{
+use muster_frontend::describe::arguments::Row;
+use muster_frontend::describe::command_files::{
     CommandFiles, Declarations, DeclaredOutputs, LocalEntries, NamedFile, SentFiles,
 };
-use muster_client::notes::{RelatedFiles, RunNotes, Syntax, TaskFacts};
-use muster_client::sandbox_path::local_path;
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::receive::notes::{RelatedFiles, RunNotes, Syntax, TaskFacts};
 use muster_proto::os_text;
 use pyo3::prelude::*;
 

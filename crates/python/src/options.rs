@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
-use muster_client::queue::CheckedOptions;
-use muster_client::task_options::{InvalidOption, OptionValue, TaskOptions, identity_of};
+use muster_frontend::describe::task_options::{
+    InvalidOption, OptionValue, TaskOptions, identity_of,
+};
+use muster_frontend::queue::CheckedOptions;
 use muster_proto::os_text;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;

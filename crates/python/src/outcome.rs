@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use muster_client::StreamContents;
-use muster_client::queue::{EndedTask, OutputDestination, WrittenPart};
+use muster_frontend::StreamContents;
+use muster_frontend::queue::{EndedTask, OutputDestination, WrittenPart};
 use muster_proto::wire::OutputSource;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -253,5 +253,5 @@ fn read<'py>(py: Python<'py>, contents: &StreamContents) -> PyResult<Bound<'py, 
 /// Describes the failure of an outcome in words that follow "the task".
 #[pyfunction]
 pub fn describe_failure(kind: &str, code: i32, detail: &str) -> String {
-    muster_client::queue::describe_failure(kind, code, detail)
+    muster_frontend::queue::describe_failure(kind, code, detail)
 }

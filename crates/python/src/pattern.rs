@@ -1,6 +1,6 @@
 //! Commands and texts with placeholders, which the parameters of `muster.map` fill as the command line fills them.
 
-use muster_client::arguments::{
+use muster_frontend::describe::arguments::{
     ArgumentSources, Column, CommandPattern, Group, InvalidArguments, PlaceholderText, Row, Shell,
     check_notation,
 };

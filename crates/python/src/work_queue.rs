@@ -1,11 +1,11 @@
-//! Converts between the package `work_queue` and `muster_client::work_queue`, which documents the calls.
+//! Converts between the package `work_queue` and `muster_frontend::work_queue`, which documents the calls.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_client::queue::{CallError, NewTask};
-use muster_client::work_queue::{
+use muster_frontend::queue::{CallError, NewTask};
+use muster_frontend::work_queue::{
     self as rules, Amounts, FileSpec, ListenerChange, ServerCall, SharedManager, Stats, StatsScope,
     TaskFile, TaskSpec, Waited,
 };

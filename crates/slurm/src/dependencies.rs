@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail, ensure};
-use muster_client::{Client, to_ranges};
+use muster_frontend::{Client, to_ranges};
 use muster_proto::TaskId;
 use muster_proto::limits::FILES_PER_TASK_MAX;
 use muster_proto::task::{Dependency, DependencyKind, ThinVec};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use anyhow::{Context as _, Result};
-use muster_client::Client;
+use muster_frontend::Client;
 use muster_proto::TaskId;
 use muster_proto::outcome::{Failure, Resource};
 use muster_proto::task_record::{TaskRecord, TaskState};

@@ -4,9 +4,9 @@ use std::env;
 use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
-use muster_client::Client;
-use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
-use muster_client::queue::catalog_addresses;
+use muster_frontend::Client;
+use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation, projects_here};
+use muster_frontend::queue::catalog_addresses;
 
 /// Returns `MUSTER_PROJECT`, or else the project of the only master of this host; none if it has none.
 pub fn find_name() -> Result<Option<String>> {

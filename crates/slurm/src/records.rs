@@ -1,8 +1,8 @@
 //! Records the jobs that this computer submits, so that a number of a lost job is an error (M11).
 
 use anyhow::{Context as _, Result, bail};
-use muster_client::submitted_tasks::{SubmitHistory, SubmitRecorder};
-use muster_client::{Client, ClientError, TaskRange};
+use muster_frontend::records::submitted_tasks::{SubmitHistory, SubmitRecorder};
+use muster_frontend::{Client, ClientError, TaskRange};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{TaskBody, Template};

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use muster_client::arguments::plain_text;
-use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_client::{Client, OutcomeWatch, TaskRange};
+use muster_frontend::describe::arguments::plain_text;
+use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_frontend::{Client, OutcomeWatch, TaskRange};
 use muster_proto::limits::BODY_BYTES_MAX;
 use muster_proto::os_text;
 use muster_proto::task::TaskBody;

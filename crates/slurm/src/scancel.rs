@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use muster_client::to_ranges;
+use muster_frontend::to_ranges;
 use muster_proto::limits::RANGES_MAX;
 use tokio::time::timeout;
 

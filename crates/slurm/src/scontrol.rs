@@ -4,8 +4,8 @@ use std::env;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
-use muster_client::Client;
-use muster_client::status_json::worker_count;
+use muster_frontend::Client;
+use muster_frontend::connect::status_json::worker_count;
 use muster_proto::task::{GRACE_DEFAULT, TaskBody};
 
 use crate::fields::{date, long_time, memory, or_null, resources, time_limit};

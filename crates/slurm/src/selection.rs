@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use anyhow::{Context as _, Result, ensure};
-use muster_client::Client;
+use muster_frontend::Client;
 
 use crate::allocation::Allocation;
 use crate::listing::{ListedJob, State, list_from, list_open};

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use muster_client::to_ranges;
+use muster_frontend::to_ranges;
 use muster_proto::TaskId;
 
 use crate::fields::{date, memory, or_null, short_time, time_limit};

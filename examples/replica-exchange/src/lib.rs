@@ -1,6 +1,6 @@
 //! The ensemble of `muster demo`: replica exchange of ubiquitin.
 //!
-//! It shows how a program drives Muster with [`muster_client::Client`]: each round submits a task for every temperature,
+//! It shows how a program drives Muster with [`muster_frontend::Client`]: each round submits a task for every temperature,
 //! waits for the outcomes, exchanges replicas, and submits the next round. A replica's state is an output of one round
 //! and an input of the next; it stays in the master's store and goes to the site that runs the replica next.
 //!

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use muster_client::FileError;
-use muster_client::{Client, ClientError, DownloadTarget, OutcomeWatch, TaskRange};
+use muster_frontend::FileError;
+use muster_frontend::{Client, ClientError, DownloadTarget, OutcomeWatch, TaskRange};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::{RelPath, TaskId};

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::ReturnedFile;
 use muster_proto::task::{

@@ -6,13 +6,13 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use muster_client::local_sites::StopMode;
-use muster_client::program::find_program;
-use muster_client::queue::{
+use muster_frontend::connect::status_json;
+use muster_frontend::local::local_sites::StopMode;
+use muster_frontend::local::program::find_program;
+use muster_frontend::queue::{
     CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest, RemoteMaster,
     catalog_addresses,
 };
-use muster_client::status_json;
 use muster_proto::TaskId;
 use muster_transport::clock::Clock;
 

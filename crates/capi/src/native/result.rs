@@ -2,8 +2,8 @@
 
 use std::ffi::c_int;
 
-use muster_client::StreamContents;
-use muster_client::queue::EndedTask;
+use muster_frontend::StreamContents;
+use muster_frontend::queue::EndedTask;
 
 use crate::text::OwnedText;
 

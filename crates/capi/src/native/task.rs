@@ -5,9 +5,9 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Mutex;
 
 use muster_client::Task;
-use muster_client::queue::{CallError, InputSource};
-use muster_client::task_options::OptionValue;
-use muster_client::work_queue::remote_name;
+use muster_frontend::describe::task_options::OptionValue;
+use muster_frontend::queue::{CallError, InputSource};
+use muster_frontend::work_queue::remote_name;
 use muster_proto::os_text;
 
 use super::error::{code_of, value_of};

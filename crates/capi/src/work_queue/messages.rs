@@ -5,8 +5,8 @@ use std::ffi::c_int;
 use std::io::{self, Write};
 use std::sync::Mutex;
 
-use muster_client::queue::CallError;
-use muster_client::work_queue::limitation;
+use muster_frontend::queue::CallError;
+use muster_frontend::work_queue::limitation;
 
 use crate::boundary::{catch_panic, lock};
 

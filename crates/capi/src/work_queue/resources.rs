@@ -2,7 +2,7 @@
 
 use std::ffi::c_int;
 
-use muster_client::work_queue::Amounts;
+use muster_frontend::work_queue::Amounts;
 use serde_json::{Map, Value, json};
 
 use crate::text::{OwnedText, Text};

@@ -3,9 +3,9 @@
 use std::ffi::{c_char, c_int};
 use std::fs;
 
-use muster_client::FileError;
-use muster_client::queue::CallError;
-use muster_client::work_queue::{Bound, ListenerChange, Manager, limitation};
+use muster_frontend::FileError;
+use muster_frontend::queue::CallError;
+use muster_frontend::work_queue::{Bound, ListenerChange, Manager, limitation};
 
 use super::constants::{work_queue_category_mode_t, work_queue_schedule_t};
 use super::messages::refuse;

@@ -5,7 +5,7 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::ptr;
 
-use muster_client::work_queue::StatsScope;
+use muster_frontend::work_queue::StatsScope;
 use serde::Deserialize;
 
 use super::queue::{with, work_queue};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::{fmt, io};
 
 use super::TaskFailure;
-use crate::queue::CallError;
+use muster_frontend::queue::CallError;
 
 /// A task has failed, or a call on a queue has.
 ///

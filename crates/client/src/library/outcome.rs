@@ -5,8 +5,8 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use super::{Error, TaskNumber};
-use crate::StreamContents;
-use crate::queue::{EndedTask, describe_failure};
+use muster_frontend::StreamContents;
+use muster_frontend::queue::{EndedTask, describe_failure};
 
 /// The outcome of one task. It is `Ok` only if the program exited with code 0 and all its outputs
 /// are in place. A task that failed is [`Error::Task`].

@@ -14,9 +14,9 @@ use muster_proto::{Resources, TaskId};
 use super::outcome::outcome_of;
 use super::threads::unblock;
 use super::{ConnectOptions, Error, LocalOptions, Outcome, Task, TaskNumber};
-use crate::local_sites::StopMode;
-use crate::program::{check_program, find_program};
-use crate::queue::{CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest};
+use muster_frontend::local::local_sites::StopMode;
+use muster_frontend::local::program::{check_program, find_program};
+use muster_frontend::queue::{CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest};
 
 /// A queue of tasks. Each submitted task has exactly one [`Outcome`].
 ///

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::queue::RemoteMaster;
+use muster_frontend::queue::RemoteMaster;
 
 /// The subdirectory of a user's directory in which queues live. They remove what others have
 /// abandoned there, so it must hold nothing else.

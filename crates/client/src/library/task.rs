@@ -10,12 +10,12 @@ use muster_proto::allocation::AllocationMode;
 use muster_proto::task::{Algorithm, Dependency, DependencyKind};
 use muster_proto::{TaskId, os_text};
 
-use crate::queue::{
+use muster_frontend::describe::sandbox_path::split_made_input;
+use muster_frontend::describe::task_options::{OptionValue, TaskOptions};
+use muster_frontend::queue::{
     CallError, CheckedOptions, InputSource, NewInput, NewOutput, NewTask, QueueHandle, input_name,
     parse_name, plain_words, shell_words,
 };
-use crate::sandbox_path::split_made_input;
-use crate::task_options::{OptionValue, TaskOptions};
 
 /// A program to run, with its files and options.
 ///

@@ -5,7 +5,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_workflow::pairs::{PairBlock, cells};
 
 use super::Sets;

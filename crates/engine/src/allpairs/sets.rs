@@ -5,9 +5,9 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_client::FileError;
-use muster_client::arguments::plain_text;
-use muster_client::sandbox_path::local_path;
+use muster_frontend::FileError;
+use muster_frontend::describe::arguments::plain_text;
+use muster_frontend::describe::sandbox_path::local_path;
 
 /// Two sets.
 #[derive(Debug)]

@@ -10,15 +10,15 @@ use std::sync::mpsc::{RecvTimeoutError, Sender};
 use std::thread;
 use std::time::Duration;
 
-use muster_client::FileError;
-use muster_client::local_sites::StopMode;
-use muster_client::queue::{
+use muster_frontend::FileError;
+use muster_frontend::describe::sandbox_path::parse_sandbox_path;
+use muster_frontend::describe::task_options::{PassedVariables, select_variables};
+use muster_frontend::local::local_sites::StopMode;
+use muster_frontend::queue::{
     CallError, EndedTask, InputSource, LocalWorkers, MasterSettings, NewInput, NewOutput, NewTask,
     OutputDestination, PendingTask, QueueHandle, QueueRequest, QueueState, RemoteMaster,
     default_template, shell_words,
 };
-use muster_client::sandbox_path::parse_sandbox_path;
-use muster_client::task_options::{PassedVariables, select_variables};
 use muster_node::runtime::SystemError;
 use muster_proto::counted::Counted;
 use muster_proto::diagnostic::CommandError;
@@ -474,7 +474,7 @@ fn end_of(ended: EndedTask) -> JobEnd {
         (kind, _) => Some(format!("{} {}", kind.replace('_', " "), ended.detail)),
     };
     // What cannot be read any more is lost with the job's directory.
-    let read = |stream: &muster_client::StreamContents| stream.read().unwrap_or_default();
+    let read = |stream: &muster_frontend::StreamContents| stream.read().unwrap_or_default();
     let mut stderr = read(&ended.downloaded.stderr);
     for name in &ended.downloaded.left_out {
         let warning = format!(

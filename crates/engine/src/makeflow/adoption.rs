@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use muster_client::Client;
-use muster_client::find_master::CONNECT_TIMEOUT;
-use muster_client::sandbox_path::{local_path, parse_sandbox_path};
+use muster_frontend::Client;
+use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
+use muster_frontend::describe::sandbox_path::{local_path, parse_sandbox_path};
 use muster_node::runtime::runtime;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};

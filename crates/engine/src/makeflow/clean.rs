@@ -8,8 +8,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use muster_client::FileError;
-use muster_client::sandbox_path::local_path;
+use muster_frontend::FileError;
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;

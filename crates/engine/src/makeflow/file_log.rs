@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_transport::clock::wall_ms;

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_client::sandbox_path::local_path;
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::os_text;
 use muster_workflow::makeflow::Makeflow;
 use muster_workflow::makeflow::directories::plain_name;

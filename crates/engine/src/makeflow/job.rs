@@ -1,6 +1,6 @@
 //! Makes jobs of rules.
 
-use muster_client::sandbox_path::local_path;
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::shell::quote;

@@ -3,7 +3,7 @@
 //! A rule is submitted as soon as those whose files it needs are. The master has the whole graph then, and it goes on when this command is
 //! gone. The log says which task a rule is, so that a later run takes it over.
 
-use muster_client::sandbox_path::local_path;
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_workflow::makeflow::log::fingerprint;
 use muster_workflow::makeflow::{Action, RuleFile};

@@ -1,6 +1,6 @@
 //! Rules at workers that run in the user's directory, as long as the workers see it.
 
-use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::InPlace;
 

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_client::FileError;
-use muster_client::find_master::CONNECT_TIMEOUT;
-use muster_client::sandbox_path::local_path;
+use muster_frontend::FileError;
+use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::runtime;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;

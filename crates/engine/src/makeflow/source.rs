@@ -6,9 +6,9 @@ use std::io::{self, Read};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use muster_client::FileError;
-use muster_client::arguments::plain_text;
-use muster_client::sandbox_path::local_path;
+use muster_frontend::FileError;
+use muster_frontend::describe::arguments::plain_text;
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use muster_workflow::makeflow::jx::{self, Decimals, External, Variables};

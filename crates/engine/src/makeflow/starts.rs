@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use muster_client::FileError;
-use muster_client::sandbox_path::local_path;
+use muster_frontend::FileError;
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::escape::escape_control;

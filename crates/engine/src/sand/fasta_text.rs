@@ -3,7 +3,7 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use flate2::bufread::MultiGzDecoder;
-use muster_client::arguments::plain_text;
+use muster_frontend::describe::arguments::plain_text;
 use muster_proto::os_text;
 
 /// Returns the plain text of a file. Only UTF-16 is read at once.

@@ -5,7 +5,7 @@ use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_sand::filter::{Pieces, candidates, write_candidates};

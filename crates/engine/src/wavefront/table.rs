@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_client::FileError;
-use muster_client::arguments::plain_text;
+use muster_frontend::FileError;
+use muster_frontend::describe::arguments::plain_text;
 use muster_proto::os_text;
 use muster_workflow::wavefront::WavefrontBlock;
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use muster_client::find_master::MasterLocation;
+use muster_frontend::connect::find_master::MasterLocation;
 use muster_proto::TaskId;
 use muster_proto::limits::TASK_NUMBER_MAX;
 use muster_proto::task_set::TaskSet;

@@ -1,8 +1,8 @@
 //! Options that make tasks wait for others.
 
 use clap::Args;
-use muster_client::TaskRange;
-use muster_client::ensemble::TaskDependency;
+use muster_frontend::TaskRange;
+use muster_frontend::describe::ensemble::TaskDependency;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Dependency, DependencyKind};
 use muster_proto::{RelPath, TaskId};
@@ -38,7 +38,7 @@ fn parse_output(text: &str) -> Result<(u64, DependencyKind), String> {
     let task = task.strip_prefix('t').unwrap_or(task).parse();
     let task = task.map_err(|_| format!("{text:?} begins with no task"))?;
     let path = |text| RelPath::new(text).map_err(|error| error.to_string());
-    let (output, name) = muster_client::sandbox_path::split_made_input(name);
+    let (output, name) = muster_frontend::describe::sandbox_path::split_made_input(name);
     Ok((task, DependencyKind::of_output(path(output)?, path(name)?)))
 }
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::{find_master, joined, user_credentials};
+use muster_frontend::connect::find_master;
+use muster_frontend::connect::joined;
+use muster_frontend::user_credentials;
 use muster_node::catalog::Client;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, NamedItem, Pattern};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};

@@ -1,6 +1,6 @@
 //! The counted resources of a worker, of the workers of a pool, or of a project.
 
-use muster_client::task_options::values::check_counted;
+use muster_frontend::describe::task_options::values::check_counted;
 use muster_proto::counted::Counted;
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 

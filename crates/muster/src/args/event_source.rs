@@ -5,8 +5,9 @@ use std::io::{BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_client::find_master::state_dir_here;
-use muster_client::{Client, FileError, dirs};
+use muster_frontend::connect::find_master::state_dir_here;
+use muster_frontend::records::dirs;
+use muster_frontend::{Client, FileError};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic};
 use muster_proto::wire::LogPosition;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::Client;
-use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
+use muster_frontend::Client;
+use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_proto::diagnostic::CommandError;
 use muster_transport::identity::Credentials;
 

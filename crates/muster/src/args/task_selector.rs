@@ -1,7 +1,7 @@
 //! Parses selections of tasks, such as `1-10` or `last`.
 
-use muster_client::TaskRange;
-use muster_client::submitted_tasks::SubmitHistory;
+use muster_frontend::TaskRange;
+use muster_frontend::records::submitted_tasks::SubmitHistory;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;

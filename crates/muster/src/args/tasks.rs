@@ -4,15 +4,15 @@
 mod parity;
 
 use clap::Args;
-use muster_client::arguments::{Cells, ColumnSeparator, Header, Shell, TableOptions};
-use muster_client::ensemble::{ArgumentOptions, EnsembleSpec};
-use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_client::task_options::values::{
+use muster_frontend::describe::arguments::{Cells, ColumnSeparator, Header, Shell, TableOptions};
+use muster_frontend::describe::ensemble::{ArgumentOptions, EnsembleSpec};
+use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_frontend::describe::task_options::values::{
     GpuAmount, SPECULATE_DEFAULT, parse_algorithm, parse_allocation, parse_gpus, parse_grace,
     parse_jobs, parse_memory, parse_multiple, parse_name, parse_named_url, parse_resource,
     parse_time,
 };
-use muster_client::task_options::{TaskHosts, TaskOptions};
+use muster_frontend::describe::task_options::{TaskHosts, TaskOptions};
 use muster_proto::Span;
 use muster_proto::allocation::AllocationMode;
 use muster_proto::diagnostic::Diagnostic;
@@ -399,7 +399,7 @@ fn parse_header(text: &str) -> Result<Header, String> {
 mod tests {
     use clap::Parser;
     use clap::error::ErrorKind;
-    use muster_client::task_options::OptionValue;
+    use muster_frontend::describe::task_options::OptionValue;
 
     use super::*;
 

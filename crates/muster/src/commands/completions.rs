@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Command};
 use clap_complete::Shell;
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::output::print;

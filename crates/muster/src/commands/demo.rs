@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use muster_client::FileError;
-use muster_client::embedded::{Federation, FederationPlan};
 use muster_demo::record::Record;
 use muster_demo::rounds::{Ending, Rounds};
 use muster_demo::tasks::DemoTasks;
 use muster_demo::{Exchange, ensemble, page, summary};
+use muster_frontend::FileError;
+use muster_frontend::local::embedded::{Federation, FederationPlan};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::Clock;
 use tempfile::TempDir;

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::find_master::CONNECT_TIMEOUT;
-use muster_client::{Client, FileError};
+use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
+use muster_frontend::{Client, FileError};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::LogPosition;
 use tokio::time::sleep;

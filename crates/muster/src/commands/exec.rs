@@ -7,18 +7,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use muster_client::Client;
-use muster_client::download::{download, keep_unplaced};
-use muster_client::embedded::{Federation, FederationPlan};
-use muster_client::ensemble::{Ensemble, EnsembleSpec, EnsembleTask};
-use muster_client::in_place::{DirectoryMarker, MarkerLifetime};
-use muster_client::notes::{RunNotes, Syntax};
-use muster_client::result_places::ResultPlaces;
-use muster_client::scratch::{Cleanup, Scratch, command_scratch};
-use muster_client::submit_ensemble::{SUBMITTED_PARTS_MAX, SubmitOptions, submit_ensemble};
-use muster_client::task_options::values::{GpuAmount, parse_gpus};
-use muster_client::task_options::{PassedVariables, TaskOptions, select_variables};
-use muster_client::{ClientError, OutcomeWatch};
+use muster_frontend::Client;
+use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, EnsembleTask};
+use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
+use muster_frontend::describe::task_options::values::{GpuAmount, parse_gpus};
+use muster_frontend::describe::task_options::{PassedVariables, TaskOptions, select_variables};
+use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
+use muster_frontend::receive::download::{download, keep_unplaced};
+use muster_frontend::receive::notes::{RunNotes, Syntax};
+use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::submit::submit_ensemble::{
+    SUBMITTED_PARTS_MAX, SubmitOptions, submit_ensemble,
+};
+use muster_frontend::{ClientError, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Policy, Template};

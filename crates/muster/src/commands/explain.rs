@@ -5,8 +5,8 @@ use std::path::Path;
 
 use clap::Args;
 use include_dir::{Dir, include_dir};
-use muster_client::dirs;
-use muster_client::{Client, FileError, TaskRange};
+use muster_frontend::records::dirs;
+use muster_frontend::{Client, FileError, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::wire::{ExplainSubject, StandbyState};

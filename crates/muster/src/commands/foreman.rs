@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::thread;
 
 use clap::Args;
-use muster_client::address::given_address;
-use muster_client::dirs;
+use muster_frontend::connect::address::given_address;
+use muster_frontend::records::dirs;
 use muster_node::catalog::NamePattern;
 use muster_node::catalog::addresses::any_address;
 use muster_node::daemon::{self, ForemanOptions, UrlPolicy};

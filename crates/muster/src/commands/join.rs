@@ -5,8 +5,9 @@ use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_client::arguments::plain_text;
-use muster_client::{FileError, joined};
+use muster_frontend::FileError;
+use muster_frontend::connect::joined;
+use muster_frontend::describe::arguments::plain_text;
 use muster_node::daemon::host_name;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};

@@ -7,7 +7,7 @@ use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::error::SystemError;

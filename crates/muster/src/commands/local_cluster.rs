@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::embedded::{ChildProcesses, FederationPlan};
+use muster_frontend::local::embedded::{ChildProcesses, FederationPlan};
 use muster_proto::diagnostic::CommandError;
 use tokio::sync::oneshot;
 

@@ -6,9 +6,9 @@ use std::io::{self, Seek, SeekFrom, Write};
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::FileError;
-use muster_client::scratch::{Cleanup, command_scratch};
-use muster_client::{Client, DownloadTarget, OutcomeStream};
+use muster_frontend::FileError;
+use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::{Client, DownloadTarget, OutcomeStream};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::OUTPUT_CHUNK_BYTES_MAX;
 use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, RunResult};

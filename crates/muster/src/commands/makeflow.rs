@@ -5,8 +5,8 @@ mod options;
 mod other_options;
 mod viz;
 
-use muster_client::FileError;
 use muster_engine::makeflow::{clean, run};
+use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::output::TerminalReporter;

@@ -12,9 +12,9 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use muster_client::FileError;
-use muster_client::dirs;
-use muster_client::task_options::values::parse_resource;
+use muster_frontend::FileError;
+use muster_frontend::describe::task_options::values::parse_resource;
+use muster_frontend::records::dirs;
 use muster_node::catalog::addresses::any_address;
 use muster_node::daemon::{self, DaemonError, MasterOptions, MasterStart};
 use muster_proto::diagnostic::{CommandError, ExitCode};

@@ -12,7 +12,8 @@ use std::thread;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use muster_client::{FileError, dirs};
+use muster_frontend::FileError;
+use muster_frontend::records::dirs;
 use muster_node::catalog::addresses::any_address;
 use muster_node::pools::{
     PoolDir, PoolParent, Ran, Submitter, describe, finish_removal, pools_of, trial,

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::escape::escape_lines;
 use muster_report::history::page::report_page;

@@ -10,9 +10,9 @@ use std::io;
 use std::process::{Command, Stdio};
 
 use clap::Args;
-use muster_client::sandbox_path::local_path;
-use muster_client::submitted_tasks::{SubmitRecorder, SubmittedTasks};
-use muster_client::{Client, to_ranges};
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::records::submitted_tasks::{SubmitRecorder, SubmittedTasks};
+use muster_frontend::{Client, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;

@@ -19,16 +19,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use muster_client::download::{KeptResults, keep_unplaced};
-use muster_client::embedded::{Federation, FederationPlan};
-use muster_client::ensemble::{Ensemble, TaskDependency};
-use muster_client::in_place::MarkerLifetime;
-use muster_client::left_results::{LeftResults, note_job_log};
-use muster_client::notes::{RunNotes, Syntax};
-use muster_client::result_places::{ResultNotes, ResultPlaces};
-use muster_client::sandbox_path::local_path;
-use muster_client::scratch::{Cleanup, Scratch, command_scratch};
-use muster_client::{Client, MasterUse, dirs};
+use muster_frontend::describe::ensemble::{Ensemble, TaskDependency};
+use muster_frontend::describe::in_place::MarkerLifetime;
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
+use muster_frontend::receive::download::{KeptResults, keep_unplaced};
+use muster_frontend::receive::notes::{RunNotes, Syntax};
+use muster_frontend::receive::result_places::{ResultNotes, ResultPlaces};
+use muster_frontend::records::dirs;
+use muster_frontend::records::left_results::{LeftResults, note_job_log};
+use muster_frontend::{Client, MasterUse};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::{Span, TaskId};
 use muster_report::amounts::counted;
@@ -53,8 +54,8 @@ use dry_run::dry_run;
 use execution::{Completion, Execution, StreamFormat, WaitingHint};
 use failure_limit::{FailureLimit, HaltCondition, RunningTasks, parse_failure_limit, parse_halt};
 use job_log::{JobLog, Resumed};
-use muster_client::OutcomeWatch;
-use muster_client::signer::Signer;
+use muster_frontend::OutcomeWatch;
+use muster_frontend::records::signer::Signer;
 use progress::Progress;
 use result_files::ResultFiles;
 use resume::Resumption;
@@ -256,11 +257,10 @@ async fn execute(
     let left = left.match_tasks(&mut ensemble);
     let ensemble = Arc::new(ensemble);
     let total = ensemble.task_count();
-    let result_files = args.results.as_deref();
-    let result_files = result_files.map(|place| ResultFiles::new(place, &ensemble));
     let mut execution = Execution {
         client,
         master_use,
+        result_files: (args.results.as_deref()).map(|place| ResultFiles::new(place, &ensemble)),
         output_dir: ensemble.parse_placeholders(&args.output_dir),
         places: Arc::new(ResultPlaces::begin(&local_path(&args.output_dir))),
         window: Window::new(&ensemble),
@@ -273,7 +273,6 @@ async fn execute(
         resume_file: resumption.file,
         watch: OutcomeWatch::new(client, master_use),
         format: args.format(),
-        result_files,
         patterns,
         streams: args.streams(&scratch),
         progress: args.progress(clock),

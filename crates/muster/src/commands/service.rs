@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 
 use clap::{ArgMatches, Args, Subcommand};
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_node::daemon::DaemonError;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::text_table::Align::Left;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use muster_client::dirs;
+use muster_frontend::records::dirs;
 use muster_node::site_rules::{RulesFile, StopOrder, rules_path};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 
@@ -133,7 +133,7 @@ pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
 fn set_order(site: &SiteArgs, order: Option<&StopOrder>) -> Result<(), CommandError> {
     let dir = site.dir()?;
     let written = StopOrder::write(order, &dir);
-    Ok(written.map_err(|source| muster_client::FileError::new(&dir, source))?)
+    Ok(written.map_err(|source| muster_frontend::FileError::new(&dir, source))?)
 }
 
 fn rules(site: &SiteArgs) -> Result<ExitCode, CommandError> {

@@ -4,8 +4,8 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::running_runs::running_runs;
-use muster_client::status_json;
+use muster_frontend::connect::status_json;
+use muster_frontend::records::running_runs::running_runs;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::wire::{LinkStatus, SiteStatus, StatusReply};
 use muster_report::amounts::bytes;

@@ -8,18 +8,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::Args;
-use muster_client::arguments::PlaceholderText;
-use muster_client::ensemble::{Ensemble, EnsembleSpec, TaskDependency};
-use muster_client::in_place::MarkerLifetime;
-use muster_client::notes::Syntax;
-use muster_client::result_places::ResultPlaces;
-use muster_client::sandbox_path::local_path;
-use muster_client::signer::{Signer, random_key};
-use muster_client::submit_ensemble::{
+use muster_frontend::describe::arguments::PlaceholderText;
+use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, TaskDependency};
+use muster_frontend::describe::in_place::MarkerLifetime;
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::receive::notes::Syntax;
+use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::records::signer::{Signer, random_key};
+use muster_frontend::records::submitted_tasks::{
+    OutputPatterns, SubmitDescription, SubmitRecorder,
+};
+use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_ensemble,
 };
-use muster_client::submitted_tasks::{OutputPatterns, SubmitDescription, SubmitRecorder};
-use muster_client::{Client, FileError, TaskRange};
+use muster_frontend::{Client, FileError, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::task::{Argv, Command, Dependency, DependencyKind, TaskBody, Template};
 use muster_proto::wire::QueueSize;

@@ -1,7 +1,7 @@
 //! `muster top`: shows a running project in the terminal.
 
 use clap::Args;
-use muster_client::find_master::CONNECT_TIMEOUT;
+use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
 use muster_monitor::ProjectFollower;
 use muster_monitor::top::{replay, show_project};
 use muster_proto::diagnostic::{CommandError, ExitCode};

@@ -6,7 +6,8 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use muster_client::{FileError, dirs};
+use muster_frontend::FileError;
+use muster_frontend::records::dirs;
 use muster_node::daemon::task_log_files;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::result_places::ResultPlaces;
-use muster_client::submitted_tasks::SubmittedTasks;
-use muster_client::{Client, ClientError, to_ranges};
+use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::records::submitted_tasks::SubmittedTasks;
+use muster_frontend::{Client, ClientError, to_ranges};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::KnownState;

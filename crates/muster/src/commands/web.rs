@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use clap::Args;
-use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
-use muster_client::{FileError, user_credentials};
+use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
+use muster_frontend::{FileError, user_credentials};
 use muster_monitor::web::{Access, Server, Views, parse_token};
 use muster_monitor::{CatalogFollower, ProjectFollower};
 use muster_proto::diagnostic::{CommandError, ExitCode};

@@ -12,8 +12,8 @@ use std::fs;
 
 use clap::error::ErrorKind;
 use clap::{Args, Command};
-use muster_client::find_master::MasterLocation;
-use muster_client::work_queue::keys_of_password;
+use muster_frontend::connect::find_master::MasterLocation;
+use muster_frontend::work_queue::keys_of_password;
 use muster_proto::diagnostic::CommandError;
 
 pub use factory::{WorkQueueFactoryArgs, factory};

@@ -14,11 +14,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::FileError;
-use muster_client::address::given_address;
-use muster_client::scratch::{Cleanup, Scratch};
-use muster_client::task_options::values::parse_resource;
-use muster_client::{dirs, joined};
+use muster_frontend::FileError;
+use muster_frontend::connect::address::given_address;
+use muster_frontend::connect::joined;
+use muster_frontend::describe::task_options::values::parse_resource;
+use muster_frontend::local::scratch::{Cleanup, Scratch};
+use muster_frontend::records::dirs;
 use muster_node::catalog::NamePattern;
 use muster_node::daemon::{
     self, DaemonError, DaemonOptions, Discovery, FileSource, ParentSource, WorkerOptions,

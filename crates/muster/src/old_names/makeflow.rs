@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::PathBuf;
 
-use muster_client::arguments::plain_text;
+use muster_frontend::describe::arguments::plain_text;
 use serde_json::Value;
 
 /// Writes options as this program reads them: `-cTYPE`, and those of a file behind `--argv`.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use muster_client::download::TaskStreams;
+use muster_frontend::receive::download::TaskStreams;
 use muster_proto::os_text;
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_report::outcome::describe_outcome;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use muster_client::Client;
+use muster_frontend::Client;
 use muster_report::escape::escape_control;
 use tokio::time::sleep;
 

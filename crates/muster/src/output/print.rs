@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_report::escape::escape_control;
 

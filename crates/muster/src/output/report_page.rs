@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_report::history::History;
 use muster_report::history::page::report_page;
 

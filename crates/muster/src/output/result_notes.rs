@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use muster_client::download::KeptResults;
-use muster_client::result_places::{ApartReason, ResultNotes};
+use muster_frontend::receive::download::KeptResults;
+use muster_frontend::receive::result_places::{ApartReason, ResultNotes};
 use muster_report::amounts::counted;
 use muster_report::escape::escape_control;
 

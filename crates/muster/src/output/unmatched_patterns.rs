@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use muster_client::download::TaskStreams;
-use muster_client::ensemble::EnsembleSpec;
-use muster_client::sandbox_path::local_path;
-use muster_client::submitted_tasks::OutputPatterns;
 use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, has_wildcard_directory};
+use muster_frontend::describe::ensemble::EnsembleSpec;
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::receive::download::TaskStreams;
+use muster_frontend::records::submitted_tasks::OutputPatterns;
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_report::escape::escape_control;

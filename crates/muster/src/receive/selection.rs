@@ -1,7 +1,7 @@
 //! Finds the tasks that a wait answers for, and those whose results it takes.
 
-use muster_client::submitted_tasks::SubmitHistory;
-use muster_client::{Client, TaskRange};
+use muster_frontend::records::submitted_tasks::SubmitHistory;
+use muster_frontend::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;

@@ -4,10 +4,10 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use muster_client::Client;
-use muster_client::FileError;
-use muster_client::embedded::RESTART_DELAY;
-use muster_client::embedded::{Federation, FederationPlan};
+use muster_frontend::Client;
+use muster_frontend::FileError;
+use muster_frontend::local::embedded::RESTART_DELAY;
+use muster_frontend::local::embedded::{Federation, FederationPlan};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::TaskBody;

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use muster_client::embedded::{Federation, FederationPlan};
-use muster_client::{Client, OutcomeWatch};
+use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::{Client, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::wire::StatusReply;
 use muster_proto::{Role, Span, TaskId};

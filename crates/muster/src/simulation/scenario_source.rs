@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use crate::output::print_warnings;
-use muster_client::arguments::read_measurements;
+use muster_frontend::describe::arguments::read_measurements;
 use muster_proto::os_text;
 use muster_sim::scenario::{self, Override, Scenario};
 

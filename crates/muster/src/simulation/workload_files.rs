@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::Digest;
 use muster_sim::validation::{Workload, WorkloadTasks};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use muster_client::ensemble::TaskDependency;
-use muster_client::{Client, TaskRange, to_ranges};
+use muster_frontend::describe::ensemble::TaskDependency;
+use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Dependency, DependencyKind};

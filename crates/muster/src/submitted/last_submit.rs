@@ -5,7 +5,8 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use muster_client::{Client, FileError, TaskRange, dirs};
+use muster_frontend::records::dirs;
+use muster_frontend::{Client, FileError, TaskRange};
 use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::numbering::{Numbering, TaskIdentity};

@@ -9,9 +9,10 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
-use muster_client::ensemble::TaskDependency;
-use muster_client::signer::Signer;
-use muster_client::{Client, ClientError, dirs};
+use muster_frontend::describe::ensemble::TaskDependency;
+use muster_frontend::records::dirs;
+use muster_frontend::records::signer::Signer;
+use muster_frontend::{Client, ClientError};
 use muster_proto::limits::SUBMIT_NOTE_BYTES_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::submit::{RowRun, SubmitKey};

@@ -1,7 +1,7 @@
 //! Maps the ids of submitted tasks to rows of the ensemble.
 
-use muster_client::TaskRange;
-use muster_client::submit_ensemble::SubmittedPart;
+use muster_frontend::TaskRange;
+use muster_frontend::submit::submit_ensemble::SubmittedPart;
 use muster_proto::TaskId;
 
 /// The rows of submitted tasks.

@@ -3,7 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use muster_client::{Client, ClientError, ClientOptions, DownloadTarget, OutcomeStream, ShareDir};
+use muster_frontend::{
+    Client, ClientError, ClientOptions, DownloadTarget, OutcomeStream, ShareDir,
+};
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Argv, Command, FileRef, Policy, TaskBody, Template};
@@ -248,7 +250,7 @@ fn target(master: &Node, n: usize, bytes: &[u8]) -> DownloadTarget {
 
 fn master_at(world: &World, node: &Node) -> ClientOptions {
     ClientOptions {
-        relocation: muster_client::Relocation::None,
+        relocation: muster_frontend::Relocation::None,
         role: Role::Master,
         project: None,
         address: node.address.expect("it listens"),

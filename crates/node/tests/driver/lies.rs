@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
-use muster_client::{Client, ClientError, ClientOptions, ShareDir};
+use muster_frontend::{Client, ClientError, ClientOptions, ShareDir};
 use muster_proto::machine::{FetchResult, Input, Output, Urgency};
 use muster_proto::wire::bulk::{ABSENT, Groups, Request};
 use muster_proto::{Digest, LinkId, Role};
@@ -415,7 +415,7 @@ async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
     let protected = ProtectedTree::create(&world.dir.path().join("protected"));
     let mut master = world.master();
     let client = Client::connect(ClientOptions {
-        relocation: muster_client::Relocation::None,
+        relocation: muster_frontend::Relocation::None,
         role: Role::Master,
         project: None,
         address: master.address.expect("it listens"),

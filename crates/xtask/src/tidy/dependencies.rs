@@ -17,7 +17,7 @@ pub const PURE: [&str; 11] = [
 const ROLES: [&str; 4] = ["master", "foreman", "worker", "catalog"];
 
 /// Crates of the workspace that do IO; no pure crate may depend on them.
-const IMPURE: [&str; 12] = [
+const IMPURE: [&str; 13] = [
     "muster-engine",
     "muster-monitor",
     "muster-slurm",
@@ -27,6 +27,7 @@ const IMPURE: [&str; 12] = [
     "muster-transfer",
     "muster-executor",
     "muster-node",
+    "muster-frontend",
     "muster-client",
     "muster",
     "muster-python",
@@ -37,12 +38,13 @@ const WORLDLY: [&str; 4] = ["tokio", "quinn", "mio", "socket2"];
 
 /// Asynchronous crates, and the packages that may name them.
 const ASYNC: [&str; 2] = ["tokio", "quinn"];
-const ASYNC_ALLOWED: [&str; 11] = [
+const ASYNC_ALLOWED: [&str; 12] = [
     "muster-monitor",
     "muster-slurm",
     "muster-transport",
     "muster-transfer",
     "muster-node",
+    "muster-frontend",
     "muster-client",
     "muster",
     "muster-demo",
@@ -55,7 +57,7 @@ const ASYNC_ALLOWED: [&str; 11] = [
 const UNLINKED: [(&str, &str); 4] = [
     ("muster-engine", "clap"),
     ("muster-monitor", "clap"),
-    ("muster-node", "muster-client"),
+    ("muster-node", "muster-frontend"),
     ("muster-slurm", "muster-report"),
 ];
 

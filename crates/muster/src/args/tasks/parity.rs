@@ -2,7 +2,7 @@
 
 use clap::{Args, Command};
 use muster_client::Task;
-use muster_client::task_options::OptionValue;
+use muster_frontend::describe::task_options::OptionValue;
 
 use crate::args::{AfterArgs, TaskArgs};
 

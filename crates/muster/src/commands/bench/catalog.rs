@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::embedded::EmbeddedCatalog;
-use muster_client::scratch::{Cleanup, command_scratch};
+use muster_frontend::local::embedded::EmbeddedCatalog;
+use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_node::catalog::Client;
 use muster_proto::catalog::{Command, Filter, Freshness, Key, KeyKind, Pattern, Project, Value};
 use muster_proto::diagnostic::CommandError;

@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 
 use clap::Args;
-use muster_client::FileError;
-use muster_client::embedded::{Federation, FederationPlan};
-use muster_client::scratch::{Cleanup, command_scratch};
-use muster_client::{Client, MasterUse, OutcomeWatch};
+use muster_frontend::FileError;
+use muster_frontend::local::embedded::{Federation, FederationPlan};
+use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::{Client, MasterUse, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::{Argv, Command, Policy, TaskBody, Template};
 use muster_proto::{Resources, TaskId};

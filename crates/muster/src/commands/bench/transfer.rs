@@ -7,8 +7,8 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::FileError;
-use muster_client::scratch::{Cleanup, command_scratch};
+use muster_frontend::FileError;
+use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_proto::Span;
 use muster_proto::diagnostic::CommandError;
 use muster_transfer::netbench::{self, BenchError, Measurement, NetworkConditions};

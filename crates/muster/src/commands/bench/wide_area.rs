@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use muster_client::embedded::{ChildProcesses, Federation, FederationPlan};
-use muster_client::scratch::{Cleanup, command_scratch};
-use muster_client::{Client, FileError, OutcomeWatch};
+use muster_frontend::local::embedded::{ChildProcesses, Federation, FederationPlan};
+use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::{Client, FileError, OutcomeWatch};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::{Digest, Span, TaskId};
 use muster_report::text_table::{Align, TextTable};

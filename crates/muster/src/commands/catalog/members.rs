@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::user_credentials;
+use muster_frontend::user_credentials;
 use muster_node::catalog::{CatalogError, Client};
 use muster_proto::catalog::{
     Filter, Freshness, KeyKind, Member, MembershipChange, NamedItem, NodeId, Pattern, Value,

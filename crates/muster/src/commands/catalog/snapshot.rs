@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_node::catalog::Client;
 use muster_proto::Span;
 use muster_proto::catalog::{

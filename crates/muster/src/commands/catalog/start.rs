@@ -4,8 +4,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use clap::Args;
-use muster_client::queue::catalog_addresses;
-use muster_client::{dirs, joined};
+use muster_frontend::connect::joined;
+use muster_frontend::queue::catalog_addresses;
+use muster_frontend::records::dirs;
 use muster_node::daemon::{self, CatalogOptions};
 use muster_proto::diagnostic::CommandError;
 

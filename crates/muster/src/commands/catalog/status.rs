@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use clap::Args;
-use muster_client::user_credentials;
+use muster_frontend::user_credentials;
 use muster_node::catalog::Client;
 use muster_proto::catalog::{Member, ReplicaStatus};
 use muster_proto::diagnostic::{CommandError, ExitCode};

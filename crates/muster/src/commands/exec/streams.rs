@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::os_text;
 use rustix::fs::{CWD, FileType, Mode, OFlags, mkfifoat};
@@ -89,7 +89,8 @@ impl StreamPaths {
         if io::stdin().is_terminal() {
             return Ok(none);
         }
-        let shared = shared.map(|shared| muster_client::sandbox_path::local_path(&shared));
+        let shared =
+            shared.map(|shared| muster_frontend::describe::sandbox_path::local_path(&shared));
         let path = shared.as_deref().unwrap_or(scratch).join("stdin");
         let copied = File::create(&path).and_then(|mut file| io::copy(&mut io::stdin(), &mut file));
         let bytes = copied.map_err(|source| FileError::new(&path, source))?;

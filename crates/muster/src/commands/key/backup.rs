@@ -5,7 +5,7 @@ use std::io::Read as _;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::identity::{BackupSummary, IdentityError, restore_backup};
 

@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 
 use clap::Args;
-use muster_client::find_master::CONNECT_TIMEOUT;
-use muster_client::{Client, TaskRange, to_ranges};
+use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
+use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::TaskId;
 use muster_proto::certificates::person_of;
 use muster_proto::diagnostic::{CommandError, ExitCode};

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_client::find_master::{self, CONNECT_TIMEOUT, MasterLocation};
-use muster_client::user_credentials;
+use muster_frontend::connect::find_master::{self, CONNECT_TIMEOUT, MasterLocation};
+use muster_frontend::user_credentials;
 use muster_node::catalog::Client;
 use muster_node::catalog::addresses::resolve;
 use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern, Value};

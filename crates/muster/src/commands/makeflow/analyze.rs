@@ -4,9 +4,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::FileError;
-use muster_client::sandbox_path::local_path;
 use muster_engine::makeflow::{default_log, read_workflow};
+use muster_frontend::FileError;
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_workflow::makeflow::view::Shape;
 

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use muster_client::arguments::Shell;
 use muster_engine::Unsupported;
 use muster_engine::makeflow::{CleanWhat, Language, MakeflowOptions, default_log};
+use muster_frontend::describe::arguments::Shell;
 use muster_node::host;
 use muster_proto::shell::quote_line;
 use muster_workflow::makeflow::Collection;

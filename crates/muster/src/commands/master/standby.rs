@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::dirs;
+use muster_frontend::records::dirs;
 use muster_node::copy_request::{RequestError, ask};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::wire::CloseCode;

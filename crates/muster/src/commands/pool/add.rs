@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::FileError;
-use muster_client::task_options::values::parse_resource;
+use muster_frontend::FileError;
+use muster_frontend::describe::task_options::values::parse_resource;
 use muster_node::pools::{PoolDir, describe, pool_variables};
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::Span;

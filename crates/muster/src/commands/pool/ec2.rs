@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use clap::Args;
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_pool::Ec2Settings;
 use muster_proto::diagnostic::CommandError;
 use sha2::{Digest as _, Sha256};

@@ -5,17 +5,17 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_client::arguments::PlaceholderText;
-use muster_client::download::{TaskStreams, download};
-use muster_client::ensemble::{Ensemble, EnsembleTask};
-use muster_client::left_results::RecoveredResults;
-use muster_client::notes::RunNotes;
-use muster_client::result_places::ResultPlaces;
-use muster_client::sandbox_path::local_path;
-use muster_client::submit_ensemble::{
+use muster_frontend::describe::arguments::PlaceholderText;
+use muster_frontend::describe::ensemble::{Ensemble, EnsembleTask};
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::receive::download::{TaskStreams, download};
+use muster_frontend::receive::notes::RunNotes;
+use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::records::left_results::RecoveredResults;
+use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_windowed,
 };
-use muster_client::{Arrivals, Client, ClientError, MasterUse, OutcomeWatch, StreamContents};
+use muster_frontend::{Arrivals, Client, ClientError, MasterUse, OutcomeWatch, StreamContents};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::task_set::tasks_of;

@@ -10,9 +10,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use muster_client::arguments::plain_text;
-use muster_client::ensemble::Ensemble;
-use muster_client::{FileError, dirs};
+use muster_frontend::FileError;
+use muster_frontend::describe::arguments::plain_text;
+use muster_frontend::describe::ensemble::Ensemble;
+use muster_frontend::records::dirs;
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::submit::SubmitKey;
@@ -330,7 +331,7 @@ const HEADER: &str = "Seq\tHost\tStarttime\tJobRuntime\tSend\tReceive\tExitval\t
 
 #[cfg(test)]
 mod tests {
-    use muster_client::ensemble::EnsembleSpec;
+    use muster_frontend::describe::ensemble::EnsembleSpec;
 
     use super::*;
 

@@ -4,11 +4,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use muster_client::arguments::PlaceholderText;
-use muster_client::download::TaskStreams;
-use muster_client::ensemble::Ensemble;
-use muster_client::sandbox_path::local_path;
-use muster_client::{FileError, StreamContents};
+use muster_frontend::describe::arguments::PlaceholderText;
+use muster_frontend::describe::ensemble::Ensemble;
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::receive::download::TaskStreams;
+use muster_frontend::{FileError, StreamContents};
 
 /// The place where streams are written.
 #[derive(Debug)]

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use muster_client::ensemble::{Ensemble, InputFiles, TaskDigests};
-use muster_client::signer::random_key;
-use muster_client::submit_ensemble::SubmittedPart;
-use muster_client::{Client, NewTasks};
+use muster_frontend::describe::ensemble::{Ensemble, InputFiles, TaskDigests};
+use muster_frontend::records::signer::random_key;
+use muster_frontend::submit::submit_ensemble::SubmittedPart;
+use muster_frontend::{Client, NewTasks};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::submit::{RowRun, SubmitKey};

@@ -6,9 +6,10 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
-use muster_client::ensemble::Ensemble;
-use muster_client::submit_ensemble::SubmittedPart;
-use muster_client::{Client, FileError, dirs};
+use muster_frontend::describe::ensemble::Ensemble;
+use muster_frontend::records::dirs;
+use muster_frontend::submit::submit_ensemble::SubmittedPart;
+use muster_frontend::{Client, FileError};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::task_record::TaskRecord;

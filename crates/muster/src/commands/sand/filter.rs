@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::FileError;
 use muster_engine::sand::filter::{FilterOptions, PieceOptions, compare_files, run};
+use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 
 use crate::args::{DebugArgs, PlaceArgs};

@@ -10,7 +10,8 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use muster_client::{FileError, dirs};
+use muster_frontend::FileError;
+use muster_frontend::records::dirs;
 use muster_node::daemon::DaemonError;
 use muster_node::pools::service_variables;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use muster_client::FileError;
-use muster_client::dirs::NoHome;
+use muster_frontend::FileError;
+use muster_frontend::records::dirs::NoHome;
 use muster_proto::diagnostic::CommandError;
 
 use super::definition::{Definition, this_host};

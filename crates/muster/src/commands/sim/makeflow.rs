@@ -5,9 +5,9 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use muster_client::FileError;
 use muster_engine::Unsupported;
 use muster_engine::makeflow::{Language, default_log, read_workflow};
+use muster_frontend::FileError;
 use muster_node::host;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};

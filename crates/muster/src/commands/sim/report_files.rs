@@ -4,7 +4,7 @@ use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_report::charts::Figure;
 
 /// The files of a report. Existing files of the same names are overwritten, others are left alone.

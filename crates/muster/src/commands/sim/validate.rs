@@ -9,10 +9,10 @@ use std::path::PathBuf;
 
 use clap::builder::PossibleValue;
 use clap::{Args, ValueEnum};
-use muster_client::FileError;
-use muster_client::embedded::site_name;
-use muster_client::scratch::Scratch;
-use muster_client::scratch::{Cleanup, command_scratch};
+use muster_frontend::FileError;
+use muster_frontend::local::embedded::site_name;
+use muster_frontend::local::scratch::Scratch;
+use muster_frontend::local::scratch::{Cleanup, command_scratch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_report::validation::{RunSummary, ValidationResult, host_table};
 use muster_sim::validation::{HostParameters, Model, Workload, WorkloadKind};

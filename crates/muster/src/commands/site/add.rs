@@ -5,8 +5,8 @@ use std::io::{self, Write as _};
 use std::process::{Command, Stdio};
 
 use clap::Args;
-use muster_client::FileError;
-use muster_client::find_master::CONNECT_TIMEOUT;
+use muster_frontend::FileError;
+use muster_frontend::connect::find_master::CONNECT_TIMEOUT;
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::clock::wall_ms;

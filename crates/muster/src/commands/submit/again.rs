@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::{env, io};
 
 use crate::submitted::RememberedSubmit;
-use muster_client::Client;
-use muster_client::ensemble::{Ensemble, InputFiles};
-use muster_client::sandbox_path::local_path;
-use muster_client::submit_ensemble::{
+use muster_frontend::Client;
+use muster_frontend::describe::ensemble::{Ensemble, InputFiles};
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_ensemble,
 };
 use muster_proto::diagnostic::CommandError;

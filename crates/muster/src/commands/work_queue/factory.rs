@@ -11,11 +11,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::FileError;
-use muster_client::arguments::plain_text;
-use muster_client::find_master::{CONNECT_TIMEOUT, MasterLocation};
-use muster_client::scratch::{Cleanup, Scratch};
-use muster_client::task_options::values::parse_resource;
+use muster_frontend::FileError;
+use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
+use muster_frontend::describe::arguments::plain_text;
+use muster_frontend::describe::task_options::values::parse_resource;
+use muster_frontend::local::scratch::{Cleanup, Scratch};
 use muster_node::daemon::DaemonError;
 use muster_pool::BatchSystem;
 use muster_proto::diagnostic::{CommandError, ExitCode};

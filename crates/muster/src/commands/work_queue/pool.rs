@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use muster_client::scratch::{Cleanup, Scratch};
-use muster_client::{FileError, dirs};
 use muster_engine::OPTIONS_RESOURCE;
+use muster_frontend::FileError;
+use muster_frontend::local::scratch::{Cleanup, Scratch};
+use muster_frontend::records::dirs;
 use muster_node::catalog::addresses::{advertised_addresses, any_address};
 use muster_node::pools::{PoolDir, PoolParent, keep_pools};
 use muster_node::runtime::SystemError;

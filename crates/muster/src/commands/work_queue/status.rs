@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use muster_client::find_master::{MasterLocation, projects_here};
-use muster_client::status_json;
+use muster_frontend::connect::find_master::{MasterLocation, projects_here};
+use muster_frontend::connect::status_json;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::peer::Role;
 use muster_proto::wire::{LinkStatus, StatusReply};
@@ -86,7 +86,7 @@ fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandE
     let catalog = args
         .catalog
         .clone()
-        .map(|list| muster_client::queue::catalog_addresses(Some(list)));
+        .map(|list| muster_frontend::queue::catalog_addresses(Some(list)));
     let location = args.manager.location(catalog)?;
     if location.address.is_some() || location.project.is_some() {
         return Ok(vec![location]);
@@ -96,7 +96,9 @@ fn locations(args: &WorkQueueStatusArgs) -> Result<Vec<MasterLocation>, CommandE
         ..location.clone()
     };
     let mut projects = projects_here()?;
-    projects.extend(muster_client::joined::projects(location.keys.as_deref()));
+    projects.extend(muster_frontend::connect::joined::projects(
+        location.keys.as_deref(),
+    ));
     projects.sort();
     projects.dedup();
     Ok(projects.into_iter().map(of_project).collect())

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
-use muster_client::FileError;
+use muster_frontend::FileError;
 use muster_node::daemon::DaemonError;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};

@@ -110,7 +110,6 @@ pub(super) fn draw_template(
     let is_batch_job = is_in_place && rng.permille(500);
     let checkpoint = is_batch_job || rng.permille(450);
     let in_sandbox = |rng: &mut Rng, permille| !is_in_place && rng.permille(permille);
-    let argv = Argv::new(&["play"]).unwrap_or_default();
     let data = context.site_data.as_ref();
     let (inputs, mut outputs) = if is_in_place {
         (Vec::new(), Vec::new())
@@ -127,13 +126,7 @@ pub(super) fn draw_template(
     let resources = draw_request(rng, context.largest);
     let counted = draw_counted(rng);
     Template {
-        command: if in_sandbox(rng, 200) {
-            Command::Call(argv)
-        } else if rng.permille(100) {
-            Command::Noop
-        } else {
-            Command::Exec(argv)
-        },
+        command: draw_command(rng, is_in_place),
         environment: vec![("SUBMIT".to_owned(), number.to_string())],
         inputs,
         outputs,
@@ -178,6 +171,17 @@ pub(super) fn draw_template(
         submit: rng
             .permille(700)
             .then(|| SubmitKey(u128::from(number).to_le_bytes())),
+    }
+}
+
+fn draw_command(rng: &mut Rng, is_in_place: bool) -> Command {
+    let argv = Argv::new(&["play"]).unwrap_or_default();
+    if !is_in_place && rng.permille(200) {
+        Command::Call(argv)
+    } else if rng.permille(100) {
+        Command::Noop
+    } else {
+        Command::Exec(argv)
     }
 }
 

@@ -1,0 +1,531 @@
+//! The connection of a user's program to a master: submits tasks, receives outcomes, transfers files.
+//!
+//! A [`Client`] has one control connection, and a bulk connection once files move. After an interruption or a restart
+//! or move of the master it reconnects and repeats the requests that were not answered. A submit is counted once, and an
+//! outcome is returned once. When the master cannot be reached for [`ClientOptions::reconnect_timeout`], all methods
+//! return a [`ClientError`]. So they do when a restored master lacks a task that the client has used.
+//!
+//! What to submit is in `ensemble` and `queue`, how a master is found in `find_master`.
+
+use std::hash::{BuildHasher, RandomState};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use muster_proto::limits::BATCH_MAX;
+use muster_proto::task::FileRef;
+use muster_proto::task_record::TaskRecord;
+use muster_proto::wire::{
+    CancelTasks, CancelWaiting, Delivered, Demand, DrainChange, DrainWindow, Drains, Explain,
+    ExplainSubject, Follow, Frame, FrameKind, Outcomes, OutputChunk, OutputSource,
+    OutputUnavailable, PoolCapacity, Pools, ReadOutput, RetryTasks, Status, StatusReply, StopTasks,
+    Watch, allowed,
+};
+use muster_proto::{Digest, MasterId, Peer, Role, SourceUrl, TaskId};
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+use muster_proto::certificates::as_project_owner;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::keep_renewed;
+use muster_transport::tasks::Tasks;
+
+use crate::receive::result_places::ResultPlaces;
+
+mod connect;
+mod data_finder;
+mod error;
+mod files;
+mod identity_check;
+mod inspect;
+mod local_store;
+mod master_address;
+mod outcome_watch;
+mod receive_files;
+mod send_files;
+mod session;
+mod submits;
+mod task_states;
+pub(crate) mod write_files;
+
+pub use data_finder::DataFinder;
+pub use error::ClientError;
+pub(crate) use local_store::buffer_name;
+pub use master_address::Relocation;
+pub use muster_proto::task_set::TaskRange;
+pub use muster_transfer::host_share::ShareDir;
+pub use outcome_watch::{Arrivals, OutcomeWatch};
+pub use receive_files::DownloadTarget;
+pub use submits::NewTasks;
+pub use write_files::ResultFile;
+
+use files::FileTransfers;
+use identity_check::IdentityCheck;
+use master_address::MasterAddress;
+use session::{ReplySender, Session, SessionRequest};
+use submits::SubmitSequence;
+
+/// Returns the ranges of tasks that are given in the order of their numbers.
+pub fn to_ranges(tasks: impl IntoIterator<Item = TaskId>) -> Vec<TaskRange> {
+    let mut ranges: Vec<TaskRange> = Vec::new();
+    for task in tasks {
+        match ranges.last_mut() {
+            Some((_, last)) if last.0 + 1 == task.0 => *last = task,
+            Some(_) | None => ranges.push((task, task)),
+        }
+    }
+    ranges
+}
+
+/// A connection to a master that outlives the master's restarts.
+///
+/// Methods take `&self` and may run concurrently. [`Client::close`] flushes all requests; dropping the client does not.
+#[derive(Debug)]
+pub struct Client {
+    requests: mpsc::Sender<SessionRequest>,
+    submits: Mutex<SubmitSequence>,
+    /// Makes the keys of this client's submits differ from those of every other client.
+    session_key: u64,
+    files: Arc<FileTransfers>,
+    /// Number of [`Client::read_output`] calls so far; matches replies to them.
+    reads: AtomicU64,
+    failure: Arc<OnceLock<ClientError>>,
+    identity: IdentityCheck,
+    tasks: Tasks,
+    /// Renews the certificate of a program that runs for weeks.
+    _renewal: Tasks,
+    user: Peer,
+    address: SocketAddr,
+}
+
+/// The way in which a client reaches its master.
+#[derive(Clone, Debug)]
+pub struct ClientOptions {
+    /// The master's address.
+    pub address: SocketAddr,
+    /// `Role::Master`, or `Role::Foreman` for a site's foreman, which answers about its workers.
+    pub role: Role,
+    /// The project that the master must have; none if it was named by its address.
+    pub project: Option<String>,
+    /// Where it looks for a master that has moved.
+    pub relocation: Relocation,
+    /// The user's certificate.
+    pub credentials: Arc<Credentials>,
+    /// The time that the master may be unreachable before the client fails.
+    pub reconnect_timeout: Duration,
+    /// The place where the master's store is found if it is on this host.
+    pub share_dir: ShareDir,
+}
+
+impl Client {
+    /// Connects to a master.
+    ///
+    /// # Errors
+    /// The master cannot be reached within the reconnect timeout, or refuses the connection.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime.
+    pub async fn connect(options: ClientOptions) -> Result<Client, ClientError> {
+        let (requests, receiver) = mpsc::channel(REQUESTS_QUEUED_MAX);
+        let failure = Arc::new(OnceLock::new());
+        let (connected, connected_receiver) = oneshot::channel();
+        let identity = IdentityCheck::default();
+        let address = Arc::new(MasterAddress::new(&options));
+        let files = Arc::new(FileTransfers::new(options.clone(), Arc::clone(&address)));
+        let session = Session::new(
+            options.clone(),
+            Arc::clone(&files),
+            receiver,
+            Arc::clone(&failure),
+            identity.clone(),
+        );
+        let mut tasks = Tasks::new();
+        tasks.spawn("client", session.run(connected));
+        let mut renewal = Tasks::new();
+        options.credentials.add_parent(options.address);
+        renewal.spawn("certificate", keep_renewed((*options.credentials).clone()));
+        let is_at_master = options.role == Role::Master;
+        let mut client = Client {
+            _renewal: renewal,
+            user: options.credentials.peer().clone(),
+            address: options.address,
+            requests,
+            submits: Mutex::new(SubmitSequence {
+                session: RandomState::new().hash_one(0),
+                sequence: 0,
+            }),
+            session_key: RandomState::new().hash_one(1),
+            files,
+            reads: AtomicU64::new(0),
+            failure,
+            identity,
+            tasks,
+        };
+        connected_receiver
+            .await
+            .map_err(|_| client.session_error())?;
+        client.address = address.get();
+        if is_at_master && client.user.role == Role::Submitter {
+            let owner = client.queue_info().await?.owner;
+            if let Some(user) = as_project_owner(&client.user, owner.as_deref()) {
+                client.user = user;
+            }
+        }
+        Ok(client)
+    }
+
+    /// The address at which the master has first answered.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// The address at which it has answered last.
+    pub fn current_address(&self) -> SocketAddr {
+        self.files.address.get()
+    }
+
+    /// The certificate of this connection.
+    pub fn credentials(&self) -> &Credentials {
+        &self.files.options.credentials
+    }
+
+    /// Who uses this connection.
+    pub fn user(&self) -> &Peer {
+        &self.user
+    }
+
+    /// Subscribes to the outcomes of `ranges`, present and future. It ends an earlier subscription.
+    /// A range that ends at `u64::MAX` holds only the tasks of this user. Programs that receive
+    /// results use an [`OutcomeWatch`].
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn watch(&self, ranges: Vec<TaskRange>) -> Result<OutcomeStream, ClientError> {
+        self.check_allowed(FrameKind::Watch)?;
+        self.identity.note_named(&ranges);
+        self.subscribe(Watch { ranges }.into()).await
+    }
+
+    /// Subscribes to the outcome of one task of any person, which is not taken by that. A master of
+    /// wire version 8 sends only outcomes that the user may take.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn follow(&self, task: TaskId) -> Result<OutcomeStream, ClientError> {
+        if !self.keeps_submits() {
+            self.check_allowed(FrameKind::Watch)?;
+        }
+        self.identity.note_named(&[(task, task)]);
+        self.subscribe(Follow { task }.into()).await
+    }
+
+    async fn subscribe(&self, frame: Frame) -> Result<OutcomeStream, ClientError> {
+        let (sender, receiver) = mpsc::channel(session::OUTCOMES_WAITING_MAX);
+        self.send_request(SessionRequest::Watch(frame, sender))
+            .await?;
+        Ok(OutcomeStream {
+            receiver,
+            failure: Arc::clone(&self.failure),
+        })
+    }
+
+    /// Tells the master that the user has the outcomes of `tasks` and their files, so that it may remove them.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn mark_delivered(&self, tasks: &[TaskId]) -> Result<(), ClientError> {
+        for part in tasks.chunks(BATCH_MAX) {
+            let tasks = part.to_vec();
+            self.send_request(SessionRequest::Delivered(Delivered { tasks }))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Cancels the tasks of `ranges` that have no outcome; returns their number.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn cancel(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
+        self.identity.note_named(&ranges);
+        self.request(CancelTasks { ranges }.into(), ReplySender::Cancelled)
+            .await
+    }
+
+    /// Cancels tasks, and returns how many. Running ones are told to exit, and what they save comes with their outcomes. Returns
+    /// when all have ended.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn stop(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
+        self.identity.note_named(&ranges);
+        self.request(StopTasks { ranges }.into(), ReplySender::Cancelled)
+            .await
+    }
+
+    /// Cancels tasks that neither a worker nor a foreman has, and returns how many. A master of an earlier release cancels all.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn cancel_waiting(&self, ranges: Vec<TaskRange>) -> Result<u64, ClientError> {
+        self.identity.note_named(&ranges);
+        self.request(CancelWaiting { ranges }.into(), ReplySender::Cancelled)
+            .await
+    }
+
+    /// Begins what [`Client::stop`] does, and does not wait for it.
+    ///
+    /// # Errors
+    /// The master cannot be reached.
+    pub async fn begin_stop(&self, ranges: Vec<TaskRange>) -> Result<(), ClientError> {
+        let (sender, _) = oneshot::channel();
+        let frame = StopTasks { ranges }.into();
+        self.send_request(SessionRequest::Frame(frame, ReplySender::Cancelled(sender)))
+            .await
+    }
+
+    /// Runs failed tasks again, under new numbers. A task may have a number under which the user has submitted it again. Returns
+    /// the tasks that run again with their new numbers, or none if the master's release does not do it.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn retry(
+        &self,
+        tasks: &[(TaskId, Option<TaskId>)],
+    ) -> Result<Option<Vec<(TaskId, TaskId)>>, ClientError> {
+        let mut retried = Vec::new();
+        for part in tasks.chunks(BATCH_MAX) {
+            let tasks = part.to_vec();
+            let reply = self.request(RetryTasks { tasks }.into(), ReplySender::Retried);
+            match reply.await? {
+                Some(tasks) => retried.extend(tasks),
+                None => return Ok(None),
+            }
+        }
+        Ok(Some(retried))
+    }
+
+    /// Keeps the master's tasks away from hosts, workers or sites, or no longer. Returns all times in which some are kept away
+    /// from, or none if the master's release does not do it. Without windows, it only returns them.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn drain(
+        &self,
+        change: DrainChange,
+        windows: Vec<DrainWindow>,
+    ) -> Result<Option<Vec<DrainWindow>>, ClientError> {
+        let master = MasterId(0);
+        let drains = Drains {
+            master,
+            change,
+            windows,
+        };
+        self.request(drains.into(), ReplySender::Drained).await
+    }
+
+    /// Returns the waiting tasks for which the caller may start workers, and the drained hosts. `workers` is the number that it can
+    /// still start. None if the master's release does not say.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn demand(&self, workers: u32) -> Result<Option<Demand>, ClientError> {
+        self.request(PoolCapacity { workers }.into(), ReplySender::Demand)
+            .await
+    }
+
+    /// Tells the master or foreman the time of the pools whose jobs the caller starts, for its status.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn report_pools(&self, pools: Pools) -> Result<(), ClientError> {
+        self.check_allowed(FrameKind::Pools)?;
+        self.send_request(SessionRequest::Pools(pools)).await
+    }
+
+    /// Returns the master's status.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn status(&self) -> Result<StatusReply, ClientError> {
+        self.request(Status {}.into(), ReplySender::Status).await
+    }
+
+    /// Returns the history of a task or of a file, oldest event first.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn explain(&self, subject: ExplainSubject) -> Result<Vec<String>, ClientError> {
+        self.request(Explain { subject }.into(), |reply| {
+            ReplySender::Explained(subject, reply)
+        })
+        .await
+    }
+
+    /// Returns the records of the tasks from `first` to `last`, in order, as many as the master sends at once. None if its
+    /// release lists no tasks.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn list_tasks(
+        &self,
+        first: TaskId,
+        last: TaskId,
+    ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+        let lines = self.explain(ExplainSubject::Tasks(first, last)).await?;
+        let records = lines.iter().map(|line| serde_json::from_str(line).ok());
+        Ok(records.collect())
+    }
+
+    /// Reads a part of what a running task has written to `source`, from byte `from` on.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn read_output(
+        &self,
+        task: TaskId,
+        source: OutputSource,
+        from: u64,
+    ) -> Result<Result<OutputChunk, OutputUnavailable>, ClientError> {
+        self.identity.note_named(&[(task, task)]);
+        let read = self.reads.fetch_add(1, Ordering::Relaxed);
+        let frame = ReadOutput {
+            ask: read,
+            master: None,
+            task,
+            source,
+            from,
+        };
+        self.request(frame.into(), |reply| ReplySender::OutputRead(read, reply))
+            .await
+    }
+
+    /// Sends those of `files` that the master lacks.
+    ///
+    /// # Errors
+    /// A file cannot be read or does not match its digest, or the master cannot be reached.
+    pub async fn put_files(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
+        self.check_allowed(FrameKind::Submit)?;
+        self.files.put(files).await
+    }
+
+    /// Returns how many bytes of files this client has sent.
+    pub fn sent_file_bytes(&self) -> u64 {
+        self.files.sent_bytes()
+    }
+
+    /// Tells the master from which URLs files can be fetched, so that sites fetch large ones there. Small files are
+    /// skipped.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn put_source_urls(
+        &self,
+        sources: &[(FileRef, SourceUrl)],
+    ) -> Result<(), ClientError> {
+        self.files.put_source_urls(sources).await
+    }
+
+    /// Downloads files to their names below `root`. Each is verified and appears whole or not at all.
+    ///
+    /// # Errors
+    /// The master lacks a file, a name cannot be written, or the master cannot be reached. Earlier files are in place.
+    pub async fn get_files(
+        &self,
+        root: &Path,
+        targets: &[DownloadTarget],
+    ) -> Result<(), ClientError> {
+        self.files.get(root, targets).await
+    }
+
+    /// Downloads results of tasks below `root`, as `places` allows. Those that cannot be written are noted there.
+    ///
+    /// # Errors
+    /// The master lacks a file or cannot be reached. Earlier files are in place.
+    pub async fn get_results(
+        &self,
+        root: &Path,
+        places: &Arc<ResultPlaces>,
+        files: &[ResultFile],
+    ) -> Result<(), ClientError> {
+        self.files.get_results(root, places, files).await
+    }
+
+    /// Closes the connection after the master has received all requests.
+    pub async fn close(mut self) {
+        drop(self.requests);
+        self.tasks.join().await;
+        self.files.close().await;
+    }
+
+    /// Returns an error if the user's role may not send such a frame. The master would only close the connection.
+    fn check_allowed(&self, kind: FrameKind) -> Result<(), ClientError> {
+        match allowed(self.user.role, kind) {
+            true => Ok(()),
+            false => Err(ClientError::NotAllowed(self.user.clone())),
+        }
+    }
+
+    /// Returns what finds files at sites, for threads that prepare tasks.
+    pub fn data_finder(&self) -> DataFinder {
+        DataFinder {
+            requests: self.requests.clone(),
+            user: self.user.clone(),
+        }
+    }
+
+    async fn request<T>(
+        &self,
+        frame: Frame,
+        reply: impl FnOnce(oneshot::Sender<T>) -> ReplySender,
+    ) -> Result<T, ClientError> {
+        self.check_allowed(frame.kind())?;
+        let (sender, receiver) = oneshot::channel();
+        self.send_request(SessionRequest::Frame(frame, reply(sender)))
+            .await?;
+        receiver.await.map_err(|_| self.session_error())
+    }
+
+    async fn send_request(&self, request: SessionRequest) -> Result<(), ClientError> {
+        self.requests
+            .send(request)
+            .await
+            .map_err(|_| self.session_error())
+    }
+
+    fn session_error(&self) -> ClientError {
+        session_error(&self.failure)
+    }
+}
+
+/// The outcomes of watched tasks, in the order in which they arrive.
+#[derive(Debug)]
+pub struct OutcomeStream {
+    receiver: mpsc::Receiver<Outcomes>,
+    failure: Arc<OnceLock<ClientError>>,
+}
+
+impl OutcomeStream {
+    /// Waits for more outcomes; `None` after another watch has replaced this one. Cancel safe.
+    ///
+    /// Each outcome is returned once, even if the master repeats it.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn next(&mut self) -> Result<Option<Outcomes>, ClientError> {
+        match self.receiver.recv().await {
+            Some(outcomes) => Ok(Some(outcomes)),
+            None if self.failure.get().is_some() => Err(session_error(&self.failure)),
+            None => Ok(None),
+        }
+    }
+}
+
+fn session_error(failure: &OnceLock<ClientError>) -> ClientError {
+    let failure = failure.get().cloned();
+    failure.expect("a session ends by failing, or by a close that takes the client away")
+}
+
+/// Requests queued for the session; further callers wait.
+const REQUESTS_QUEUED_MAX: usize = 64;

@@ -1,0 +1,317 @@
+//! The bulk connection of a client: sends files to a master and downloads files from it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_proto::limits::{DIGESTS_PER_REQUEST_MAX, ELSEWHERE_BYTES_MIN};
+use muster_proto::task::FileRef;
+use muster_proto::wire::CloseCode;
+use muster_proto::wire::bulk::Request;
+use muster_proto::{Digest, Role, SourceUrl};
+use muster_transfer::fetch::send_request;
+use muster_transfer::stream::{self, TransferError};
+use muster_transport::Backoff;
+use muster_transport::clock::Clock;
+use muster_transport::endpoint::{Link, LinkKind};
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::connect::check_dial_error;
+use super::local_store::LocalStore;
+use super::master_address::MasterAddress;
+use super::receive_files::{Download, DownloadTarget};
+use super::send_files::send_missing;
+use super::write_files::{ResultFile, path_of};
+use super::{ClientError, ClientOptions};
+use crate::receive::result_places::{ResultPlaces, UnplacedResult};
+
+/// A client's bulk connection. It is opened with the first transfer, and again after it was lost.
+#[derive(Debug)]
+pub(super) struct FileTransfers {
+    pub options: ClientOptions,
+    pub address: Arc<MasterAddress>,
+    /// Files that were sent, and that no acknowledged submit has named. A standby gets them only with that.
+    unsubmitted: std::sync::Mutex<BTreeMap<Digest, PathBuf>>,
+    clock: Clock,
+    connection: Mutex<Option<(Link, Option<LocalStore>)>>,
+    /// Bytes of files sent so far, for people.
+    sent_bytes: Arc<AtomicU64>,
+}
+
+impl FileTransfers {
+    pub(super) fn new(options: ClientOptions, address: Arc<MasterAddress>) -> FileTransfers {
+        FileTransfers {
+            options,
+            address,
+            unsubmitted: std::sync::Mutex::default(),
+            clock: Clock::start(),
+            connection: Mutex::new(None),
+            sent_bytes: Arc::default(),
+        }
+    }
+
+    /// See [`Client::sent_file_bytes`](super::Client::sent_file_bytes).
+    pub(super) fn sent_bytes(&self) -> u64 {
+        self.sent_bytes.load(Ordering::Relaxed)
+    }
+
+    /// See [`Client::put_files`](super::Client::put_files).
+    pub(super) async fn put(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
+        if self.address.can_move() {
+            self.lock_unsubmitted().extend(files.iter().cloned());
+        }
+        self.send(files).await
+    }
+
+    /// Sends a master that has moved the files that the next submits may name.
+    pub(super) async fn put_again(&self) {
+        let files: Vec<(Digest, PathBuf)> = self.lock_unsubmitted().clone().into_iter().collect();
+        if let Err(ClientError::File { .. } | ClientError::InputChanged { .. }) =
+            self.send(&files).await
+        {
+            for file in files.chunks(1) {
+                // The tasks of a file that is gone fail for its lack.
+                self.send(file).await.ok();
+            }
+        }
+    }
+
+    /// Returns those of `digests` that no acknowledged submit has named.
+    pub(super) fn unsubmitted_among(&self, digests: impl Iterator<Item = Digest>) -> Vec<Digest> {
+        let unsubmitted = self.lock_unsubmitted();
+        if unsubmitted.is_empty() {
+            Vec::new()
+        } else {
+            digests
+                .filter(|digest| unsubmitted.contains_key(digest))
+                .collect()
+        }
+    }
+
+    /// Notes that an acknowledged submit has named these files.
+    pub(super) fn mark_submitted(&self, digests: &[Digest]) {
+        let mut unsubmitted = self.lock_unsubmitted();
+        digests
+            .iter()
+            .for_each(|digest| drop(unsubmitted.remove(digest)));
+    }
+
+    fn lock_unsubmitted(&self) -> MutexGuard<'_, BTreeMap<Digest, PathBuf>> {
+        self.unsubmitted
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn send(&self, files: &[(Digest, PathBuf)]) -> Result<(), ClientError> {
+        for files in files.chunks(DIGESTS_PER_REQUEST_MAX) {
+            let mut tries = TRIES_MAX;
+            loop {
+                // Each try asks again which files are missing, and so continues where the last one failed.
+                let (link, local_store) = self.connect().await?;
+                match send_missing(&link, local_store, files, &self.sent_bytes).await {
+                    Ok(()) => break,
+                    Err(failure) => tries = count_failure(failure, tries)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// See [`Client::put_source_urls`](super::Client::put_source_urls).
+    pub(super) async fn put_source_urls(
+        &self,
+        sources: &[(FileRef, SourceUrl)],
+    ) -> Result<(), ClientError> {
+        let is_large = |(file, _): &&(FileRef, SourceUrl)| file.bytes >= ELSEWHERE_BYTES_MIN;
+        for (file, url) in sources.iter().filter(is_large) {
+            let request = Request::PutSourceUrl(file.digest, url.clone());
+            let mut tries = TRIES_MAX;
+            loop {
+                let (link, _) = self.connect().await?;
+                let sent = async {
+                    let (_sending, mut answer) = send_request(&link, &request).await?;
+                    stream::read_exact(&mut answer, &mut [0]).await
+                };
+                match sent.await {
+                    // The URL is a hint. An older master refuses the request.
+                    Ok(()) | Err(TransferError::Refused(_)) => break,
+                    Err(stop) => tries = count_failure(stop.into(), tries)?,
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// See [`Client::get_files`](super::Client::get_files).
+    pub(super) async fn get(
+        &self,
+        root: &Path,
+        targets: &[DownloadTarget],
+    ) -> Result<(), ClientError> {
+        let files: Vec<ResultFile> = targets.iter().map(ResultFile::plain).collect();
+        let places = Arc::default();
+        let mut download = Download::new(root, &places, &files).await?;
+        self.receive(&mut download).await
+    }
+
+    /// See [`Client::get_results`](super::Client::get_results).
+    pub(super) async fn get_results(
+        &self,
+        root: &Path,
+        places: &Arc<ResultPlaces>,
+        files: &[ResultFile],
+    ) -> Result<(), ClientError> {
+        let unplaced = |file: &ResultFile, error: String| {
+            let result = UnplacedResult {
+                task: file.task,
+                path: root.join(path_of(&file.target.name)),
+                file: file.clone(),
+                error,
+            };
+            places.note(|notes| notes.unplaced.push(result));
+        };
+        let mut download = match Download::new(root, places, files).await {
+            Ok(download) => download,
+            Err(ClientError::File { source, .. }) => {
+                files
+                    .iter()
+                    .for_each(|file| unplaced(file, source.to_string()));
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+        while let Err(error) = self.receive(&mut download).await {
+            match (error, download.skip()) {
+                (ClientError::File { source, .. }, Some(file)) => {
+                    unplaced(file, source.to_string());
+                }
+                (error, _) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Receives the remaining files of a download, up to the first that cannot be written.
+    async fn receive(&self, download: &mut Download<'_>) -> Result<(), ClientError> {
+        let mut tries = TRIES_MAX;
+        while download.remaining() > 0 {
+            let before = download.remaining();
+            let (link, local_store) = self.connect().await?;
+            if let Err(failure) = download.receive_some(&link, local_store).await {
+                tries = count_failure(failure, tries)?;
+            }
+            if download.remaining() < before {
+                tries = TRIES_MAX;
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the connection.
+    pub(super) async fn close(&self) {
+        if let Some((link, _)) = self.connection.lock().await.take() {
+            link.finish(CloseCode::Done).await;
+        }
+    }
+
+    /// Returns the open connection or a new one, and the master's store if that is on this host.
+    async fn connect(&self) -> Result<(Link, Option<LocalStore>), ClientError> {
+        let mut connection = self.connection.lock().await;
+        if let Some((link, local_store)) = connection.as_ref()
+            && timeout(Duration::ZERO, link.closed()).await.is_err()
+        {
+            return Ok((link.clone(), local_store.clone()));
+        }
+        let started = self.clock.now();
+        let mut backoff = Backoff::default();
+        loop {
+            let address = self.address.get();
+            match backoff
+                .dial(
+                    address,
+                    &self.options.credentials,
+                    LinkKind::Bulk,
+                    &[Role::Master],
+                )
+                .await
+            {
+                Ok(link) if !self.address.set_bulk_link(address, &link) => {
+                    link.close(CloseCode::Done)
+                }
+                Ok(link) => {
+                    let ClientOptions {
+                        share_dir,
+                        credentials,
+                        ..
+                    } = &self.options;
+                    let store =
+                        share_dir.open_master_store(credentials, link.peer(), address.port());
+                    return Ok(connection
+                        .insert((link, store.map(LocalStore::new)))
+                        .clone());
+                }
+                Err(error) => check_dial_error(&self.address, self.clock, started, error)?,
+            }
+            sleep(backoff.next_wait()).await;
+        }
+    }
+}
+
+/// The reason why a transfer failed.
+pub(super) enum TransferFailure {
+    /// The connection failed; a new one may work.
+    Connection(TransferError),
+    /// Another try would fail as well.
+    Permanent(ClientError),
+}
+
+impl From<TransferError> for TransferFailure {
+    fn from(stop: TransferError) -> TransferFailure {
+        match stop {
+            TransferError::Stalled | TransferError::ConnectionLost => {
+                TransferFailure::Connection(stop)
+            }
+            TransferError::Refused(_) | TransferError::Protocol => {
+                TransferFailure::Permanent(stop.into())
+            }
+        }
+    }
+}
+
+impl From<ClientError> for TransferFailure {
+    fn from(error: ClientError) -> TransferFailure {
+        TransferFailure::Permanent(error)
+    }
+}
+
+/// Returns the remaining tries after a failure.
+///
+/// # Errors
+/// The failure is permanent, or it was the last try.
+fn count_failure(failure: TransferFailure, tries: u32) -> Result<u32, ClientError> {
+    match failure {
+        TransferFailure::Connection(stop) if tries > 1 => {
+            tracing::debug!(why = %stop, "a transfer was interrupted; trying again");
+            Ok(tries - 1)
+        }
+        TransferFailure::Connection(stop) => Err(stop.into()),
+        TransferFailure::Permanent(error) => Err(error),
+    }
+}
+
+/// Adds the path to an error of the system.
+pub(super) fn file_error(path: &Path) -> impl FnOnce(io::Error) -> ClientError {
+    let path = path.to_owned();
+    move |source| ClientError::File {
+        path,
+        source: Arc::new(source),
+    }
+}
+
+/// Tries of one transfer on connections that open but fail. Connections that do not open are limited by the reconnect
+/// timeout.
+const TRIES_MAX: u32 = 8;

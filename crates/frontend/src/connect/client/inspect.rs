@@ -1,0 +1,148 @@
+//! The questions of views: overview, workers, tasks by phase, failures, history and events.
+//!
+//! Each returns `None` if the master is of an earlier release, or keeps no event log for it.
+
+use std::sync::atomic::Ordering;
+
+use muster_proto::TaskId;
+use muster_proto::load_history::LoadSample;
+use muster_proto::phase::Phase;
+use muster_proto::task_record::TaskRecord;
+use muster_proto::wire::{
+    Answer, EventLines, Inspect, LogPosition, Overview, Question, WorkerPage,
+};
+
+use super::session::ReplySender;
+use super::{Client, ClientError, TaskRange};
+
+impl Client {
+    /// Returns what the master knows without asking its sites. It is cheap at any size.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn overview(&self) -> Result<Option<Overview>, ClientError> {
+        let Answer::Overview(overview) = self.inspect(Question::Overview).await? else {
+            return Ok(None);
+        };
+        Ok(Some(*overview))
+    }
+
+    /// Returns the workers at any depth, with this project's tasks, as one page.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn workers(&self) -> Result<Option<WorkerPage>, ClientError> {
+        let mut all = WorkerPage::default();
+        loop {
+            let after = all.workers.last().map(|last| last.key.clone());
+            let question = Question::Workers {
+                master: None,
+                after: after.clone(),
+            };
+            let Answer::Workers(page) = self.inspect(question).await? else {
+                return Ok(None);
+            };
+            let has_more =
+                page.is_cut && page.workers.last().map(|last| &last.key) > after.as_ref();
+            all.workers.extend(page.workers);
+            all.tasks_at_sites.extend(page.tasks_at_sites);
+            for note in page.notes {
+                if !all.notes.contains(&note) {
+                    all.notes.push(note);
+                }
+            }
+            if !has_more {
+                return Ok(Some(all));
+            }
+        }
+    }
+
+    /// Returns the first tasks of a range, in order: all that are in a phase, and others that may
+    /// be. [`TaskPlaces`](crate::connect::task_places::TaskPlaces) tells them apart.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn list_phase(
+        &self,
+        (first, last): TaskRange,
+        phase: Phase,
+    ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+        if phase != Phase::Done
+            && let Some(records) = self.records(Question::Tasks((first, last), phase)).await?
+        {
+            return Ok(Some(records));
+        }
+        self.list_tasks(first, last).await
+    }
+
+    /// Returns the first tasks of a range that wait in one queue with `other`.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn list_queue(
+        &self,
+        range: TaskRange,
+        other: TaskId,
+    ) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+        self.records(Question::TasksQueuedWith(range, other)).await
+    }
+
+    /// Returns the size and the first task of the largest groups of equal failures.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn failures(&self) -> Result<Option<Vec<(u64, TaskRecord)>>, ClientError> {
+        let Answer::Failures(groups) = self.inspect(Question::Failures).await? else {
+            return Ok(None);
+        };
+        let parse =
+            |(count, line): &(u64, String)| Some((*count, serde_json::from_str(line).ok()?));
+        Ok(groups.iter().map(parse).collect())
+    }
+
+    /// Returns the load of the project over time, downsampled, the oldest sample first.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn load_history(&self) -> Result<Option<Vec<LoadSample>>, ClientError> {
+        let mut all: Vec<LoadSample> = Vec::new();
+        loop {
+            let after_ms = all.last().map_or(0, |last| last.at_ms);
+            let Answer::History(samples) = self.inspect(Question::History(after_ms)).await? else {
+                return Ok(None);
+            };
+            if samples.last().is_none_or(|last| last.at_ms <= after_ms) {
+                return Ok(Some(all));
+            }
+            all.extend(samples);
+        }
+    }
+
+    /// Returns the lines of the event log behind a position, as many as are sent at once.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn events(&self, after: LogPosition) -> Result<Option<EventLines>, ClientError> {
+        let Answer::Events(lines) = self.inspect(Question::Events(after)).await? else {
+            return Ok(None);
+        };
+        Ok(Some(lines))
+    }
+
+    async fn records(&self, question: Question) -> Result<Option<Vec<TaskRecord>>, ClientError> {
+        let Answer::Tasks(lines) = self.inspect(question).await? else {
+            return Ok(None);
+        };
+        Ok(lines
+            .iter()
+            .map(|line| serde_json::from_str(line).ok())
+            .collect())
+    }
+
+    async fn inspect(&self, question: Question) -> Result<Answer, ClientError> {
+        let ask = self.reads.fetch_add(1, Ordering::Relaxed);
+        let frame = Inspect { ask, question }.into();
+        self.request(frame, |reply| ReplySender::Inspected(ask, reply))
+            .await
+    }
+}

@@ -1,0 +1,212 @@
+//! Copies files to and from the store of a master on the same host.
+//!
+//! Errors are not reported: a file that cannot be copied is transferred over the connection, which reports errors.
+
+use std::collections::VecDeque;
+use std::io::{self, Read};
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::thread;
+
+use muster_proto::Digest;
+use muster_store::ContentStore;
+use muster_store::content::{BUFFER_BYTES, READ_BYTES};
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use super::write_files::{OutputDir, ResultFile, TempFile, WriteResult};
+use muster_transfer::store_handle::blocking;
+
+/// The store of a master on this host.
+#[derive(Clone, Debug)]
+pub(super) struct LocalStore(Arc<ContentStore>);
+
+impl LocalStore {
+    pub(super) fn new(store: ContentStore) -> LocalStore {
+        LocalStore(Arc::new(store))
+    }
+
+    /// Copies `files` into the store, and removes partial copies that killed commands have left there. Files that
+    /// cannot be copied are skipped.
+    pub(super) async fn put(&self, files: &[(Digest, PathBuf)], sent_bytes: &Arc<AtomicU64>) {
+        let store = Arc::clone(&self.0);
+        blocking(move || store.remove_leftovers().map_err(io::Error::other))
+            .await
+            .ok();
+        let mut copies = VecDeque::new();
+        for (digest, path) in files {
+            if copies.len() == threads()
+                && let Some(oldest) = copies.pop_front()
+            {
+                finish(oldest).await;
+            }
+            let (store, digest, path) = (Arc::clone(&self.0), *digest, path.clone());
+            let sent_bytes = Arc::clone(sent_bytes);
+            copies.push_back(spawn_blocking(move || {
+                if let Err(why) = copy_to_store(&store, (digest, &path), &sent_bytes) {
+                    tracing::debug!(path = %path.display(), %why, "a file cannot be copied to the master's store; sending it");
+                }
+            }));
+        }
+        for copy in copies {
+            finish(copy).await;
+        }
+    }
+
+    /// Copies `targets` below `root` up to the first that cannot be copied; returns how many.
+    pub(super) async fn get(&self, root: &Arc<OutputDir>, targets: &[ResultFile]) -> usize {
+        let (store, root, targets) = (Arc::clone(&self.0), Arc::clone(root), targets.to_vec());
+        let placed = blocking(move || {
+            let series = targets.chunk_by(may_overlap);
+            let mut placed = 0;
+            for group in series.flat_map(|series| series.chunks(threads())) {
+                // Files get their names in order, because the first result of a name keeps it.
+                for (target, file) in group.iter().zip(copy_group(&store, &root, group)) {
+                    match file.and_then(|file| file.finish(target.digest())) {
+                        Ok(WriteResult::Written) => placed += 1,
+                        Ok(WriteResult::DigestMismatch) | Err(_) => return Ok(placed),
+                    }
+                }
+            }
+            Ok(placed)
+        });
+        placed.await.unwrap_or(0)
+    }
+}
+
+/// Returns the number of files that are copied at once. One thread is slower than memory.
+fn threads() -> usize {
+    static THREADS: LazyLock<usize> =
+        LazyLock::new(|| thread::available_parallelism().map_or(1, |it| it.get().min(THREADS_MAX)));
+    *THREADS
+}
+
+async fn finish(copy: JoinHandle<()>) {
+    if let Err(error) = copy.await
+        && error.is_panic()
+    {
+        resume_unwind(error.into_panic());
+    }
+}
+
+fn copy_to_store(
+    store: &ContentStore,
+    (digest, path): (Digest, &Path),
+    sent_bytes: &AtomicU64,
+) -> io::Result<()> {
+    let bytes = std::fs::metadata(path)?.len();
+    if path.ends_with(buffer_name(digest)) && store.link_in(path, digest).is_ok() {
+        sent_bytes.fetch_add(bytes, Ordering::Relaxed);
+        return Ok(());
+    }
+    let piece = bytes.min(READ_BYTES as u64);
+    let on_progress = || {
+        sent_bytes.fetch_add(piece, Ordering::Relaxed);
+    };
+    let copied = store.import_as(path, digest, &on_progress);
+    copied.map_err(io::Error::other)
+}
+
+/// Whether two results are worth a thread each, and neither can be a directory of the other.
+fn may_overlap(first: &ResultFile, second: &ResultFile) -> bool {
+    let depth = |file: &ResultFile| file.target.name.parts().count();
+    first.bytes().min(second.bytes()) >= THREAD_BYTES_MIN && depth(first) == depth(second)
+}
+
+/// Copies each file to a temporary name, all at once.
+fn copy_group(
+    store: &ContentStore,
+    root: &OutputDir,
+    group: &[ResultFile],
+) -> Vec<io::Result<TempFile>> {
+    let Some((first, others)) = group.split_first() else {
+        return Vec::new();
+    };
+    thread::scope(|scope| {
+        let begin = |target| {
+            let copy = move || copy_from_store(store, root, target);
+            thread::Builder::new().spawn_scoped(scope, copy)
+        };
+        let others: Vec<_> = others.iter().map(begin).collect();
+        let first = copy_from_store(store, root, first);
+        let others = others.into_iter();
+        let others = others.map(|it| it?.join().unwrap_or_else(|panic| resume_unwind(panic)));
+        std::iter::once(first).chain(others).collect()
+    })
+}
+
+/// Returns the name of a file with contents from memory. Nothing writes to such a file again, so
+/// the store takes a link to it.
+pub(crate) fn buffer_name(digest: Digest) -> String {
+    format!("{digest}.muster-buffer")
+}
+
+fn copy_from_store(
+    store: &ContentStore,
+    root: &OutputDir,
+    target: &ResultFile,
+) -> io::Result<TempFile> {
+    let source = store.open_object(target.digest());
+    let mut source = source.map_err(io::Error::other)?.take(target.bytes());
+    let mut file = root.create_file(target)?;
+    let mut chunk = Vec::with_capacity(target.bytes().min(BUFFER_BYTES as u64) as usize);
+    while (&mut source)
+        .take(BUFFER_BYTES as u64)
+        .read_to_end(&mut chunk)?
+        > 0
+    {
+        file.write(&chunk)?;
+        chunk.clear();
+    }
+    Ok(file)
+}
+
+/// Files that are copied at once on a large host.
+const THREADS_MAX: usize = 4;
+/// Bytes of a file whose copy takes much longer than the start of a thread.
+const THREAD_BYTES_MIN: u64 = 512 << 10;
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use muster_proto::task::FileRef;
+    use muster_proto::{RelPath, TaskId};
+
+    use super::*;
+    use crate::DownloadTarget;
+    use crate::receive::result_places::ResultPlaces;
+
+    #[tokio::test]
+    async fn large_results_get_their_names_in_order_up_to_the_first_that_is_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContentStore::open(&dir.path().join("store")).unwrap();
+        let contents = |task: u8| vec![task; THREAD_BYTES_MIN as usize];
+        let result = |task: u8| {
+            let mut writer = store.writer(THREAD_BYTES_MIN).unwrap();
+            writer.write_all(&contents(task)).unwrap();
+            let (digest, bytes) = writer.finish(None).unwrap();
+            let target = DownloadTarget {
+                name: RelPath::new("out").unwrap(),
+                file: FileRef { digest, bytes },
+                executable: false,
+            };
+            ResultFile {
+                task: TaskId(task.into()),
+                ..ResultFile::plain(&target)
+            }
+        };
+        let results = [1, 2, 3, 4].map(result);
+        store.remove(results[2].digest()).unwrap();
+        let out = dir.path().join("results");
+        let places = Arc::new(ResultPlaces::begin(dir.path()));
+        let root = Arc::new(OutputDir::open(&out, &places).unwrap());
+
+        let placed = LocalStore::new(store).get(&root, &results).await;
+
+        assert_eq!((placed, fs::read_dir(&out).unwrap().count()), (2, 2));
+        assert!(fs::read(out.join("out")).unwrap() == contents(1));
+        assert!(fs::read(out.join("out.t2")).unwrap() == contents(2));
+    }
+}

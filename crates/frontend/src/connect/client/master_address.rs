@@ -1,0 +1,208 @@
+//! The address of a client's master, which changes when the master moves or its standby takes over.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_node::catalog::{self, find_project};
+use muster_proto::wire::CloseCode;
+use muster_proto::{MasterId, Role};
+use muster_transport::Backoff;
+use muster_transport::clock::Clock;
+use muster_transport::endpoint::{Link, LinkKind};
+use muster_transport::identity::Credentials;
+use tokio::time::sleep;
+
+use super::ClientOptions;
+use crate::connect::find_master::find_on_this_host;
+
+/// Where a client looks for a master that no longer answers at its address.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Relocation {
+    /// Nowhere.
+    #[default]
+    None,
+    /// Among the user's masters on this host, and those of hosts with the same home directory.
+    ThisHost,
+    /// In the catalog with these replicas.
+    Catalog(Vec<String>),
+}
+
+impl Relocation {
+    /// Returns the catalog if there is one, and else this host.
+    pub fn by(catalog: Vec<String>) -> Relocation {
+        if catalog.is_empty() {
+            Relocation::ThisHost
+        } else {
+            Relocation::Catalog(catalog)
+        }
+    }
+}
+
+/// The address that a client's control and bulk connections share.
+#[derive(Debug)]
+pub(super) struct MasterAddress {
+    relocation: Relocation,
+    /// Whether the user has named the project, and not an address.
+    is_named: bool,
+    credentials: Arc<Credentials>,
+    reconnect_timeout: Duration,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug)]
+struct Known {
+    address: SocketAddr,
+    /// The project, as it was given or as the first master has named it.
+    project: Option<String>,
+    has_standby: bool,
+    /// The id of the project. A master that was given by its address is followed only under that id.
+    id: Option<MasterId>,
+    bulk_link: Option<Link>,
+}
+
+impl MasterAddress {
+    pub fn new(options: &ClientOptions) -> MasterAddress {
+        let known = Known {
+            address: options.address,
+            project: options.project.clone(),
+            has_standby: false,
+            id: None,
+            bulk_link: None,
+        };
+        MasterAddress {
+            relocation: options.relocation.clone(),
+            is_named: options.project.is_some(),
+            credentials: Arc::clone(&options.credentials),
+            reconnect_timeout: options.reconnect_timeout,
+            known: Mutex::new(known),
+        }
+    }
+
+    pub fn get(&self) -> SocketAddr {
+        self.lock().address
+    }
+
+    /// Whether the master may be found at another address.
+    pub fn can_move(&self) -> bool {
+        self.relocation != Relocation::None
+    }
+
+    /// Returns the time for which the master may be unreachable. Even a short command waits for a standby in sync.
+    pub fn patience(&self) -> Duration {
+        if self.lock().has_standby {
+            self.reconnect_timeout.max(TAKE_OVER_TIMEOUT)
+        } else {
+            self.reconnect_timeout
+        }
+    }
+
+    /// Notes the master that has answered. A transfer with another one is interrupted.
+    pub fn set(&self, address: SocketAddr, project: &str) {
+        let mut known = self.lock();
+        known.project.get_or_insert_with(|| project.to_owned());
+        if std::mem::replace(&mut known.address, address) != address {
+            self.credentials.add_parent(address);
+            known
+                .bulk_link
+                .take()
+                .inspect(|link| link.close(CloseCode::Done));
+        }
+    }
+
+    /// Notes the id that the master has told.
+    pub fn set_id(&self, id: MasterId) {
+        self.lock().id = Some(id);
+    }
+
+    /// Notes a bulk connection. Returns false if the master has moved since it was dialled.
+    pub fn set_bulk_link(&self, address: SocketAddr, link: &Link) -> bool {
+        let mut known = self.lock();
+        known.bulk_link = Some(link.clone());
+        known.address == address
+    }
+
+    /// Looks for the master at other addresses until it answers at one. The first look comes after `delay`.
+    pub async fn dial_moved(&self, delay: Duration) -> (SocketAddr, Link) {
+        sleep(delay).await;
+        loop {
+            if let Some(found) = self.try_to_dial_moved().await {
+                return found;
+            }
+            sleep(LOOK_UP_INTERVAL).await;
+        }
+    }
+
+    /// Does the same whenever the master is silent on `link`, which it may be for long before the link ends.
+    pub async fn dial_moved_when_silent(&self, link: &Link) -> (SocketAddr, Link) {
+        if !self.can_move() {
+            return std::future::pending().await;
+        }
+        let clock = Clock::start();
+        loop {
+            sleep(SILENCE_INTERVAL).await;
+            if link.silence(clock.now()).is_some()
+                && let Some(found) = self.try_to_dial_moved().await
+                && link.silence(clock.now()).is_some()
+            {
+                return found;
+            }
+        }
+    }
+
+    async fn try_to_dial_moved(&self) -> Option<(SocketAddr, Link)> {
+        let project = self.lock().project.clone()?;
+        for address in self.look_up(&project).await {
+            if address != self.get()
+                && let Ok(link) = Backoff::default()
+                    .dial(
+                        address,
+                        &self.credentials,
+                        LinkKind::Control,
+                        &[Role::Master],
+                    )
+                    .await
+                && link.peer().name == project
+            {
+                return Some((address, link));
+            }
+        }
+        None
+    }
+
+    async fn look_up(&self, project: &str) -> Vec<SocketAddr> {
+        let replicas = match &self.relocation {
+            Relocation::ThisHost if self.is_named => {
+                return find_on_this_host(project).into_iter().flatten().collect();
+            }
+            Relocation::None | Relocation::ThisHost => return Vec::new(),
+            Relocation::Catalog(replicas) => replicas.clone(),
+        };
+        let client = catalog::Client::new(replicas, Arc::clone(&self.credentials));
+        let mut found = Vec::new();
+        let id = find_project::find_id(&client, project, CATALOG_TIMEOUT).await;
+        if self.is_named || id.is_some() && id == self.lock().id {
+            found = find_project::find_project(&client, project, CATALOG_TIMEOUT)
+                .await
+                .unwrap_or_default();
+            if let Some(id) = id
+                && let Ok(Some(primary)) =
+                    find_project::find_primary(&client, id, CATALOG_TIMEOUT).await
+            {
+                self.lock().has_standby |= primary.record.standby.is_some();
+            }
+        }
+        client.close().await;
+        found
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The time in which a standby takes over, with room for a new leader of the catalog.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(20);
+const LOOK_UP_INTERVAL: Duration = Duration::from_secs(1);
+const SILENCE_INTERVAL: Duration = Duration::from_secs(1);
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,0 +1,155 @@
+//! Downloads files from a master.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_proto::RelPath;
+use muster_proto::task::FileRef;
+use muster_proto::wire::bulk::{ABSENT, Request};
+use muster_transfer::fetch::send_request;
+use muster_transfer::store_handle::blocking;
+use muster_transfer::stream::{self, RefusalReason, TransferError};
+use muster_transfer::{CHUNK_BYTES, PACK_BYTES, PACK_FILES, SMALL_BYTES};
+use muster_transport::endpoint::{Link, RateLimiter};
+use quinn::RecvStream;
+
+use super::ClientError;
+use super::files::{TransferFailure, file_error};
+use super::local_store::LocalStore;
+use super::write_files::{OutputDir, ResultFile, TempFile, WriteResult, path_of};
+use crate::receive::result_places::ResultPlaces;
+
+/// A file to download.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DownloadTarget {
+    /// Its name below the target directory.
+    pub name: RelPath,
+    /// Its contents.
+    pub file: FileRef,
+    /// Whether it may be executed.
+    pub executable: bool,
+}
+
+/// Files that are being downloaded into one directory.
+pub(super) struct Download<'a> {
+    root: Arc<OutputDir>,
+    path: PathBuf,
+    /// Files that are not written yet, in order.
+    remaining: &'a [ResultFile],
+}
+
+impl<'a> Download<'a> {
+    /// Creates the directory `root` if it is missing.
+    pub(super) async fn new(
+        root: &Path,
+        places: &Arc<ResultPlaces>,
+        targets: &'a [ResultFile],
+    ) -> Result<Download<'a>, ClientError> {
+        let (path, places) = (root.to_owned(), Arc::clone(places));
+        let root_dir = blocking(move || OutputDir::open(&path, &places)).await;
+        Ok(Download {
+            root: Arc::new(root_dir.map_err(file_error(root))?),
+            path: root.to_owned(),
+            remaining: targets,
+        })
+    }
+
+    /// Returns the number of files that are still missing.
+    pub(super) fn remaining(&self) -> usize {
+        self.remaining.len()
+    }
+
+    /// Gives up the next file.
+    pub(super) fn skip(&mut self) -> Option<&'a ResultFile> {
+        let (first, rest) = self.remaining.split_first()?;
+        self.remaining = rest;
+        Some(first)
+    }
+
+    /// Receives as many files as fit into one stream, or copies files from a store on this host.
+    pub(super) async fn receive_some(
+        &mut self,
+        link: &Link,
+        local_store: Option<LocalStore>,
+    ) -> Result<(), TransferFailure> {
+        if let Some(local_store) = local_store {
+            let first = &self.remaining[..self.remaining.len().min(PACK_FILES)];
+            let copied = local_store.get(&self.root, first).await;
+            self.remaining = &self.remaining[copied..];
+            if copied > 0 {
+                return Ok(());
+            }
+        }
+        let mut bytes = 0;
+        let mut count = 0;
+        while let Some(target) = self.remaining.get(count)
+            && count < PACK_FILES
+            && (count == 0 || bytes + target.bytes().min(PACK_BYTES + 1) <= PACK_BYTES)
+        {
+            bytes += target.bytes().min(PACK_BYTES + 1);
+            count += 1;
+        }
+        let pack = &self.remaining[..count];
+        let request = Request::Get(pack.iter().map(ResultFile::digest).collect());
+        let (_, mut answer) = send_request(link, &request).await?;
+        for target in pack {
+            self.receive_file(&mut answer, target).await?;
+            self.remaining = &self.remaining[1..];
+        }
+        Ok(())
+    }
+
+    async fn receive_file(
+        &self,
+        answer: &mut RecvStream,
+        target: &ResultFile,
+    ) -> Result<(), TransferFailure> {
+        let digest = target.digest();
+        let bytes = stream::read_length(answer).await?;
+        if bytes == ABSENT {
+            return Err(ClientError::ContentMissing { digest }.into());
+        }
+        if bytes != target.bytes() {
+            return Err(TransferError::Protocol.into());
+        }
+        let (root, file) = (Arc::clone(&self.root), target.clone());
+        let path = self.path.join(path_of(&target.target.name));
+        let create = move |first: Vec<u8>| write(root.create_file(&file)?, &first);
+        let mut remaining = bytes;
+        let first =
+            stream::read_small(answer, remaining.min(SMALL_BYTES), &RateLimiter::default()).await?;
+        remaining -= first.len() as u64;
+        let written = if remaining == 0 {
+            blocking(move || create(first)?.finish(digest)).await
+        } else {
+            let mut file = blocking(move || create(first))
+                .await
+                .map_err(file_error(&path))?;
+            while remaining > 0 {
+                let chunk = stream::read_small(
+                    answer,
+                    remaining.min(CHUNK_BYTES as u64),
+                    &RateLimiter::default(),
+                )
+                .await?;
+                remaining -= chunk.len() as u64;
+                file = blocking(move || write(file, &chunk))
+                    .await
+                    .map_err(file_error(&path))?;
+            }
+            blocking(move || file.finish(digest)).await
+        };
+        match written.map_err(file_error(&path))? {
+            WriteResult::Written => Ok(()),
+            WriteResult::DigestMismatch => {
+                Err(TransferError::Refused(RefusalReason::WrongContents).into())
+            }
+        }
+    }
+}
+
+fn write(mut file: TempFile, bytes: &[u8]) -> io::Result<TempFile> {
+    file.write(bytes)?;
+    Ok(file)
+}

@@ -1,0 +1,250 @@
+//! Submits tasks, and asks the master for the user's submits.
+
+use std::sync::Arc;
+
+use muster_proto::legacy::{LAST_VERSION, capabilities_of};
+use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
+use muster_proto::submit::{Rows, SubmitKey};
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::wire::{QuerySubmit, Submit, SubmitRecord};
+use muster_proto::{Capabilities, TaskId};
+
+use crate::describe::task_options::identity_of;
+
+use super::session::ReplySender;
+use super::{Client, ClientError, TaskRange};
+
+/// Tasks of one template, with what the master keeps of their submit.
+#[derive(Debug, Default)]
+pub struct NewTasks {
+    /// The tasks.
+    pub bodies: Vec<TaskBody>,
+    /// The row and the digest of each task, or nothing; see [`Rows`].
+    pub rows: Vec<(u64, u64)>,
+    /// See [`Submit::begins`].
+    pub begins: Option<Vec<u8>>,
+    /// See [`Submit::amends`].
+    pub amends: Vec<TaskId>,
+}
+
+/// Identifies a frame of tasks, so that the master recognises a repeated one.
+#[derive(Debug)]
+pub(super) struct SubmitSequence {
+    pub session: u64,
+    pub sequence: u64,
+}
+
+impl Client {
+    /// Submits tasks that share `template`. They are durable at the master when this returns (M1).
+    ///
+    /// Many tasks are sent in several frames. Returns the task ids in order, in as few ranges as possible.
+    ///
+    /// # Errors
+    /// The master refused the tasks, or cannot be reached. Frames before the refused one are submitted.
+    pub async fn submit(
+        &self,
+        template: &Template,
+        bodies: Vec<TaskBody>,
+    ) -> Result<Vec<TaskRange>, ClientError> {
+        self.submit_rows(
+            template,
+            NewTasks {
+                bodies,
+                ..NewTasks::default()
+            },
+        )
+        .await
+    }
+
+    /// Does the same for rows of an ensemble.
+    ///
+    /// # Errors
+    /// As [`Client::submit`].
+    pub async fn submit_rows(
+        &self,
+        template: &Template,
+        tasks: NewTasks,
+    ) -> Result<Vec<TaskRange>, ClientError> {
+        self.check_release(template, &tasks.bodies)?;
+        let mut ranges: Vec<TaskRange> = Vec::new();
+        for frame in split_into_frames(&Arc::new(template.clone()), tasks)? {
+            let (first, count) = self.submit_frame(frame).await?;
+            let last = TaskId(first.0 + u64::from(count).saturating_sub(1));
+            match ranges.last_mut() {
+                _ if count == 0 => {}
+                Some((_, before)) if before.0 + 1 == first.0 => *before = last,
+                Some(_) | None => ranges.push((first, last)),
+            }
+        }
+        Ok(ranges)
+    }
+
+    /// Returns a template as a part of this client's submit. Tasks with limits have a submit for
+    /// each set of options, so that they share the limits whatever is submitted between them.
+    pub(crate) fn in_own_submit(&self, template: &Template) -> Template {
+        let mut bytes = self.session_key.to_le_bytes().to_vec();
+        if template.running_max.is_some() || template.start_interval.is_some() {
+            muster_proto::tagged::append(&identity_of(template), &mut bytes);
+        }
+        let mut key = [0; 16];
+        blake3::Hasher::new()
+            .update(&bytes)
+            .finalize_xof()
+            .fill(&mut key);
+        Template {
+            submit: Some(SubmitKey(key)),
+            ..template.clone()
+        }
+    }
+
+    /// Whether the master keeps submits and output directories. Earlier releases do not.
+    pub fn keeps_submits(&self) -> bool {
+        self.identity.version() > LAST_VERSION
+    }
+
+    /// Returns the user's submit with this key, with all tasks that the master knows of it.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn submit_by_key(&self, key: SubmitKey) -> Result<Option<SubmitRecord>, ClientError> {
+        self.read_submit(Some(key), (TaskId(1), TaskId(u64::MAX)))
+            .await
+    }
+
+    /// Returns the user's first submit that has tasks of a range, with these.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn submit_in(&self, range: TaskRange) -> Result<Option<SubmitRecord>, ClientError> {
+        self.read_submit(None, range).await
+    }
+
+    async fn read_submit(
+        &self,
+        key: Option<SubmitKey>,
+        range: TaskRange,
+    ) -> Result<Option<SubmitRecord>, ClientError> {
+        let query = async |key, range| {
+            self.request(QuerySubmit { key, range }.into(), ReplySender::Submit)
+                .await
+        };
+        let Some(mut record) = query(key, range).await? else {
+            return Ok(None);
+        };
+        let mut is_cut = record.runs.len() == BATCH_MAX;
+        while let Some(last) = record.runs.last().filter(|_| is_cut) {
+            let next = TaskId(last.range().1.0.saturating_add(1));
+            let page = query(Some(record.key), (next, range.1)).await?;
+            let mut runs = page.map(|page| page.runs).unwrap_or_default();
+            is_cut = runs.len() == BATCH_MAX;
+            runs.retain(|run| run.first >= next);
+            is_cut &= !runs.is_empty();
+            record.runs.extend(runs);
+        }
+        Ok(Some(record))
+    }
+
+    /// Refuses tasks that a master of an earlier release would not run correctly.
+    fn check_release(&self, template: &Template, tasks: &[TaskBody]) -> Result<(), ClientError> {
+        if self.keeps_submits() {
+            return Ok(());
+        }
+        // A worker matches such patterns, or fails the task. Checkpoints are those of that release.
+        let has = capabilities_of(self.identity.version())
+            | Capabilities::DIRECTORY_PATTERNS
+            | Capabilities::SNAPSHOTS;
+        let needs = tasks.iter().map(TaskBody::needs).chain([template.needs()]);
+        match needs.collect::<Capabilities>().without(has) {
+            Capabilities::NONE => Ok(()),
+            missing => Err(ClientError::EarlierRelease {
+                address: self.address,
+                missing,
+            }),
+        }
+    }
+
+    async fn submit_frame(&self, frame: Submit) -> Result<(TaskId, u32), ClientError> {
+        // The lock keeps the frames of a session in order, as the master requires.
+        let mut submits = self.submits.lock().await;
+        submits.sequence += 1;
+        let (session, sequence) = (submits.session, submits.sequence);
+        let frame = Submit {
+            session,
+            sequence,
+            ..frame
+        };
+        let inputs = frame
+            .template
+            .files()
+            .chain(frame.tasks.iter().flat_map(TaskBody::files));
+        let named = self
+            .files
+            .unsubmitted_among(inputs.map(|input| input.file.digest));
+        let reply = self.request(frame.into(), |reply| {
+            ReplySender::Submitted(sequence, reply)
+        });
+        let accepted = reply.await?.map_err(ClientError::SubmitRefused)?;
+        self.files.mark_submitted(&named);
+        Ok(accepted)
+    }
+}
+
+/// Splits tasks into frames of at most [`BATCH_MAX`] tasks and, with the template, [`BODY_BYTES_MAX`] bytes.
+fn split_into_frames(
+    template: &Arc<Template>,
+    tasks: NewTasks,
+) -> Result<Vec<Submit>, ClientError> {
+    let empty = || Submit {
+        template: Arc::clone(template),
+        ..Submit::default()
+    };
+    let base = template.weight();
+    let mut bytes = base + tasks.begins.as_ref().map_or(0, Vec::len);
+    let first = tasks.begins.map(|note| Submit {
+        begins: Some(note),
+        ..empty()
+    });
+    let mut frames = Vec::from_iter(first);
+    let (mut rows, mut amends) = (tasks.rows.into_iter(), tasks.amends.into_iter());
+    for task in tasks.bodies {
+        let weight = task.weight();
+        if base + weight > BODY_BYTES_MAX {
+            return Err(ClientError::TooLarge {
+                bytes: base + weight,
+            });
+        }
+        bytes += weight + ROWS_BYTES;
+        if frames
+            .last()
+            .is_none_or(|it| it.tasks.len() == BATCH_MAX || bytes > BODY_BYTES_MAX)
+        {
+            frames.push(empty());
+            bytes = base + weight + ROWS_BYTES;
+        }
+        let last = frames.len() - 1;
+        frames[last].tasks.push(task);
+        frames[last].amends.extend(amends.next());
+        if let Some(row) = rows.next() {
+            add_row(&mut frames[last].rows, row);
+        }
+    }
+    Ok(frames)
+}
+
+fn add_row(rows: &mut Vec<Rows>, (row, digest): (u64, u64)) {
+    match rows.last_mut() {
+        Some(last)
+            if (last.digest, digest) == (0, 0) && last.row + u64::from(last.count) == row =>
+        {
+            last.count += 1;
+        }
+        Some(_) | None => rows.push(Rows {
+            row,
+            count: 1,
+            digest,
+        }),
+    }
+}
+
+/// The most bytes that the row of a task, and the task that it amends, take in a frame.
+const ROWS_BYTES: usize = 32;

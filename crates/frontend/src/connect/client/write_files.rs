@@ -1,0 +1,495 @@
+//! Writes files into a user's directory. A file appears whole, under its own name, and where the user's links lead.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Seek, SeekFrom, Write};
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+use std::process;
+use std::sync::Arc;
+
+use muster_proto::task::FileAttributes;
+use muster_proto::{Digest, RelPath, TaskId, os_text};
+use rustix::fs::{
+    AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, mkdirat, openat, renameat, unlinkat,
+};
+use rustix::io::Errno;
+
+use super::DownloadTarget;
+use crate::receive::result_places::ResultPlaces;
+
+/// A file to write, and what is known of it.
+#[derive(Clone, Debug)]
+pub struct ResultFile {
+    /// Its name below the directory, its contents, and whether it may be executed.
+    pub target: DownloadTarget,
+    /// The task that returns it.
+    pub task: TaskId,
+    /// Its permissions and time; none for those of a new file.
+    pub attributes: Option<FileAttributes>,
+}
+
+/// A directory for downloaded files. Its own path and the links in it are the user's, and are followed.
+#[derive(Debug)]
+pub(crate) struct OutputDir {
+    path: PathBuf,
+    dir: OwnedFd,
+    places: Arc<ResultPlaces>,
+}
+
+/// A file under a temporary name. It is removed unless [`TempFile::finish`] renames it.
+#[derive(Debug)]
+pub(crate) struct TempFile {
+    dir: OwnedFd,
+    file: File,
+    temp_name: String,
+    /// The last component of the file's name.
+    name: OsString,
+    hasher: blake3::Hasher,
+    /// Bytes so far, with those that were left out as holes.
+    bytes: u64,
+    task: TaskId,
+    attributes: Option<FileAttributes>,
+    places: Arc<ResultPlaces>,
+    path: PathBuf,
+}
+
+/// Whether the written bytes match the digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteResult {
+    /// They match, and the file has its name.
+    Written,
+    /// They differ, and the file is removed.
+    DigestMismatch,
+}
+
+impl ResultFile {
+    /// The digest of its contents.
+    pub(super) fn digest(&self) -> Digest {
+        self.target.file.digest
+    }
+
+    /// The length of its contents.
+    pub(super) fn bytes(&self) -> u64 {
+        self.target.file.bytes
+    }
+
+    /// A file that belongs to no task and gets the permissions of a new file.
+    pub(super) fn plain(target: &DownloadTarget) -> ResultFile {
+        ResultFile {
+            target: target.clone(),
+            task: TaskId(0),
+            attributes: None,
+        }
+    }
+}
+
+impl OutputDir {
+    /// Opens `path` and creates it if missing.
+    pub(crate) fn open(path: &Path, places: &Arc<ResultPlaces>) -> io::Result<OutputDir> {
+        fs::create_dir_all(path)?;
+        let dir = open_directory(CWD, path.as_os_str())?;
+        Ok(OutputDir {
+            path: path.to_owned(),
+            dir,
+            places: Arc::clone(places),
+        })
+    }
+
+    /// Creates a file under a temporary name, and its directories if missing.
+    pub(crate) fn create_file(&self, file: &ResultFile) -> io::Result<TempFile> {
+        let name = &file.target.name;
+        let (dir, last) = self.locate(name)?;
+        let default = match file.target.executable {
+            true => 0o777,
+            false => 0o666,
+        };
+        let (temp, temp_name) = create_temp_file(&dir, default)?;
+        Ok(TempFile {
+            dir,
+            file: temp,
+            temp_name,
+            name: last,
+            hasher: blake3::Hasher::new(),
+            bytes: 0,
+            task: file.task,
+            attributes: file.attributes,
+            places: Arc::clone(&self.places),
+            path: self.path.join(path_of(name)),
+        })
+    }
+
+    /// Creates a directory that a task has made.
+    pub(crate) fn create_directory(
+        &self,
+        name: &RelPath,
+        attributes: FileAttributes,
+    ) -> io::Result<()> {
+        let dir = self.open_parents(name.as_str())?;
+        if !has_default_mode(attributes) {
+            let mode = Mode::from_raw_mode(u32::from(attributes.mode));
+            rustix::fs::fchmod(&dir, mode)?;
+        }
+        Ok(())
+    }
+
+    /// Creates a symbolic link that a task has made. Later results may be written through it, so it must not lead out of
+    /// this directory.
+    pub(crate) fn create_link(
+        &self,
+        name: &RelPath,
+        target: &[u8],
+        task: TaskId,
+    ) -> io::Result<()> {
+        if !stays_inside(name, target) {
+            return Err(io::Error::other("it leads out of the directory"));
+        }
+        let (parent, last) = name
+            .as_str()
+            .rsplit_once('/')
+            .unwrap_or(("", name.as_str()));
+        let dir = self.open_parents(parent)?;
+        let last = os_text::decode(last);
+        if rustix::fs::readlinkat(&dir, &*last, Vec::new())
+            .is_ok_and(|found| found.as_bytes() == target)
+        {
+            return Ok(());
+        }
+        let path = self.path.join(path_of(name));
+        let digest = Digest(*blake3::hash(target).as_bytes());
+        let last = self
+            .places
+            .choose((dir.as_fd(), &last), &path, (task, digest))?;
+        let temp_name = random_name();
+        rustix::fs::symlinkat(target, &dir, &temp_name)?;
+        let renamed = renameat(&dir, &temp_name, &dir, &*last);
+        if renamed.is_err() {
+            unlinkat(&dir, &temp_name, AtFlags::empty())?;
+        }
+        Ok(renamed?)
+    }
+
+    /// Returns the directory in which a file is written, and its name there. A link of the user's leads on.
+    fn locate(&self, name: &RelPath) -> io::Result<(OwnedFd, OsString)> {
+        let (parent, last) = name
+            .as_str()
+            .rsplit_once('/')
+            .unwrap_or(("", name.as_str()));
+        let mut dir = self.open_parents(parent)?;
+        let mut last = OsString::from_vec(os_text::decode(last).into_owned());
+        for _ in 0..LINKS_MAX {
+            let Ok(target) = rustix::fs::readlinkat(&dir, &last, Vec::new()) else {
+                return Ok((dir, last));
+            };
+            let target = PathBuf::from(OsString::from_vec(target.into_bytes()));
+            let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
+                return Err(io::ErrorKind::IsADirectory.into());
+            };
+            if !parent.as_os_str().is_empty() {
+                dir = open_directory(dir.as_fd(), parent.as_os_str())?;
+            }
+            last = name.to_owned();
+        }
+        Err(Errno::LOOP.into())
+    }
+
+    /// Opens the directory `name`, and creates missing components.
+    fn open_parents(&self, name: &str) -> io::Result<OwnedFd> {
+        let mut dir = self.dir.try_clone()?;
+        for part in name.split('/').filter(|part| !part.is_empty()) {
+            let part = os_text::decode(part);
+            match mkdirat(&dir, &*part, Mode::from_raw_mode(0o777)) {
+                Ok(()) | Err(Errno::EXIST) => {}
+                Err(error) => return Err(error.into()),
+            }
+            dir = open_directory(dir.as_fd(), OsStr::from_bytes(&part))?;
+        }
+        Ok(dir)
+    }
+}
+
+impl TempFile {
+    /// Appends `bytes`. Long runs of zeros become holes.
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.hasher.update(bytes);
+        for piece in bytes.chunks(HOLE_BYTES_MIN) {
+            if piece.len() == HOLE_BYTES_MIN && piece.iter().all(|byte| *byte == 0) {
+                self.file.seek(SeekFrom::Current(piece.len() as i64))?;
+            } else {
+                self.file.write_all(piece)?;
+            }
+        }
+        self.bytes += bytes.len() as u64;
+        Ok(())
+    }
+
+    /// Renames the file if it matches `digest`.
+    pub(crate) fn finish(self, digest: Digest) -> io::Result<WriteResult> {
+        if *self.hasher.finalize().as_bytes() != digest.0 {
+            return Ok(WriteResult::DigestMismatch);
+        }
+        if self.bytes >= HOLE_BYTES_MIN as u64 {
+            self.file.set_len(self.bytes)?;
+        }
+        let there = rustix::fs::statat(&self.dir, &self.name, AtFlags::SYMLINK_NOFOLLOW).ok();
+        if let Some(attributes) = self.attributes {
+            self.set_attributes(attributes, there.map(|there| there.st_mode & 0o777))?;
+        }
+        let id = (self.task, digest);
+        let place = (self.dir.as_fd(), self.name.as_bytes());
+        let name = self.places.choose(place, &self.path, id)?;
+        renameat(&self.dir, &self.temp_name, &self.dir, &*name)?;
+        Ok(WriteResult::Written)
+    }
+
+    /// Sets permissions and time. A file that was there before keeps its permissions unless the task has set others.
+    fn set_attributes(&self, attributes: FileAttributes, before: Option<u32>) -> io::Result<()> {
+        let mode = match before {
+            _ if !has_default_mode(attributes) => Some(u32::from(attributes.mode)),
+            // Who may read it may also execute it.
+            Some(before) if attributes.is_executable() => Some(before | (before & 0o444) >> 2),
+            before => before,
+        };
+        if let Some(mode) = mode {
+            rustix::fs::fchmod(&self.file, Mode::from_raw_mode(mode))?;
+        }
+        let times = Timestamps {
+            last_access: Timespec {
+                tv_sec: 0,
+                tv_nsec: rustix::fs::UTIME_OMIT,
+            },
+            last_modification: Timespec {
+                tv_sec: attributes.modified_ns.div_euclid(1_000_000_000),
+                tv_nsec: attributes.modified_ns.rem_euclid(1_000_000_000),
+            },
+        };
+        Ok(rustix::fs::futimens(&self.file, &times)?)
+    }
+}
+
+impl Drop for TempFile {
+    fn drop(&mut self) {
+        // After the rename this fails, as it should. If the directory refuses, a file with a temporary name stays.
+        unlinkat(&self.dir, &self.temp_name, AtFlags::empty()).ok();
+    }
+}
+
+/// Returns the path of a name as the file system has it.
+pub(crate) fn path_of(name: &RelPath) -> PathBuf {
+    OsString::from_vec(name.as_bytes().into_owned()).into()
+}
+
+/// Returns whether something got its permissions by default: then the user's umask applies.
+fn has_default_mode(attributes: FileAttributes) -> bool {
+    matches!(attributes.mode, 0o666 | 0o777)
+}
+
+/// Returns whether the link `name` stays in the directory that `name` begins in, by its text and whatever other links there
+/// are: `..` stands at its beginning only.
+fn stays_inside(name: &RelPath, target: &[u8]) -> bool {
+    let parts = target
+        .split(|byte| *byte == b'/')
+        .filter(|part| !matches!(*part, b"" | b"."));
+    let parts: Vec<&[u8]> = parts.collect();
+    let levels = parts.iter().take_while(|part| **part == b"..").count();
+    !target.starts_with(b"/")
+        && !parts[levels..].contains(&&b".."[..])
+        && levels < name.parts().count()
+}
+
+fn open_directory(base: impl AsFd, path: &OsStr) -> io::Result<OwnedFd> {
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+    Ok(openat(base, path, flags, Mode::empty())?)
+}
+
+fn create_temp_file(dir: &OwnedFd, permissions: u32) -> io::Result<(File, String)> {
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    loop {
+        let name = random_name();
+        match openat(dir, &name, flags, Mode::from_raw_mode(permissions)) {
+            Ok(file) => return Ok((file.into(), name)),
+            // The name is taken.
+            Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Returns a temporary name. It is random, so that no result can be named to replace a temporary file.
+fn random_name() -> String {
+    let random = RandomState::new().hash_one(process::id());
+    format!(".muster-{random:016x}.part")
+}
+
+/// Links that lead from one to the next, as in the kernel.
+const LINKS_MAX: usize = 40;
+/// Zeros that become a hole: less would make many small pieces of a file.
+const HOLE_BYTES_MIN: usize = 64 << 10;
+
+#[cfg(test)]
+mod hostile;
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{MetadataExt, symlink};
+
+    use muster_proto::task::FileRef;
+
+    use super::*;
+
+    fn digest(bytes: &[u8]) -> Digest {
+        Digest(*blake3::hash(bytes).as_bytes())
+    }
+
+    fn result(name: &str, executable: bool) -> ResultFile {
+        let (digest, bytes) = (digest(b""), 0);
+        ResultFile::plain(&DownloadTarget {
+            name: RelPath::new(name).expect("a name"),
+            file: FileRef { digest, bytes },
+            executable,
+        })
+    }
+
+    fn open(root: &Path) -> io::Result<OutputDir> {
+        OutputDir::open(root, &Arc::default())
+    }
+
+    fn place(root: &Path, name: &str, bytes: &[u8], executable: bool) -> io::Result<WriteResult> {
+        let mut file = open(root)?.create_file(&result(name, executable))?;
+        file.write(bytes)?;
+        file.finish(digest(bytes))
+    }
+
+    #[test]
+    fn a_file_appears_whole_with_its_directories_and_bits() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = dir.path().join("results");
+        assert_eq!(
+            place(&root, "a/b/run", b"#!", true).expect("placed"),
+            WriteResult::Written
+        );
+        assert_eq!(
+            place(&root, "a/data", b"1", false).expect("placed"),
+            WriteResult::Written
+        );
+        assert_eq!(fs::read(root.join("a/b/run")).expect("a file"), b"#!");
+        let mode = |name| fs::metadata(root.join(name)).expect("a file").mode() & 0o100;
+        assert_eq!((mode("a/b/run"), mode("a/data")), (0o100, 0));
+        assert_eq!(
+            fs::read_dir(root.join("a/b")).expect("a directory").count(),
+            1,
+            "no temporary file is left"
+        );
+    }
+
+    #[test]
+    fn wrong_contents_leave_nothing_and_keep_what_was_there() {
+        let dir = tempfile::tempdir().expect("a directory");
+        place(dir.path(), "out", b"old", false).expect("placed");
+        let root = open(dir.path()).expect("a root");
+        let mut file = root
+            .create_file(&result("out", false))
+            .expect("a temporary file");
+        file.write(b"forged").expect("written");
+        assert_eq!(
+            file.finish(digest(b"true")).expect("judged"),
+            WriteResult::DigestMismatch
+        );
+        drop(
+            root.create_file(&result("out", false))
+                .expect("an abandoned file"),
+        );
+        assert_eq!(fs::read(dir.path().join("out")).expect("a file"), b"old");
+        assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 1);
+    }
+
+    #[test]
+    fn links_of_the_user_lead_on_and_stay() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (root, scratch) = (dir.path().join("root"), dir.path().join("scratch"));
+        fs::create_dir_all(&root).expect("a directory");
+        fs::create_dir_all(&scratch).expect("a directory");
+        symlink("../scratch/file", root.join("file")).expect("a link");
+        symlink(&scratch, root.join("dir")).expect("a link");
+        for (name, found) in [("file", "file"), ("dir/other", "other")] {
+            let placed = place(&root, name, b"new", false).expect("placed");
+            assert_eq!(placed, WriteResult::Written);
+            assert_eq!(fs::read(scratch.join(found)).expect("a file"), b"new");
+        }
+        assert!(root.join("file").is_symlink() && root.join("dir").is_symlink());
+    }
+
+    #[test]
+    fn links_of_tasks_stay_inside() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = open(&dir.path().join("root")).expect("a root");
+        let link = |name: &str, target: &[u8]| {
+            let name = RelPath::new(name).expect("a name");
+            root.create_link(&name, target, TaskId(1))
+        };
+        for (name, target) in [("a", &b"b"[..]), ("d/up", b"../b"), ("d/self", b".")] {
+            link(name, target).expect("a link");
+            let found = fs::read_link(dir.path().join("root").join(name)).expect("a link");
+            assert_eq!(found.as_os_str().as_bytes(), target);
+        }
+        for (name, target) in [
+            ("x", &b"/etc/passwd"[..]),
+            ("x", b"../x"),
+            ("d/x", b"self/../../x"),
+        ] {
+            assert!(link(name, target).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn results_of_one_name_are_kept_apart_and_so_is_what_the_user_changes() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let read = |name: &str| fs::read_to_string(dir.path().join(name)).expect(name);
+        fs::write(dir.path().join("old"), "old").expect("a file");
+        let places = Arc::new(ResultPlaces::begin(dir.path()));
+        let root = OutputDir::open(dir.path(), &places).expect("a root");
+        let place = |task, name: &str, text: &str| {
+            let file = ResultFile {
+                task: TaskId(task),
+                ..result(name, false)
+            };
+            let mut file = root.create_file(&file).expect("a temporary file");
+            file.write(text.as_bytes()).expect("written");
+            file.finish(digest(text.as_bytes())).expect("placed");
+        };
+        place(1, "log", "one");
+        place(2, "log", "two");
+        place(3, "log", "one");
+        assert_eq!((read("log"), read("log.t2")), ("one".into(), "two".into()));
+        assert!(!dir.path().join("log.t3").exists(), "the same contents");
+        // The clock of the file system ticks every few milliseconds.
+        let edit = || {
+            fs::write(dir.path().join("mine"), "edited").expect("a file");
+            let found = fs::metadata(dir.path().join("mine")).expect("a file");
+            (found.ctime(), found.ctime_nsec())
+        };
+        let before = edit();
+        while edit() == before {}
+        place(1, "mine", "result");
+        assert_eq!(
+            (read("mine"), read("mine.t1")),
+            ("edited".into(), "result".into())
+        );
+        place(1, "old", "new");
+        assert_eq!(read("old"), "new");
+    }
+
+    #[test]
+    fn long_runs_of_zeros_are_holes() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut bytes = vec![0; 4 << 20];
+        bytes[2 << 20] = 1;
+        place(dir.path(), "sparse", &bytes, false).expect("placed");
+        let found = fs::metadata(dir.path().join("sparse")).expect("a file");
+        assert_eq!(found.len(), bytes.len() as u64);
+        assert!(found.blocks() * 512 < 1 << 20, "{} blocks", found.blocks());
+        assert_eq!(fs::read(dir.path().join("sparse")).expect("a file"), bytes);
+    }
+}

@@ -1,0 +1,441 @@
+//! Finds the master of a project: by its address, by the catalog, or among those of this host.
+
+use std::fs;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use muster_node::catalog::{self, CatalogError, addresses};
+use muster_node::daemon::host_name;
+use muster_proto::Role;
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::peer::is_name;
+use muster_transport::identity::Credentials;
+use muster_transport::keys::{Keys, block_on};
+
+use crate::connect::address::{BadAddress, resolve_address};
+use crate::connect::joined;
+use crate::records::dirs;
+use crate::records::running_runs::{RunningRun, running_runs};
+use crate::{Client, ClientOptions, FileError, Relocation, ShareDir, user_credentials};
+
+/// The ways in which a user names a master.
+#[derive(Clone, Debug, Default)]
+pub struct MasterLocation {
+    /// The master's project.
+    pub project: Option<String>,
+    /// The master's address; overrides the project.
+    pub address: Option<String>,
+    /// Addresses of the catalog's replicas, if the project is to be looked up there.
+    pub catalog: Option<Vec<String>>,
+    /// The directory of the federation's keys, if it is not the user's.
+    pub keys: Option<PathBuf>,
+    /// Whether the master of a running `muster run` will do.
+    pub includes_runs: bool,
+}
+
+impl MasterLocation {
+    /// Returns the master's name in files and JSON: the project, or else the address as given.
+    ///
+    /// # Errors
+    /// No project was given, and this host has none or several.
+    pub fn name(&self) -> Result<String, CommandError> {
+        match (&self.address, &self.project) {
+            (Some(address), None) => Ok(address.clone()),
+            (_, Some(project)) if is_name(project) => Ok(project.clone()),
+            (_, Some(project)) => Err(NoMaster::NotRunning {
+                name: project.clone(),
+            }
+            .into()),
+            (None, None) => self.only_project(),
+        }
+    }
+
+    /// Returns the only project of this host's masters. Without any, a running `muster run` may do, or
+    /// the only project of the federation that this host has joined.
+    fn only_project(&self) -> Result<String, CommandError> {
+        let mut known = projects_here()?;
+        if self.includes_runs && known.is_empty() {
+            known.extend(running_runs().into_iter().map(|run| run.name));
+        }
+        if known.is_empty() {
+            known = joined::projects(self.keys.as_deref());
+        }
+        match &known[..] {
+            [name] => Ok(name.clone()),
+            _ => Err(NoMaster::Ambiguous { known }.into()),
+        }
+    }
+
+    /// Returns the running `muster run` that is meant, if one is.
+    fn find_run(&self) -> Option<RunningRun> {
+        if !self.includes_runs || self.address.is_some() {
+            return None;
+        }
+        let runs = running_runs();
+        let name = self.name().ok().filter(|_| !runs.is_empty())?;
+        runs.into_iter().find(|run| run.name == name)
+    }
+
+    /// Returns the project, unless the master is given by address.
+    pub fn project_name(&self) -> Option<String> {
+        match (&self.address, &self.project) {
+            (_, Some(project)) => Some(project.clone()),
+            (Some(_), None) => None,
+            (None, None) => self.only_project().ok(),
+        }
+    }
+
+    /// Returns the master's address: as given, or by the project in the catalog or on this host.
+    ///
+    /// # Errors
+    /// The address is invalid, the project is unknown, or there are no keys.
+    pub async fn address(&self) -> Result<SocketAddr, CommandError> {
+        let credentials = Arc::new(user_credentials(self.keys.clone())?);
+        self.find(&credentials).await
+    }
+
+    /// Finds the master's address: as given, or by the project in the catalog or on this host.
+    ///
+    /// # Errors
+    /// The address is invalid, or the project is unknown.
+    async fn find(&self, credentials: &Arc<Credentials>) -> Result<SocketAddr, CommandError> {
+        if let Some(text) = &self.address {
+            return Ok(resolve_master(text)?);
+        }
+        let name = self.name()?;
+        if let Some(catalog) = &self.catalog {
+            let found = find_in_catalog(catalog.clone(), &name, credentials).await?;
+            return Ok(found.ok_or(NoMaster::NotRegistered { name })?);
+        }
+        if let Some(found) = find_on_this_host(&name)? {
+            return Ok(found);
+        }
+        let Some(host) = joined::host(self.keys.as_deref()) else {
+            return Err(NoMaster::NotRunning { name }.into());
+        };
+        let found = joined::find(&host, &name, credentials).await?;
+        Ok(found.ok_or(NoMaster::NotInFederation { name })?)
+    }
+
+    /// Returns where the master is looked for if it moves.
+    pub fn relocation(&self) -> Relocation {
+        let catalog = self
+            .catalog
+            .clone()
+            .or_else(|| joined::catalog(self.keys.as_deref()));
+        // The master of a program may have keys of its own, which the catalog refuses.
+        Relocation::by(
+            catalog
+                .filter(|_| self.keys_of_master() == self.keys)
+                .unwrap_or_default(),
+        )
+    }
+
+    /// Returns the keys for the master: the user's, unless it is a program's own on a host that has joined.
+    fn keys_of_master(&self) -> Option<PathBuf> {
+        let name = (self.address.is_none() && self.catalog.is_none())
+            .then(|| self.name().ok())
+            .flatten();
+        name.and_then(|name| local_keys_of(&name, self.keys.as_deref()))
+            .or_else(|| self.keys.clone())
+    }
+
+    /// Connects to the master. The connection survives interruptions of up to `reconnect_timeout`.
+    ///
+    /// # Errors
+    /// The master is not found, cannot be reached, or refuses.
+    pub async fn connect(&self, reconnect_timeout: Duration) -> Result<Client, CommandError> {
+        let run = self.find_run();
+        let keys = run.as_ref().map(|run| run.keys.clone());
+        let credentials = Arc::new(user_credentials(keys.or_else(|| self.keys_of_master()))?);
+        let address = match &run {
+            Some(run) => run.address,
+            None => self.find(&credentials).await?,
+        };
+        let options = ClientOptions {
+            role: Role::Master,
+            address,
+            // The master may have been killed, and another one have its address.
+            project: match (&self.address, &run) {
+                (None, None) => Some(self.name()?),
+                _ => None,
+            },
+            relocation: if run.is_some() {
+                Relocation::None
+            } else {
+                self.relocation()
+            },
+            credentials,
+            reconnect_timeout: CONNECT_TIMEOUT,
+            share_dir: ShareDir::PerUser,
+        };
+        let client = Client::connect(options.clone()).await?;
+        if reconnect_timeout <= CONNECT_TIMEOUT {
+            return Ok(client);
+        }
+        let address = client.address();
+        client.close().await;
+        let options = ClientOptions {
+            address,
+            reconnect_timeout,
+            ..options
+        };
+        Ok(Client::connect(options).await?)
+    }
+}
+
+/// Finds a project's master in the catalog, if there is one, else on this host, else by this host's token. Blocks.
+///
+/// # Errors
+/// The catalog does not answer, or the system refuses.
+pub fn find_project(
+    project: &str,
+    catalog: Vec<String>,
+    keys: PathBuf,
+) -> Result<Option<SocketAddr>, CommandError> {
+    let host = joined::host(Some(&keys));
+    if catalog.is_empty() && host.is_none() {
+        return find_on_this_host(project);
+    }
+    let credentials = || user_credentials(Some(keys.clone())).map(Arc::new);
+    if !catalog.is_empty()
+        && let Some(found) = block_on(find_in_catalog(catalog, project, &credentials()?))??
+    {
+        return Ok(Some(found));
+    }
+    match (find_on_this_host(project)?, host) {
+        (None, Some(host)) => Ok(block_on(joined::find(&host, project, &credentials()?))??),
+        (found, _) => Ok(found),
+    }
+}
+
+/// Returns the local authority of a host that has joined, if the master of `project` on this host has its keys.
+pub(crate) fn local_keys_of(project: &str, keys: Option<&Path>) -> Option<PathBuf> {
+    let local = joined::local_keys(keys)?;
+    let master = Credentials::load(&state_dir_here(project)?).ok()??;
+    (master.federation() == Keys::open(&local).ok()?.federation()).then_some(local)
+}
+
+/// Looks up the address of a project's master in the catalog; `None` if the catalog does not know one.
+///
+/// # Errors
+/// The catalog does not answer.
+pub async fn find_in_catalog(
+    catalog: Vec<String>,
+    project: &str,
+    credentials: &Arc<Credentials>,
+) -> Result<Option<SocketAddr>, CatalogError> {
+    let client = catalog::Client::new(catalog, Arc::clone(credentials));
+    let found = catalog::find_project::find_project(&client, project, CONNECT_TIMEOUT).await;
+    client.close().await;
+    Ok(found?.first().copied())
+}
+
+/// Returns the address of a master of the user's that runs on this host; `None` if there is none of this project.
+///
+/// # Errors
+/// The file in which the master registers cannot be read, or holds no address.
+pub fn find_on_this_host(project: &str) -> Result<Option<SocketAddr>, CommandError> {
+    let path = projects_dir()?.join(project);
+    match fs::read_to_string(&path) {
+        Ok(text) => Ok(Some(resolve_registered(project, &text, &host_name())?)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(FileError::new(&path, source).into()),
+    }
+}
+
+/// Returns the state directory of a master of the user's, if it has registered one.
+pub fn state_dir_here(project: &str) -> Option<PathBuf> {
+    let registered = fs::read_to_string(projects_dir().ok()?.join(project)).ok()?;
+    // The address and the host come first.
+    registered.lines().nth(2).map(PathBuf::from)
+}
+
+/// Resolves what a master has registered: the address at which it listens, and its host, which may share this home directory.
+fn resolve_registered(
+    project: &str,
+    registered: &str,
+    this_host: &str,
+) -> Result<SocketAddr, CommandError> {
+    let mut lines = registered.lines();
+    let address = resolve_address(lines.next().unwrap_or_default())?;
+    match lines.next() {
+        Some(host) if host != this_host && address.ip().is_unspecified() => {
+            Ok(resolve_address(&format!("{host}:{}", address.port()))?)
+        }
+        Some(host) if host != this_host && address.ip().is_loopback() => {
+            let (name, host) = (project.to_owned(), host.to_owned());
+            Err(NoMaster::OnOtherHost { name, host }.into())
+        }
+        _ => Ok(reachable_address(address)),
+    }
+}
+
+/// The reason why no master is found.
+#[derive(Debug, thiserror::Error)]
+pub enum NoMaster {
+    /// No master of this project runs on this host.
+    #[error(
+        "no master of project {name} runs under your name on this host: start one with muster master --project {name}, or give --master ADDR:PORT or --catalog ADDR:PORT"
+    )]
+    NotRunning {
+        /// The project.
+        name: String,
+    },
+    /// The master runs on another host and accepts no connections from this one.
+    #[error(
+        "the master of project {name} runs on {host} and listens there only: start it with --listen 0.0.0.0:PORT"
+    )]
+    OnOtherHost {
+        /// The project.
+        name: String,
+        /// The master's host.
+        host: String,
+    },
+    /// No project was named, and not exactly one master runs on this host.
+    #[error(
+        "which project? Give --project NAME or --master ADDR:PORT{}",
+        known_projects(known)
+    )]
+    Ambiguous {
+        /// The projects of this host's masters.
+        known: Vec<String>,
+    },
+    /// Neither the catalog nor the masters of this host's token have this project.
+    #[error(
+        "no master of project {name} runs on this host, or is known by the token with which it has joined: give --master ADDR:PORT or --catalog ADDR:PORT"
+    )]
+    NotInFederation {
+        /// The project.
+        name: String,
+    },
+    /// The catalog does not know this project.
+    #[error(
+        "no project {name} is registered with the catalog; muster projects lists those that are"
+    )]
+    NotRegistered {
+        /// The project.
+        name: String,
+    },
+}
+
+impl Diagnostic for NoMaster {
+    fn code(&self) -> &'static str {
+        match self {
+            NoMaster::NotRunning { .. }
+            | NoMaster::OnOtherHost { .. }
+            | NoMaster::NotInFederation { .. } => "MU0309",
+            NoMaster::Ambiguous { .. } => "MU0310",
+            NoMaster::NotRegistered { .. } => "MU0710",
+        }
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        match self {
+            NoMaster::Ambiguous { .. } => ExitCode::Usage,
+            NoMaster::NotRunning { .. }
+            | NoMaster::OnOtherHost { .. }
+            | NoMaster::NotInFederation { .. }
+            | NoMaster::NotRegistered { .. } => ExitCode::Unreachable,
+        }
+    }
+}
+
+fn known_projects(known: &[String]) -> String {
+    match known {
+        [] => "; no master of yours runs on this host".to_owned(),
+        known => format!("; there are {}", known.join(", ")),
+    }
+}
+
+/// Returns the addresses at which other hosts reach the masters of this one.
+///
+/// # Errors
+/// There is no home directory.
+pub fn advertised_by_masters_here() -> Result<Vec<String>, CommandError> {
+    let mut found = Vec::new();
+    for project in projects_here()? {
+        let text = fs::read_to_string(projects_dir()?.join(project)).unwrap_or_default();
+        let mut lines = text.lines();
+        let address: Option<SocketAddr> = lines.next().and_then(|line| line.parse().ok());
+        let Some(address) = address else { continue };
+        let host = lines.next().filter(|host| *host != host_name());
+        found.extend(match host {
+            Some(host) => vec![format!("{host}:{}", address.port())],
+            None => addresses::advertised_addresses(address, &[]),
+        });
+    }
+    found.dedup();
+    Ok(found)
+}
+
+/// Returns the directory in which the masters of this host register.
+fn projects_dir() -> Result<PathBuf, CommandError> {
+    Ok(dirs::state()?.join("projects"))
+}
+
+/// Returns the projects of this host's masters, in order.
+pub fn projects_here() -> Result<Vec<String>, CommandError> {
+    let entries = fs::read_dir(projects_dir()?)
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut names: Vec<String> = entries
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .filter(|name| is_name(name))
+        .collect();
+    names.sort();
+    Ok(names)
+}
+
+/// Resolves a master's address. An unspecified address, such as 0.0.0.0, means this host.
+fn resolve_master(text: &str) -> Result<SocketAddr, BadAddress> {
+    Ok(reachable_address(resolve_address(text)?))
+}
+
+/// Returns the address at which this host reaches a process of its own that listens at `address`.
+fn reachable_address(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(match address.ip() {
+            IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        });
+    }
+    address
+}
+
+/// Time to connect to a master.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_master_on_a_host_with_the_same_home_is_reached_by_the_hosts_name() {
+        let find = |registered: &str, this_host: &str| {
+            let found = resolve_registered("p", registered, this_host);
+            found.map_err(|error| error.to_string())
+        };
+        let here: SocketAddr = "127.0.0.1:9123".parse().expect("an address");
+        // Earlier releases wrote no host.
+        for registered in [
+            "0.0.0.0:9123\n",
+            "0.0.0.0:9123\nnode7\n",
+            "127.0.0.1:9123\nnode7\n",
+        ] {
+            assert_eq!(find(registered, "node7"), Ok(here), "{registered}");
+        }
+        assert_eq!(find("0.0.0.0:9123\nlocalhost\n", "node7"), Ok(here));
+        let error = find("127.0.0.1:9123\nnode7\n", "node8").expect_err("out of reach");
+        assert!(error.contains("runs on node7"), "{error}");
+        let elsewhere = "10.1.2.3:9123\nnode7\n";
+        assert_eq!(
+            find(elsewhere, "node8"),
+            Ok("10.1.2.3:9123".parse().expect("an address"))
+        );
+    }
+}

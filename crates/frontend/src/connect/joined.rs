@@ -1,0 +1,146 @@
+//! What a host knows by the token with which it has joined: the catalog, and the masters of the inviter.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use muster_node::catalog::{self, CatalogError, addresses};
+use muster_proto::catalog::{Filter, Freshness, KeyKind, Pattern};
+use muster_proto::certificates::life_of_derived;
+use muster_proto::{Peer, Role};
+use muster_transport::identity::Credentials;
+use muster_transport::keys::{JoinedHost, block_on};
+
+use crate::connect::find_master::{CONNECT_TIMEOUT, find_in_catalog};
+use crate::records::dirs;
+use crate::user_credentials;
+
+/// Opens the keys of a host that has joined. Whoever uses damaged ones reports that.
+pub fn host(keys: Option<&Path>) -> Option<JoinedHost> {
+    let given = keys.filter(|keys| !keys.as_os_str().is_empty());
+    JoinedHost::open(&given.map(Path::to_owned).or_else(|| dirs::keys().ok())?).ok()?
+}
+
+/// Returns the replicas of the token, if it has any.
+pub fn catalog(keys: Option<&Path>) -> Option<Vec<String>> {
+    host(keys)
+        .map(|host| host.replicas())
+        .filter(|replicas| !replicas.is_empty())
+}
+
+/// Returns the projects of the token's catalog and masters. A process asks them once. Blocks.
+pub fn projects(keys: Option<&Path>) -> Vec<String> {
+    static KNOWN: Mutex<Option<(Option<PathBuf>, Vec<String>)>> = Mutex::new(None);
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some((_, names)) = known.as_ref().filter(|(of, _)| of.as_deref() == keys) {
+        return names.clone();
+    }
+    let mut names = registered_projects(keys).unwrap_or_default();
+    if names.is_empty() {
+        names.extend(host(keys).iter().flat_map(masters).map(|(_, name)| name));
+    }
+    names.sort();
+    names.dedup();
+    *known = Some((keys.map(Path::to_owned), names.clone()));
+    names
+}
+
+fn registered_projects(keys: Option<&Path>) -> Option<Vec<String>> {
+    let replicas = catalog(keys)?;
+    let credentials = Arc::new(user_credentials(keys.map(Path::to_owned)).ok()?);
+    let listed = block_on(async {
+        let client = catalog::Client::new(replicas, credentials);
+        let filter = Filter {
+            kind: KeyKind::Project,
+            names: Pattern::All,
+        };
+        let listed = client
+            .list(&filter, Freshness::Stale, CONNECT_TIMEOUT)
+            .await;
+        client.close().await;
+        listed
+    });
+    Some(
+        listed
+            .ok()?
+            .ok()?
+            .0
+            .into_iter()
+            .map(|named| named.key.name)
+            .collect(),
+    )
+}
+
+/// Finds a project in the token's catalog, or among its masters.
+///
+/// # Errors
+/// The catalog does not answer, and none of the masters has the project.
+pub(crate) async fn find(
+    host: &JoinedHost,
+    project: &str,
+    credentials: &Arc<Credentials>,
+) -> Result<Option<SocketAddr>, CatalogError> {
+    let replicas = host.replicas();
+    let registered = if replicas.is_empty() {
+        Ok(None)
+    } else {
+        find_in_catalog(replicas, project, credentials).await
+    };
+    if let Ok(None) | Err(_) = registered
+        && let Some((text, _)) = masters(host).into_iter().find(|(_, name)| name == project)
+    {
+        return Ok(addresses::resolve(&[text])
+            .await
+            .into_iter()
+            .min_by_key(SocketAddr::is_ipv6));
+    }
+    registered
+}
+
+/// Returns the addresses of the token at which masters answer, with their projects.
+fn masters(host: &JoinedHost) -> Vec<(String, String)> {
+    let peers = host.peers_at(host.parents()).into_iter();
+    peers
+        .filter_map(|(text, peer)| Some((text, peer.filter(|it| it.role == Role::Master)?.name)))
+        .collect()
+}
+
+/// Returns the keys for a master that a program starts. A host that has joined, and may run no
+/// masters there, has an authority of its own for them.
+pub fn keys_for_own_master(keys: PathBuf) -> PathBuf {
+    let master = Peer {
+        role: Role::Master,
+        site: "home".to_owned(),
+        name: String::new(),
+    };
+    if host(Some(&keys))
+        .is_some_and(|host| life_of_derived(host.credentials.peer(), &master).is_none())
+    {
+        keys.join(LOCAL)
+    } else {
+        keys
+    }
+}
+
+/// Returns that authority's directory, if a master has used it.
+pub fn local_keys(keys: Option<&Path>) -> Option<PathBuf> {
+    let local = keys
+        .map(Path::to_owned)
+        .or_else(|| dirs::keys().ok())?
+        .join(LOCAL);
+    local.join("authority.key").exists().then_some(local)
+}
+
+/// Returns it for a worker whose parent is on this host, if the federation allows this host no workers.
+pub fn keys_for_local_worker(keys: &Path, parent: SocketAddr) -> Option<PathBuf> {
+    let may_run_none = host(Some(keys)).is_some_and(|host| {
+        matches!(
+            host.credentials.peer().role,
+            Role::Submitter | Role::Observer
+        )
+    });
+    local_keys(Some(keys))
+        .filter(|_| may_run_none && addresses::is_own_address(parent, parent.port()))
+}
+
+const LOCAL: &str = "local";

@@ -1,0 +1,29 @@
+//! Certificates of a user's programs.
+
+use std::path::{Path, PathBuf};
+
+use muster_proto::diagnostic::CommandError;
+use muster_transport::clock::wall_ms;
+use muster_transport::identity::{Credentials, IdentityError};
+use muster_transport::keys::Keys;
+
+use crate::records::dirs;
+
+/// Issues a certificate for one command of the user; `keys` overrides the user's key directory.
+///
+/// # Errors
+/// The keys cannot be used.
+pub fn user_credentials(keys: Option<PathBuf>) -> Result<Credentials, CommandError> {
+    let keys = keys.map_or_else(dirs::keys, Ok)?;
+    Ok(issue_user_credentials(&keys, "command")?)
+}
+
+/// Returns a certificate by the keys in `keys`. `program` is the kind of the program, as status pages show it.
+///
+/// # Errors
+/// The keys cannot be used.
+pub fn issue_user_credentials(keys: &Path, program: &str) -> Result<Credentials, IdentityError> {
+    // Earlier releases closed the connection of a peer with the same name.
+    let name = format!("{program}-{}-{}", std::process::id(), wall_ms());
+    Keys::open(keys)?.issue_to_command(name)
+}

@@ -1,0 +1,177 @@
+//! Divides the text of a table into records and fields.
+//!
+//! The crate `csv` does not tell which fields were quoted, and takes only one byte as a separator.
+
+use unicode_normalization::UnicodeNormalization;
+
+use crate::describe::arguments::column_separator::ColumnSeparator;
+
+/// A row of a table.
+#[derive(Clone, Debug)]
+pub(super) struct Record {
+    /// The line on which it begins, counted from 1.
+    pub line: u64,
+    pub fields: Vec<Field>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Field {
+    /// What stands between its quotes; without quotes, its text without the blanks around it.
+    pub text: String,
+    pub is_quoted: bool,
+}
+
+/// What stands between the fields of a table.
+#[derive(Clone, Debug)]
+pub(super) enum Separator {
+    Given(ColumnSeparator),
+    /// Any number of spaces and tabs. Those at the ends of a line do not count.
+    Blanks,
+}
+
+impl Record {
+    /// Returns the text of a field; nothing if the record is too short.
+    pub(super) fn text(&self, at: usize) -> &str {
+        self.fields.get(at).map_or("", |field| &field.text)
+    }
+
+    /// Returns the number of fields that have a text.
+    pub(super) fn filled_count(&self) -> usize {
+        self.fields.iter().filter(|it| !it.text.is_empty()).count()
+    }
+
+    pub(super) fn is_comment(&self) -> bool {
+        self.fields
+            .first()
+            .is_some_and(|it| !it.is_quoted && it.text.starts_with('#'))
+    }
+}
+
+impl Separator {
+    pub(super) fn of(character: char) -> Separator {
+        Separator::Given(ColumnSeparator::literal(&character.to_string()))
+    }
+
+    /// Returns its text as `--colsep` takes it.
+    pub(super) fn text(&self) -> &str {
+        match self {
+            Separator::Given(given) => given.text(),
+            Separator::Blanks => " ",
+        }
+    }
+
+    /// Returns the start and the end of the first separator in a part of a line.
+    fn find(&self, line: &str) -> Option<(usize, usize)> {
+        match self {
+            Separator::Given(given) => given.find(line),
+            Separator::Blanks => {
+                let start = line.find(BLANKS)?;
+                let rest = line[start..].trim_start_matches(BLANKS);
+                (!rest.is_empty()).then_some((start, line.len() - rest.len()))
+            }
+        }
+    }
+}
+
+/// Returns the records that are not empty; `None` if a quote is never closed.
+pub(super) fn read_records(text: &str, separator: &Separator) -> Option<Vec<Record>> {
+    let mut reader = Reader {
+        rest: text,
+        line_bytes: 0,
+        line: 1,
+        separator,
+    };
+    let mut records = Vec::new();
+    while !reader.rest.is_empty() {
+        let record = reader.read_record()?;
+        if (record.fields.iter()).any(|it| it.is_quoted || !it.text.is_empty()) {
+            records.push(record);
+        }
+    }
+    Some(records)
+}
+
+struct Reader<'a> {
+    rest: &'a str,
+    /// The bytes of `rest` before the next line break.
+    line_bytes: usize,
+    line: u64,
+    separator: &'a Separator,
+}
+
+impl<'a> Reader<'a> {
+    fn read_record(&mut self) -> Option<Record> {
+        if let Separator::Blanks = self.separator {
+            self.rest = self.rest.trim_start_matches(BLANKS);
+        }
+        self.find_line_end();
+        let (line, mut fields) = (self.line, Vec::new());
+        loop {
+            let quoted = self.read_quoted()?;
+            let next = self.separator.find(&self.rest[..self.line_bytes]);
+            let (start, end) = next.unwrap_or((self.line_bytes, self.line_bytes));
+            let plain = &self.take(end)[..start];
+            let text = match &quoted {
+                None => plain.trim().nfc().collect(),
+                Some(quoted) if plain.trim().is_empty() => quoted.nfc().collect(),
+                // The quotes belong to the value, as in `"a" or "b"`.
+                Some(quoted) => format!("\"{quoted}\"{}", plain.trim_end()).nfc().collect(),
+            };
+            let is_quoted = quoted.is_some();
+            fields.push(Field { text, is_quoted });
+            if next.is_none() {
+                break;
+            }
+        }
+        let after = self.rest.strip_prefix("\r\n");
+        self.rest = after.or(self.rest.get(1..)).unwrap_or_default();
+        self.line += 1;
+        Some(Record { line, fields })
+    }
+
+    /// Reads a text in quotes, if the next field begins with one. The outer `None` means that the
+    /// quote is never closed.
+    fn read_quoted(&mut self) -> Option<Option<String>> {
+        let indent = self.rest.len() - self.rest.trim_start_matches(' ').len();
+        let opened = self.rest[indent..].strip_prefix('"');
+        let Some(mut inside) =
+            opened.filter(|_| self.separator.find(&self.rest[..indent]).is_none())
+        else {
+            return Some(None);
+        };
+        let mut text = String::new();
+        loop {
+            let (part, after) = inside.split_once('"')?;
+            text.push_str(part);
+            inside = after.strip_prefix('"').unwrap_or(after);
+            if inside.len() == after.len() {
+                break;
+            }
+            text.push('"');
+        }
+        let length = self.rest.len() - inside.len();
+        if length <= self.line_bytes {
+            self.take(length);
+        } else {
+            self.line += text.replace("\r\n", "\n").matches(LINE_BREAKS).count() as u64;
+            self.rest = inside;
+            self.find_line_end();
+        }
+        Some(Some(text))
+    }
+
+    /// Takes bytes of the current line.
+    fn take(&mut self, bytes: usize) -> &'a str {
+        let taken;
+        (taken, self.rest) = self.rest.split_at(bytes);
+        self.line_bytes -= bytes;
+        taken
+    }
+
+    fn find_line_end(&mut self) {
+        self.line_bytes = self.rest.find(LINE_BREAKS).unwrap_or(self.rest.len());
+    }
+}
+
+const BLANKS: [char; 2] = [' ', '\t'];
+const LINE_BREAKS: [char; 2] = ['\n', '\r'];

@@ -1,0 +1,273 @@
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use unicode_normalization::UnicodeNormalization;
+
+use super::*;
+use crate::describe::arguments::ArgumentSources;
+
+#[test]
+fn plain_tables_keep_their_values_and_raise_no_doubt() {
+    for (text, names, wanted) in [
+        ("a,b\n1,10\n2,20\n3,30\n", "a", "1 10|2 20|3 30"),
+        ("1,10\n2,20\n3,30\n", "1 2", "1 10|2 20|3 30"),
+        ("1.5,1\n2.0,7\n", "1 2", "1.5 1|2.0 7"),
+        (
+            "n,a,b\nc,NA,NA\nl,5,24\nh,10,48\n",
+            "a",
+            "c NA NA|l 5 24|h 10 48",
+        ),
+        ("a,b\nw,\"512,256\"\nf,64\n", "b", "w 512,256|f 64"),
+        ("a,b\nx,10⁵\ny,5\" disk\n", "b", "x 10⁵|y 5\" disk"),
+        (
+            "a;b\n0,5;1,2,3\n;1,2\n12,000;x\n",
+            "a",
+            "0.5 1,2,3| 1,2|12.000 x",
+        ),
+        (
+            "id   sample\n1    liver\n  2 \"l u\"  \n",
+            "sample",
+            "1 liver|2 l u",
+        ),
+        ("1 2\n3\t4\n", "2", "1 2|3 4"),
+        ("file name\na b.txt\n", "file name", "a b.txt"),
+        ("s\nsp|P1|A\nsp|P2|B\n", "s", "sp|P1|A|sp|P2|B"),
+        (
+            "name,file\nliver,a.fq\nlung,b.fq\n",
+            "1 2",
+            "liver a.fq|lung b.fq",
+        ),
+        ("s,2019,2020\nx,1,2\n", "2020", "x 1 2"),
+        ("#s,n\n#x,1\n", "n", "#x 1"),
+        ("a,b,c,d\nx,,,\ny,,,\n", "a", "x   |y   "),
+        ("sep=;\r\nA ; b;\r\n;;\r\nx; \"y;z\";\r\n", "a", "x y;z"),
+        ("```csv\na,b\n1,2\n```\n", "a", "1 2"),
+    ] {
+        let names = if names == "file name" {
+            vec![names]
+        } else {
+            names.split(' ').collect()
+        };
+        let read = rows(text, &TableOptions::default(), &names);
+        assert_eq!(read, Ok((wanted.to_owned(), String::new())), "{text:?}");
+    }
+}
+
+/// A table, the column that the command names, the rows that are read with a warning (none after an
+/// error), the option that the message names, and the rows that are read with that option.
+type Doubt = (
+    &'static str,
+    &'static str,
+    Option<&'static str>,
+    &'static str,
+    &'static str,
+);
+
+const DOUBTS: &[Doubt] = &[
+    ("a\tb\n0,1\tx\n", "a", Some("0.1 x"), "--verbatim", "0,1 x"),
+    (
+        "a\tb\n0,1\tx\n",
+        "a",
+        Some("0.1 x"),
+        "--decimal-comma",
+        "0.1 x",
+    ),
+    ("a\tb\n12,000\tx\n", "a", None, "--verbatim", "12,000 x"),
+    (
+        "a;b\n1.250;x\n0,5;y\n",
+        "a",
+        None,
+        "--decimal-comma",
+        "1250 x|0.5 y",
+    ),
+    (
+        "a;b\n1 250,75;x\n",
+        "a",
+        None,
+        "--decimal-comma",
+        "1250.75 x",
+    ),
+    (
+        "a,b\n\"1,250.7\",x\n",
+        "a",
+        Some("1,250.7 x"),
+        "--verbatim",
+        "1,250.7 x",
+    ),
+    (
+        "a\nx\u{a0}y\n",
+        "a",
+        Some("x\u{a0}y"),
+        "--verbatim",
+        "x\u{a0}y",
+    ),
+    (
+        "Report,\n\na,b\n1,2\n",
+        "a",
+        Some("1 2"),
+        "--header 3",
+        "1 2",
+    ),
+    ("Report\na,b\n1,2\n", "2", Some("1 2"), "--header 2", "1 2"),
+    ("# x, y\ns,f\nl,a\n", "s", Some("l a"), "--header 2", "l a"),
+    (
+        "[H]\nv,4\n[Data]\ns,t,u\nx,y,z\n",
+        "s",
+        Some("x y z"),
+        "--header 4",
+        "x y z",
+    ),
+    ("l,a\nk,b\n", "1", Some("k b"), "--header none", "l a|k b"),
+    (
+        "l,a.fq\nk,b.fq\n",
+        "1",
+        Some("l a.fq|k b.fq"),
+        "--header 1",
+        "k b.fq",
+    ),
+    ("x,NA\ny,1\n", "1", Some("y 1"), "--header none", "x NA|y 1"),
+    (
+        "a,b\nx,1\ny,2\nTotal,3\n",
+        "a",
+        Some("x 1|y 2|Total 3"),
+        "--verbatim",
+        "x 1|y 2|Total 3",
+    ),
+    (
+        "a,b\n,K\nx,1\ny,2\n",
+        "a",
+        Some(" K|x 1|y 2"),
+        "--verbatim",
+        " K|x 1|y 2",
+    ),
+    ("id n\nx 1\n", "1", Some("x 1"), "--colsep ' '", "x 1"),
+    ("a\nb,c\nd,e\n", "1", None, "--colsep", "d,e"),
+];
+
+#[test]
+fn each_doubt_names_an_option_that_settles_it() {
+    for &(text, name, guessed, option, settled) in DOUBTS {
+        let said = match (rows(text, &TableOptions::default(), &[name]), guessed) {
+            (Ok((read, warnings)), Some(guessed)) if read == guessed => warnings,
+            (Err(error), None) => error,
+            (other, _) => panic!("{text:?}: {other:?}"),
+        };
+        assert!(said.contains(option), "{text:?}: {said}");
+        let read = rows(text, &options_of(option), &[name]);
+        assert_eq!(read, Ok((settled.to_owned(), String::new())), "{text:?}");
+    }
+}
+
+#[test]
+fn texts_that_are_no_tables_are_refused() {
+    for (text, wanted) in [
+        ("", "t is no table"),
+        ("a,b\n\"open", "t is no table"),
+        ("a,b\n1,2\n3\n", "row 3 of t has 1 fields; its header has 2"),
+        ("a;b\n1;2\n3\n", "row 3 of t has 1 fields; its header has 2"),
+        (
+            "a,b\n\"1\n\",2\n1,2,\n",
+            "row 4 of t has 3 fields; its header has 2",
+        ),
+    ] {
+        let error = rows(text, &TableOptions::default(), &["a"]).expect_err(text);
+        assert!(error.contains(wanted), "{text:?}: {error}");
+    }
+}
+
+#[test]
+fn measurements_become_plain_csv() {
+    let plain = |text| read_measurements("t", text).map(|(plain, _)| plain);
+    for text in [
+        "run,seconds\n1,2.5\n2,3\n",
+        "# in May\nReport;\nrun;seconds\n1;2,5\n \n# later\n2;3\n",
+        "sep=,\nrun,seconds\n1,2.5\n2,3\n",
+        "run seconds\n1 2.5\n2 3\n",
+    ] {
+        assert_eq!(
+            plain(text).unwrap(),
+            "run,seconds\n1,2.5\n2,3\n",
+            "{text:?}"
+        );
+    }
+    assert_eq!(plain("1\n2.5\n").unwrap(), "1\n2.5\n");
+    assert_eq!(plain("a,b,c\n1,2\n3,4,5\n").unwrap(), "a,b,c\n1,2\n3,4,5\n");
+    let error = plain("run,seconds\na,1\nb,2\nTotal,3\n").unwrap_err();
+    assert_eq!(
+        error.to_string(),
+        "t, line 4: this row seems to have totals"
+    );
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(64),
+        failure_persistence: None,
+        ..ProptestConfig::with_cases(2_000)
+    })]
+
+    /// The crate `csv` writes the table, so the reader is not compared with itself.
+    #[test]
+    fn u1_a_table_with_commas_and_quoted_fields_gives_any_values_back(
+        table in (1..5_usize).prop_flat_map(|width| {
+            prop::collection::vec(prop::collection::vec(value(), width), 1..6)
+        }),
+        ends_with_crlf: bool,
+    ) {
+        let mut builder = csv::WriterBuilder::new();
+        builder.quote_style(csv::QuoteStyle::Always);
+        if ends_with_crlf {
+            builder.terminator(csv::Terminator::CRLF);
+        }
+        let mut writer = builder.from_writer(Vec::new());
+        writer.write_record((0..table[0].len()).map(|at| format!("c{at}"))).unwrap();
+        table.iter().for_each(|row| writer.write_record(row).unwrap());
+        let text = os_text::encode(&writer.into_inner().unwrap()).into_owned();
+
+        let (group, _) = read_table(("t", &text), &TableOptions::default(), &["c0"]).unwrap();
+
+        let sources = ArgumentSources::new(vec![group]).unwrap();
+        prop_assert_eq!(sources.len(), table.len() as u64);
+        for (at, row) in (0..).zip(&table) {
+            let read = sources.row(at).unwrap().values;
+            let read = Vec::from_iter(read.iter().map(|it| os_text::decode(it).into_owned()));
+            let wanted = Vec::from_iter(row.iter().map(|it| String::from_iter(it.nfc()).into_bytes()));
+            prop_assert_eq!(read, wanted);
+        }
+    }
+}
+
+fn value() -> impl Strategy<Value = String> {
+    const KNOWN: [&str; 14] = [
+        "", "NA", "Total", "12,000", "0,5", "1,250.75", "3", "c0", "```", "sep=;", "# x", "１２",
+        "\u{ef41}", "e\u{301}",
+    ];
+    prop_oneof![
+        prop::sample::select(&KNOWN[..]).prop_map(str::to_owned),
+        "[,;\t|\"' \r\n#0-3a\u{a0}]{0,6}",
+        any::<String>(),
+    ]
+}
+
+/// Returns the rows of a table as one text, and its warnings.
+fn rows(text: &str, options: &TableOptions, names: &[&str]) -> Result<(String, String), String> {
+    let (group, warnings) = read_table(("t", text), options, names).map_err(|it| it.to_string())?;
+    let sources = ArgumentSources::new(vec![group]).unwrap();
+    let rows = (0..sources.len()).map(|at| sources.row(at).unwrap().values.join(" "));
+    Ok((Vec::from_iter(rows).join("|"), warnings.join("\n")))
+}
+
+fn options_of(option: &str) -> TableOptions {
+    let mut options = TableOptions::default();
+    match option.split_once(' ').unwrap_or((option, "")) {
+        ("--verbatim", _) => options.cells = Cells::Verbatim,
+        ("--decimal-comma", _) => options.cells = Cells::DecimalComma,
+        ("--header", "none") => options.header = Header::Absent,
+        ("--header", line) => options.header = Header::Line(line.parse().unwrap()),
+        ("--colsep", "' '") => options.separator = ColumnSeparator::parse(" ").ok(),
+        _ => {
+            options.separator = ColumnSeparator::parse(";").ok();
+            options.header = Header::Line(2);
+        }
+    }
+    options
+}

@@ -1,0 +1,65 @@
+//! The outputs of all tasks of an ensemble. A file of such a name may be a result of an earlier run.
+
+use std::collections::{HashMap, HashSet};
+
+use muster_executor::glob::PathPattern;
+
+use super::sent_files::{normalize, with_directories};
+use crate::describe::sandbox_path::is_pattern;
+
+/// Names and patterns of outputs.
+#[derive(Debug, Default)]
+pub struct DeclaredOutputs {
+    names: HashSet<String>,
+    /// The patterns, by their text before the first wildcard.
+    patterns: HashMap<String, Vec<String>>,
+}
+
+impl DeclaredOutputs {
+    /// Adds a name or a pattern.
+    pub fn add(&mut self, text: &str) {
+        if !is_pattern(text) {
+            self.names.insert(normalize(text));
+            return;
+        }
+        let parts = text.split('/').filter(|part| !matches!(*part, "" | "."));
+        let pattern = Vec::from_iter(parts).join("/");
+        let prefix = normalize(pattern.split(['*', '?', '[']).next().unwrap_or_default());
+        let known = self.patterns.entry(prefix).or_default();
+        if !known.contains(&pattern) {
+            known.push(pattern);
+        }
+    }
+
+    /// Whether an output has exactly this name.
+    pub fn has_name(&self, path: &str) -> bool {
+        self.names.contains(&normalize(path))
+    }
+
+    /// Whether an output names or matches `path`. A pattern that takes everything says nothing about it.
+    pub fn covers(&self, path: &str) -> bool {
+        self.covering(path)
+            .iter()
+            .any(|it| !it.trim_matches(['*', '/']).is_empty())
+    }
+
+    /// Whether a `path` that the wildcard of a command matches is an output. An output that is
+    /// broader than the wildcard, as `*.fq` is for `s1_L*.fq`, also matches the inputs.
+    pub(super) fn is_result_of(&self, wildcard: &str, path: &str) -> bool {
+        let wildcard = wildcard.trim_start_matches("./");
+        let is_broader = |it: &&str| *it != wildcard && PathPattern::new(it).covers(wildcard);
+        self.has_name(path) || !self.covering(path).iter().all(is_broader)
+    }
+
+    /// Returns the outputs that are `path`, match it, or are a directory above it.
+    fn covering(&self, path: &str) -> Vec<&str> {
+        let path = normalize(path);
+        let names = with_directories(&path).filter_map(|it| self.names.get(it));
+        let ends = path.char_indices().map(|(at, _)| at).chain([path.len()]);
+        let patterns = ends
+            .filter_map(|end| self.patterns.get(&path[..end]))
+            .flatten();
+        let patterns = patterns.filter(|it| PathPattern::new(it).covers(&path));
+        names.chain(patterns).map(String::as_str).collect()
+    }
+}

@@ -1,0 +1,141 @@
+//! Lists directories of this host once, and matches the wildcards of a shell against them.
+//!
+//! Thousands of tasks look into the same directory. They also see the same files this way, although
+//! results arrive there meanwhile.
+
+use std::collections::HashMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use muster_executor::glob::PathPattern;
+use muster_proto::os_text;
+
+use crate::describe::sandbox_path::{is_pattern, local_path};
+
+/// The names in directories. Paths are as [`os_text`] says, and begin at one directory.
+#[derive(Debug)]
+pub(crate) struct Listings {
+    base: PathBuf,
+    cache: Mutex<Cache>,
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    sorted_names: HashMap<String, Arc<[String]>>,
+    name_count: usize,
+}
+
+impl Listings {
+    pub(crate) fn below(base: &str) -> Listings {
+        Listings {
+            base: local_path(base),
+            cache: Mutex::default(),
+        }
+    }
+
+    /// Returns what is known of the file at `path`, if the listing has its first component.
+    pub(crate) fn metadata(&self, path: &str) -> Option<fs::Metadata> {
+        let first = path.trim_start_matches("./").split('/').next()?;
+        let is_listed = first == ".."
+            || self
+                .names("")
+                .binary_search_by(|it| it.as_str().cmp(first))
+                .is_ok();
+        is_listed.then(|| fs::metadata(self.base.join(local_path(path))).ok())?
+    }
+
+    /// Returns the paths that begin with `start`, and are in the same directory.
+    pub(crate) fn starting_with(&self, start: &str) -> Vec<String> {
+        let (directory, prefix) = start.split_at(start.rfind('/').map_or(0, |at| at + 1));
+        self.select(directory, prefix, |_| true)
+    }
+
+    /// Returns the paths that bash would put in the place of a pattern.
+    pub(crate) fn matches(&self, pattern: &str) -> Vec<String> {
+        let mut paths = vec![String::new()];
+        for part in pattern.split_inclusive('/') {
+            let name = part.trim_end_matches('/');
+            let slash = &part[name.len()..];
+            let below = |directory: &String| self.matches_in(directory, name);
+            let found = paths.iter().flat_map(below).take(MATCHES_MAX);
+            paths = found.map(|path| path + slash).collect();
+        }
+        paths.retain(|path| self.base.join(local_path(path)).exists());
+        paths
+    }
+
+    fn matches_in(&self, directory: &str, name: &str) -> Vec<String> {
+        if !is_pattern(name) {
+            return vec![format!("{directory}{}", unescape(name))];
+        }
+        let prefix = name.split(['*', '?', '[']).next().unwrap_or_default();
+        // Looking for the longest plain part is much faster than matching.
+        let before_set = name.split('[').next().unwrap_or_default();
+        let longest = before_set.split(['*', '?']).max_by_key(|it| it.len());
+        let (longest, pattern) = (
+            unescape(longest.unwrap_or_default()),
+            PathPattern::new(name),
+        );
+        let is_match = |name: &str| name.contains(&longest) && pattern.covers(name);
+        self.select(directory, &unescape(prefix), is_match)
+    }
+
+    fn select(
+        &self,
+        directory: &str,
+        prefix: &str,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Vec<String> {
+        let names = self.names(directory);
+        let from_prefix = &names[names.partition_point(|name| name.as_str() < prefix)..];
+        let found = from_prefix
+            .iter()
+            .take_while(|name| name.starts_with(prefix));
+        let found = found.filter(|name| is_wanted(name));
+        found.map(|name| format!("{directory}{name}")).collect()
+    }
+
+    /// Returns the sorted names in a directory; none if it cannot be read.
+    fn names(&self, directory: &str) -> Arc<[String]> {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(names) = cache.sorted_names.get(directory) {
+            return Arc::clone(names);
+        }
+        let entries = fs::read_dir(self.base.join(local_path(directory)));
+        let name_of =
+            |it: fs::DirEntry| os_text::encode(it.file_name().as_encoded_bytes()).into_owned();
+        let mut names: Vec<String> = entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(name_of)
+            .collect();
+        names.sort_unstable();
+        if cache.name_count > CACHED_NAMES_MAX {
+            *cache = Cache::default();
+        }
+        cache.name_count += names.len() + 1;
+        let names = Arc::<[String]>::from(names);
+        cache
+            .sorted_names
+            .insert(directory.to_owned(), Arc::clone(&names));
+        names
+    }
+}
+
+/// Returns the directory before the first wildcard of a pattern, with its slash.
+pub(super) fn base_of(pattern: &str) -> String {
+    let plain = pattern.split(['*', '?', '[']).next().unwrap_or_default();
+    unescape(&plain[..plain.rfind('/').map_or(0, |at| at + 1)])
+}
+
+/// Returns a plain part of a pattern as the text of a path.
+fn unescape(text: &str) -> String {
+    os_text::encode(&os_text::decode(text)).into_owned()
+}
+
+/// Names that are kept: about 100 MB.
+const CACHED_NAMES_MAX: usize = 2_000_000;
+/// Paths that one component of a pattern may match. Far fewer would go along.
+const MATCHES_MAX: usize = 1_000_000;

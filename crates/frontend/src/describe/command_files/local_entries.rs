@@ -1,0 +1,137 @@
+//! Which words of a command line name files or directories of this host that go along.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use crate::describe::sandbox_path::local_path;
+
+/// Whether something goes along with a task whose command line names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LocalEntry {
+    /// A file, or a directory up to the limit.
+    GoesAlong,
+    /// A directory above the limit.
+    Large,
+    /// Nothing of this host, or the current directory or one above it.
+    None,
+}
+
+/// Decides what goes along. A directory is measured once.
+#[derive(Debug)]
+pub struct LocalEntries {
+    /// The current directory; none if no file goes along.
+    current_dir: Option<PathBuf>,
+    small_directories: Mutex<BTreeMap<PathBuf, bool>>,
+}
+
+impl LocalEntries {
+    /// Words name entries of the current directory.
+    pub fn of_current_dir() -> LocalEntries {
+        LocalEntries {
+            current_dir: Some(std::env::current_dir().unwrap_or_default()),
+            small_directories: Mutex::default(),
+        }
+    }
+
+    /// Nothing goes along.
+    pub fn none() -> LocalEntries {
+        LocalEntries {
+            current_dir: None,
+            small_directories: Mutex::default(),
+        }
+    }
+
+    /// Returns whether `text` names something that goes along.
+    pub(crate) fn contains(&self, text: &str) -> bool {
+        self.find(text) == LocalEntry::GoesAlong
+    }
+
+    /// Whether anything goes along.
+    pub(super) fn sends_files(&self) -> bool {
+        self.current_dir.is_some()
+    }
+
+    /// Looks for what `text` names.
+    pub fn find(&self, text: &str) -> LocalEntry {
+        let Some(current_dir) = self.current_dir.as_ref().filter(|_| !text.is_empty()) else {
+            return LocalEntry::None;
+        };
+        let path = local_path(text);
+        match fs::metadata(&path) {
+            Ok(found) if found.is_file() => LocalEntry::GoesAlong,
+            Ok(found) if found.is_dir() => self.find_directory(current_dir, path),
+            Ok(_) | Err(_) => LocalEntry::None,
+        }
+    }
+
+    fn find_directory(&self, current_dir: &Path, path: PathBuf) -> LocalEntry {
+        let is_above = path
+            .canonicalize()
+            .is_ok_and(|path| current_dir.starts_with(path));
+        if is_above {
+            return LocalEntry::None;
+        }
+        let mut known = self
+            .small_directories
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if *known
+            .entry(path)
+            .or_insert_with_key(|path| is_small(vec![path.clone()], (0, 0)))
+        {
+            LocalEntry::GoesAlong
+        } else {
+            LocalEntry::Large
+        }
+    }
+}
+
+/// Returns whether files and directories together are within the limit for one directory.
+pub(super) fn is_within_limit(paths: &[String]) -> bool {
+    if paths.len() as u64 > DIRECTORY_FILES_MAX {
+        return false;
+    }
+    let (directories, files): (Vec<PathBuf>, Vec<PathBuf>) = paths
+        .iter()
+        .map(|it| local_path(it))
+        .partition(|it| it.is_dir());
+    let bytes = files.iter().flat_map(fs::metadata).map(|it| it.len()).sum();
+    bytes <= DIRECTORY_BYTES_MAX && is_small(directories, (bytes, paths.len() as u64))
+}
+
+/// Returns the words for an amount above the limit.
+pub(super) fn describe_limit() -> String {
+    format!(
+        "more than {} MiB or {DIRECTORY_FILES_MAX} files",
+        DIRECTORY_BYTES_MAX >> 20
+    )
+}
+
+/// Returns whether directories are within the limits, beside so many bytes and files. Counts no
+/// more than it has to.
+fn is_small(mut pending: Vec<PathBuf>, (mut bytes, mut files): (u64, u64)) -> bool {
+    while let Some(path) = pending.pop() {
+        for entry in fs::read_dir(path).into_iter().flatten().flatten() {
+            let Ok(found) = entry.metadata() else {
+                continue;
+            };
+            files += 1;
+            if found.is_dir() {
+                pending.push(entry.path());
+            } else {
+                bytes += found.len();
+            }
+            if bytes > DIRECTORY_BYTES_MAX || files > DIRECTORY_FILES_MAX {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+/// Bytes of a directory that goes along because a word names it: a second of copying.
+const DIRECTORY_BYTES_MAX: u64 = 256 << 20;
+/// Files and directories of such a directory.
+const DIRECTORY_FILES_MAX: u64 = 20_000;

@@ -1,0 +1,608 @@
+//! An ensemble: many tasks from one command line, as the options of `run` and `submit` describe them.
+//!
+//! Tasks are computed in parts, so that an ensemble of any size needs little memory. Their input files are hashed on the
+//! way. An argument or word of the command that names an existing file makes it an input, so that the command finds the
+//! file in its sandbox; `command_files` and `sandbox_name` have the rules.
+
+mod argument_names;
+mod argument_sources;
+mod command;
+pub(crate) mod directory_files;
+mod error;
+pub(crate) mod generated_files;
+mod in_submit;
+mod input;
+mod input_files;
+pub(crate) mod made_inputs;
+mod options;
+mod planned_files;
+mod sandbox_files;
+mod spec;
+
+use std::collections::{BTreeSet, HashSet};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, OnceLock, PoisonError};
+
+use muster_executor::glob::declared_need;
+use muster_proto::task::{
+    Argv, Command, FileRef, InPlace, InputFile, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
+    TaskBody, Template,
+};
+use muster_proto::{Digest, Resources, SourceUrl, os_text};
+
+use rustix::fs::Access;
+
+use crate::describe::arguments::{ArgumentSources, CommandPattern, PlaceholderText, Row};
+use crate::describe::command_files::{CommandFiles, DeclaredOutputs, LocalEntries, NamedFile};
+use crate::describe::sandbox_name::{parse_name, relative_name};
+use crate::describe::sandbox_path::{is_pattern, local_path};
+use crate::describe::task_options::default_category;
+use crate::receive::notes::Syntax;
+use crate::records::signer::Signer;
+
+pub use error::EnsembleError;
+pub use in_submit::TaskDigests;
+pub(crate) use input::{split_input, strip_archive_extension};
+pub use input_files::InputFiles;
+pub use made_inputs::TaskDependency;
+pub use planned_files::{EnsembleTask, PlannedInput};
+pub use spec::{ArgumentOptions, EnsembleSpec};
+
+use argument_names::name_arguments;
+use argument_sources::parse_arguments;
+use command::ParsedCommand;
+use input::InputOption;
+use options::{check_placeholders, input_options, output_options, own_variables};
+use sandbox_files::SandboxFiles;
+
+/// Many tasks of one kind.
+#[derive(Debug)]
+pub struct Ensemble {
+    sources: ArgumentSources,
+    /// The words of the command, with files by their names in the sandbox.
+    command: Vec<String>,
+    command_pattern: CommandPattern,
+    /// The files that the command names for all tasks.
+    command_files: Vec<NamedFile>,
+    files: CommandFiles,
+    /// The outputs of all tasks, once they are needed.
+    declared_outputs: OnceLock<DeclaredOutputs>,
+    /// The warnings that the user has not seen.
+    warnings: Mutex<Vec<String>>,
+    /// The inputs of the template, once they are known.
+    shared_inputs: Mutex<Vec<InputFile>>,
+    inputs: Vec<InputOption>,
+    outputs: Vec<OutputOption>,
+    /// The template, without its command and its files.
+    settings: Template,
+    /// Variables whose values have placeholders. Tasks get them through `env`.
+    own_environment: Vec<(String, PlaceholderText)>,
+    /// Tasks that a master has, behind the others.
+    submitted_count: u64,
+    dependencies: Vec<TaskDependency>,
+    /// The directory of each task, if they differ, with the working directory and its signer.
+    own_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
+}
+
+/// Tasks whose files could be read, and those whose files could not. Each has its row, counted from 0.
+#[derive(Debug, Default)]
+pub struct ReadableTasks {
+    /// The tasks.
+    pub tasks: Vec<(u64, TaskBody)>,
+    /// The reason why the others cannot run.
+    pub unreadable: Vec<(u64, EnsembleError)>,
+}
+
+/// An output option: `--output` and its variants.
+#[derive(Debug)]
+struct OutputOption {
+    name: PlaceholderText,
+    /// The requirement if it is no pattern.
+    need: OutputNeed,
+    when: ReturnWhen,
+    location: OutputLocation,
+}
+
+/// Tasks or a template, and the files that must be sent before they are submitted.
+#[derive(Debug)]
+pub struct Prepared<T> {
+    /// The tasks, or the template.
+    pub value: T,
+    /// Their files, and the paths of these.
+    pub files: Vec<(Digest, PathBuf)>,
+    /// URLs from which sites can fetch some of these files.
+    pub source_urls: Vec<(FileRef, SourceUrl)>,
+}
+
+impl Ensemble {
+    /// Creates the ensemble that `spec` describes. Reads the files of arguments that it names.
+    ///
+    /// # Errors
+    /// The description is invalid, or a file of arguments cannot be read.
+    pub fn new(spec: &EnsembleSpec) -> Result<Ensemble, EnsembleError> {
+        let (words, sources, mut warnings) = parse_arguments(spec)?;
+        let entries = match spec.settings.in_place {
+            Some(_) => LocalEntries::none(),
+            None => LocalEntries::of_current_dir(),
+        };
+        let command = ParsedCommand::new(spec, &words, &sources, &entries);
+        if !spec.is_verbatim {
+            warnings.extend(check_placeholders(spec, &command.given, &sources)?);
+            warnings.extend(command.warning);
+        }
+        let category = spec.options.category.clone();
+        let mut ensemble = Ensemble {
+            command: command.words,
+            command_files: command.renamed_files,
+            files: CommandFiles::new(entries, Syntax::CommandLine),
+            declared_outputs: OnceLock::new(),
+            warnings: Mutex::new(warnings),
+            shared_inputs: Mutex::default(),
+            inputs: input_options(spec, &sources),
+            outputs: output_options(spec, &sources),
+            own_environment: own_variables(spec, &sources, true).collect(),
+            settings: Template {
+                environment: own_variables(spec, &sources, false)
+                    .map(|(name, value)| (name, value.fill(&Row::empty())))
+                    .collect(),
+                category: category.unwrap_or_else(|| default_category(&command.program)),
+                prefers_bash: command.pattern.prefers_bash(),
+                ..spec.settings.clone()
+            },
+            command_pattern: command.pattern,
+            dependencies: Vec::new(),
+            own_output_dirs: None,
+            submitted_count: 0,
+            sources,
+        };
+        let mut named = ensemble.find_shared_files(&command.given);
+        named.retain(|file| command.unsent_program.as_ref() != Some(&file.path));
+        ensemble.command_files.extend(named);
+        Ok(ensemble)
+    }
+
+    /// Returns whether its commands are lines for the default shell.
+    pub fn prefers_bash(&self) -> bool {
+        self.settings.prefers_bash
+    }
+
+    /// Keeps only the tasks at these places, in this order. They keep their numbers.
+    pub fn select(&mut self, rows: Vec<u64>) {
+        self.sources.select(rows);
+    }
+
+    /// Leaves out the tasks at these places, counted from 0. The others keep their numbers.
+    pub fn skip(&mut self, places: BTreeSet<u64>) {
+        self.sources.skip(places, Vec::new());
+    }
+
+    /// Returns the category of its tasks.
+    pub fn category(&self) -> &str {
+        &self.settings.category
+    }
+
+    /// Returns the place, counted from 0, of the task with this number.
+    pub fn place_of(&self, number: u64) -> Option<u64> {
+        self.sources.place_of(number)
+    }
+
+    /// Puts the tasks at these places, counted from 0, behind the others: a master has them, so they are not submitted. Returns
+    /// the first of their new places.
+    pub fn mark_submitted(&mut self, places: &[u64]) -> u64 {
+        self.sources
+            .skip(places.iter().copied().collect(), places.to_vec());
+        self.submitted_count = places.len() as u64;
+        self.unsubmitted_count()
+    }
+
+    /// Returns the number of tasks that have to be submitted. They come first.
+    pub fn unsubmitted_count(&self) -> u64 {
+        self.task_count() - self.submitted_count
+    }
+
+    /// Puts the tasks in random order. They keep their numbers.
+    pub fn shuffle(&mut self) {
+        self.sources.shuffle();
+    }
+
+    /// Returns whether tasks are told the slot in which they run.
+    pub fn has_slot(&self) -> bool {
+        let variables = self.own_environment.iter();
+        self.command_pattern.has_slot() || variables.clone().any(|(_, value)| value.has_slot())
+    }
+
+    /// Returns the number of the task at `at`, counted from 0: that of its arguments among all.
+    pub fn number_of(&self, at: u64) -> u64 {
+        self.sources.row(at).map_or(at + 1, |row| row.number)
+    }
+
+    /// Returns the arguments of the task at `at`, counted from 0.
+    pub fn arguments_of(&self, at: u64) -> Vec<String> {
+        self.sources.row(at).map_or_else(Vec::new, |row| row.values)
+    }
+
+    /// Returns the arguments of the task at `at`, counted from 0, each with its column's name or else its position.
+    pub fn named_arguments_of(&self, at: u64) -> Vec<(String, String)> {
+        let values = self.arguments_of(at).into_iter().enumerate();
+        let name = |at: usize| match self.sources.name_of(at) {
+            Some(name) => name.to_owned(),
+            None => (at + 1).to_string(),
+        };
+        values.map(|(at, value)| (name(at), value)).collect()
+    }
+
+    /// Returns the number of tasks.
+    pub fn task_count(&self) -> u64 {
+        self.sources.len()
+    }
+
+    /// Returns the resources of each task.
+    pub fn resources(&self) -> &Resources {
+        &self.settings.resources
+    }
+
+    /// Parses a text whose placeholders each task fills with its arguments.
+    pub fn parse_placeholders(&self, text: &str) -> PlaceholderText {
+        PlaceholderText::new(text, &self.sources)
+    }
+
+    /// Refuses outputs that several tasks would write to the same path.
+    ///
+    /// # Errors
+    /// Names the first such output.
+    pub fn check_outputs(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
+        if self.task_count() <= 1 || self.settings.in_place.is_some() {
+            return Ok(());
+        }
+        let returned = self.outputs.iter();
+        let returned = returned.filter(|output| output.location == OutputLocation::Master);
+        for output in returned
+            .filter(|output| matches!(output.when, ReturnWhen::Always | ReturnWhen::Success))
+        {
+            let name_of = |row: &Row, dir: String| {
+                let name = output.name.fill_with(row, escape_pattern);
+                let is_file = !is_pattern(&name) && !self.is_directory(&name, row, &dir);
+                is_file.then_some((dir, name))
+            };
+            let shared = |number, name: &str| EnsembleError::SharedOutput {
+                number,
+                name: os_text::display(name).into_owned(),
+            };
+            if !output.name.has_placeholders() && !output_dir.has_placeholders() {
+                match name_of(&Row::empty(), self.fill(output_dir, 0)) {
+                    Some((_, name)) => return Err(shared(0, &name)),
+                    None => continue,
+                }
+            }
+            let mut seen = HashSet::new();
+            for at in 0..self.task_count().min(CHECKED_ROWS_MAX) {
+                let Some(row) = self.sandbox_row(at) else {
+                    break;
+                };
+                if let Some(place) = name_of(&row, self.fill(output_dir, at))
+                    && !seen.insert(blake3::hash(format!("{}/{}", place.0, place.1).as_bytes()))
+                {
+                    return Err(shared(row.number, &place.1));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether an output is known to be a directory, in which tasks may write files of their own: it ends in a slash, is
+    /// one here, or the command writes into it.
+    fn is_directory(&self, name: &str, row: &Row, output_dir: &str) -> bool {
+        let here = local_path(output_dir).join(local_path(name));
+        let inside = format!("{}/", name.trim_end_matches('/'));
+        let command = self.command_pattern.fill(row);
+        name.ends_with('/') || command.iter().any(|word| word.contains(&inside)) || here.is_dir()
+    }
+
+    /// Refuses outputs that cannot be written: something else is in their way, or their directory is closed.
+    ///
+    /// # Errors
+    /// Names the first such place.
+    pub fn check_places(&self, output_dir: &PlaceholderText) -> Result<(), EnsembleError> {
+        let mut seen = HashSet::new();
+        let returned = self.outputs.iter();
+        let returned = returned.filter(|output| output.location == OutputLocation::Master);
+        for output in returned.filter(|_| self.settings.in_place.is_none()) {
+            for (at, row) in
+                (0..PLACES_CHECKED_MAX).map_while(|at| Some((at, self.sandbox_row(at)?)))
+            {
+                let path = local_path(&self.fill(output_dir, at))
+                    .join(local_path(&output.name.fill(&row)));
+                if let Some(dir) = path.parent()
+                    && seen.insert(dir.to_owned())
+                {
+                    check_directory(dir)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the user's directory in which the tasks run, if they do not run in sandboxes.
+    pub fn in_place(&self) -> Option<&InPlace> {
+        self.settings.in_place.as_ref()
+    }
+
+    /// Returns the template of all tasks, with its files hashed.
+    ///
+    /// # Errors
+    /// A file cannot be read, or a name is invalid.
+    pub fn template(
+        &self,
+        input_files: &mut InputFiles,
+    ) -> Result<Prepared<Template>, EnsembleError> {
+        let row = Row::empty();
+        let mut sandbox_files = SandboxFiles::new(0);
+        for NamedFile { path, name } in &self.command_files {
+            sandbox_files.add_path(input_files, name, &local_path(path))?;
+        }
+        for input in self.inputs.iter().filter(|input| !input.has_placeholders()) {
+            sandbox_files.add_explicit(|files| input.add_to(files, input_files, &row, &row))?;
+        }
+        let outputs = self.output_files(&row, Placeholders::Without)?;
+        self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
+        // Tasks with arguments have their own command lines. This one is shown when the journal is inspected.
+        let words = match self.sources.is_empty() {
+            true => self.command_pattern.fill(&row),
+            false => self.command.clone(),
+        };
+        let argv = Argv::new(&words);
+        let argv = argv.map_err(|source| EnsembleError::Argv { number: 0, source })?;
+        let software = sandbox_files.software.take();
+        let inputs = self.local_inputs(sandbox_files, input_files)?;
+        let shared = self.shared_inputs.lock();
+        shared
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone_from(&inputs);
+        let template = Template {
+            command: Command::Exec(argv),
+            inputs,
+            outputs,
+            software,
+            ..self.settings.clone()
+        };
+        Ok(Prepared::new(template, input_files))
+    }
+
+    /// Returns the tasks of `range`, counted from 0, with their files hashed. Blocks while files are read.
+    ///
+    /// # Errors
+    /// A file cannot be read, or a name is invalid.
+    pub fn tasks(
+        &self,
+        input_files: &mut InputFiles,
+        range: Range<u64>,
+    ) -> Result<Prepared<Vec<TaskBody>>, EnsembleError> {
+        let mut tasks = Vec::new();
+        for row in range.filter_map(|at| self.sources.row(at)) {
+            tasks.push(self.task(input_files, &row)?);
+        }
+        Ok(Prepared::new(tasks, input_files))
+    }
+
+    /// Returns the tasks of `range`, counted from 0. A file that cannot be read concerns its own task only.
+    ///
+    /// # Errors
+    /// A name is invalid, or a command line too long.
+    pub fn readable_tasks(
+        &self,
+        input_files: &mut InputFiles,
+        range: Range<u64>,
+    ) -> Result<Prepared<ReadableTasks>, EnsembleError> {
+        let mut tasks = ReadableTasks::default();
+        for at in range {
+            let Some(row) = self.sources.row(at) else {
+                break;
+            };
+            match self.task(input_files, &row) {
+                Ok(task) => tasks.tasks.push((at, task)),
+                Err(error @ EnsembleError::File { .. }) => tasks.unreadable.push((at, error)),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Prepared::new(tasks, input_files))
+    }
+
+    fn task(&self, input_files: &mut InputFiles, row: &Row) -> Result<TaskBody, EnsembleError> {
+        let mut sandbox_files = SandboxFiles::new(row.number);
+        let (sandbox_row, mut named) = name_arguments(row, self.files.entries())?;
+        named.extend(self.find_own_files(row, &sandbox_row));
+        for NamedFile { path, name } in &named {
+            sandbox_files.add_path(input_files, name, &local_path(path))?;
+        }
+        for input in self.inputs.iter().filter(|input| input.has_placeholders()) {
+            sandbox_files
+                .add_explicit(|files| input.add_to(files, input_files, row, &sandbox_row))?;
+        }
+        let outputs = self.output_files(&sandbox_row, Placeholders::With)?;
+        self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
+        let argv = if self.sources.is_empty() {
+            Argv::default()
+        } else {
+            let mut words = self.command_pattern.fill(&sandbox_row);
+            if !self.own_environment.is_empty() {
+                // `env` would take such a program for a variable.
+                if words[0].contains('=') {
+                    words.splice(0..0, ["sh", "-c", r#"exec "$0" "$@""#].map(str::to_owned));
+                }
+                let variables = self.own_environment.iter();
+                let variables =
+                    variables.map(|(name, value)| format!("{name}={}", value.fill(row)));
+                words.splice(0..0, ["env".to_owned()].into_iter().chain(variables));
+            }
+            Argv::new(&words).map_err(|source| EnsembleError::Argv {
+                number: row.number,
+                source,
+            })?
+        };
+        let software = sandbox_files.software.take();
+        let mut inputs = self.local_inputs(sandbox_files, input_files)?;
+        // An argument may be a file that all tasks have.
+        let shared = self
+            .shared_inputs
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        inputs.retain(|input| !shared.contains(input));
+        drop(shared);
+        Ok(TaskBody {
+            argv,
+            inputs: inputs.into(),
+            outputs: outputs.into(),
+            dependencies: self.dependencies_of(row.number).collect(),
+            software,
+            output_dir: self.output_dir_of(row, &sandbox_row),
+            progress: None,
+        })
+    }
+
+    /// Adds the directories that outputs name: programs write into them, as they do here.
+    fn add_output_directories(
+        &self,
+        sandbox_files: &mut SandboxFiles,
+        input_files: &mut InputFiles,
+        outputs: &[OutputFile],
+    ) -> Result<(), EnsembleError> {
+        for output in outputs.iter().filter(|_| self.settings.in_place.is_none()) {
+            let path = local_path(output.name.as_str());
+            if path.is_dir() {
+                sandbox_files.add_directory(input_files, &output.name, &path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the command line of the task at `at`, counted from 0; empty past the end.
+    pub fn command_of(&self, at: u64) -> Vec<String> {
+        let row = self.sandbox_row(at);
+        row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
+    }
+
+    /// Returns the same for people: a line for the default shell stands behind `bash -c`.
+    pub fn shown_command_of(&self, at: u64) -> Vec<String> {
+        let mut words = self.command_of(at);
+        if let Some(shell) = words.first_mut().filter(|_| self.prefers_bash()) {
+            "bash".clone_into(shell);
+        }
+        words
+    }
+
+    /// Returns the same with its arguments as they were given, not by their names in the sandbox.
+    pub fn given_command_of(&self, at: u64) -> Vec<String> {
+        let row = self.sources.row(at);
+        row.map_or_else(Vec::new, |row| self.command_pattern.fill(&row))
+    }
+
+    /// Fills a path on this host, from [`Ensemble::parse_placeholders`], for the task at `at`,
+    /// counted from 0.
+    pub fn fill(&self, text: &PlaceholderText, at: u64) -> String {
+        if !text.has_placeholders() {
+            return text.fill(&Row::empty());
+        }
+        let rows = self.sources.row(at).zip(self.sandbox_row(at));
+        rows.map_or_else(String::new, |(row, sandbox_row)| {
+            text.fill_local(&row, &sandbox_row)
+        })
+    }
+
+    /// Returns the name or pattern that an output option has for the task at `at`, counted from 0.
+    pub fn fill_output(&self, name: &str, at: u64) -> String {
+        let row = self.sandbox_row(at).unwrap_or_else(Row::empty);
+        self.parse_placeholders(name)
+            .fill_with(&row, escape_pattern)
+    }
+
+    fn sandbox_row(&self, at: u64) -> Option<Row> {
+        let row = self.sources.row(at)?;
+        Some(name_arguments(&row, self.files.entries()).map_or(row, |(row, _)| row))
+    }
+
+    /// Returns the outputs of the template (without placeholders) or of a task (with them).
+    fn output_files(
+        &self,
+        row: &Row,
+        placeholders: Placeholders,
+    ) -> Result<Vec<OutputFile>, EnsembleError> {
+        let has_placeholders = placeholders == Placeholders::With;
+        let outputs = self.outputs.iter();
+        outputs
+            .filter(|output| output.name.has_placeholders() == has_placeholders)
+            .map(|output| output.to_output_file(row, self.settings.in_place.is_some()))
+            .collect()
+    }
+}
+
+impl OutputOption {
+    fn to_output_file(&self, row: &Row, in_place: bool) -> Result<OutputFile, EnsembleError> {
+        let text = self.name.fill_with(row, escape_pattern);
+        // A pattern may match nothing, and a failed task may not have written everything.
+        let need = match self.when {
+            _ if is_pattern(&text) && !in_place => declared_need(&text),
+            ReturnWhen::Failure | ReturnWhen::Checkpoint => OutputNeed::Optional,
+            ReturnWhen::Always | ReturnWhen::Success if is_pattern(&text) => OutputNeed::Optional,
+            ReturnWhen::Always | ReturnWhen::Success => self.need,
+        };
+        let outside = relative_name(&text).filter(|_| in_place);
+        Ok(OutputFile {
+            name: outside.map_or_else(|| parse_name(&text), Ok)?,
+            need,
+            when: self.when,
+            location: self.location,
+        })
+    }
+}
+
+/// Escapes an argument in the name of an output, where its characters are no pattern.
+fn escape_pattern(value: &str) -> String {
+    let is_special = |character| matches!(character, '*' | '?' | '[');
+    os_text::encode_except(&os_text::decode(value), is_special).into_owned()
+}
+
+/// Checks that files can be written to a directory, which may have to be made.
+fn check_directory(dir: &Path) -> Result<(), EnsembleError> {
+    let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok());
+    let existing = existing.unwrap_or(Path::new("."));
+    let found = match existing.as_os_str().is_empty() {
+        true => Path::new("."),
+        false => existing,
+    };
+    let access = Access::WRITE_OK | Access::EXEC_OK;
+    let error = match found.metadata() {
+        Ok(metadata) if !metadata.is_dir() => Some(std::io::ErrorKind::NotADirectory.into()),
+        Ok(_) => rustix::fs::access(found, access).err().map(Into::into),
+        Err(error) => Some(error),
+    };
+    let failed = |source| EnsembleError::Place {
+        path: found.to_owned(),
+        source,
+    };
+    error.map_or(Ok(()), |source| Err(failed(source)))
+}
+
+/// Tasks for whose outputs the directories are checked before they start.
+const PLACES_CHECKED_MAX: u64 = 1_000;
+/// Tasks whose outputs are compared before they start. Later ones of equal names are kept apart when they arrive.
+const CHECKED_ROWS_MAX: u64 = 100_000;
+
+impl<T> Prepared<T> {
+    fn new(value: T, input_files: &mut InputFiles) -> Prepared<T> {
+        Prepared {
+            value,
+            files: input_files.take_files(),
+            source_urls: input_files.take_source_urls(),
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Placeholders {
+    With,
+    Without,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,127 @@
+//! Reads the arguments of an ensemble: from its command line, from files, and from standard input.
+
+use std::io::{self, Read};
+
+use muster_proto::os_text;
+use rustix::fs::FileType;
+
+use super::options::{file_texts, variable_texts};
+use super::{EnsembleError, EnsembleSpec};
+use crate::describe::arguments::{
+    ArgumentSources, Column, Group, Header, InvalidArguments, has_list_placeholder,
+    join_expressions, names_in_braces, read_table, split_command_line,
+};
+use crate::describe::sandbox_path::local_path;
+
+/// Returns the words of the command, its arguments, and the warnings about these.
+pub(super) fn parse_arguments(
+    spec: &EnsembleSpec,
+) -> Result<(Vec<String>, ArgumentSources, Vec<String>), EnsembleError> {
+    if spec.is_verbatim {
+        return Ok((spec.command.clone(), ArgumentSources::default(), Vec::new()));
+    }
+    let options = &spec.argument_options;
+    let parse_list = |text: &str| {
+        if options.is_null_separated {
+            Column::parse_nul_ended(text)
+        } else {
+            Column::parse_lines(text)
+        }
+    };
+    let (command, listed) = split_command_line(&spec.command, &mut read, &parse_list)?;
+    let command = join_expressions(command);
+    let (mut groups, mut warnings) = (Vec::new(), Vec::new());
+    if let Some(array) = &spec.array {
+        groups.push(Group::from(Column::parse_array(array)?));
+    }
+    if let Some(file) = &spec.each_line {
+        groups.push(Group::from(parse_list(&read_named(file)?)));
+    }
+    if let Some(file) = &spec.from_csv {
+        let table;
+        (table, warnings) = read_table_of(spec, file, &command)?;
+        groups.push(table);
+    }
+    groups.extend(listed);
+    if groups.is_empty() && spec.may_read_stdin && takes_standard_input(spec, &command)? {
+        groups.push(Group::from(parse_list(&read_named("-")?)));
+    }
+    for group in &mut groups {
+        if let Some(separator) = &options.table.separator {
+            warnings.extend(group.split_values(separator));
+        }
+        match options.table.header {
+            Header::First => group.take_names(),
+            Header::Line(_) if spec.from_csv.is_none() => {
+                return Err(InvalidArguments::HeaderLine.into());
+            }
+            Header::Line(_) | Header::Unknown | Header::Absent => {}
+        }
+    }
+    if options.is_linked && !groups.is_empty() {
+        groups = vec![Group::link(groups)];
+    }
+    let mut sources = ArgumentSources::new(groups)?;
+    sources.take_several(options.arguments_per_task.unwrap_or(1));
+    if options.has_plus {
+        sources.enable_plus();
+    }
+    Ok((command, sources, warnings))
+}
+
+fn read_table_of(
+    spec: &EnsembleSpec,
+    file: &str,
+    command: &[String],
+) -> Result<(Group, Vec<String>), InvalidArguments> {
+    let text = read_named(file)?;
+    let texts = command.iter().map(String::as_str);
+    let texts = texts.chain(file_texts(spec)).chain(variable_texts(spec));
+    let used_names = Vec::from_iter(texts.flat_map(names_in_braces));
+    let mut options = spec.argument_options.table.clone();
+    // Beside a list, a separator that the table does not have is that of the list.
+    let has_list = spec.each_line.is_some() || spec.command.iter().any(|it| it.starts_with(":::"));
+    options.separator.take_if(|it| has_list && !it.is_in(&text));
+    read_table((file, &text), &options, &used_names)
+}
+
+/// Reads a file of arguments; `-` is standard input.
+fn read(file: &str) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    match file {
+        "-" => io::stdin().read_to_end(&mut bytes)?,
+        _ => std::fs::File::open(local_path(file))?.read_to_end(&mut bytes)?,
+    };
+    Ok(os_text::encode(&bytes).into_owned())
+}
+
+fn read_named(file: &str) -> Result<String, InvalidArguments> {
+    read(file).map_err(|source| InvalidArguments::File {
+        file: if file == "-" { "standard input" } else { file }.to_owned(),
+        source,
+    })
+}
+
+/// Whether standard input is a pipe, and the command has a placeholder or an option for its lines.
+/// Without one, the pipe may be meant for another reader, such as the loop that contains the command.
+fn takes_standard_input(spec: &EnsembleSpec, command: &[String]) -> Result<bool, InvalidArguments> {
+    let stdin = io::stdin();
+    let Ok(found) = rustix::fs::fstat(&stdin) else {
+        return Ok(false);
+    };
+    let kind = FileType::from_raw_mode(found.st_mode);
+    if kind == FileType::RegularFile && found.st_size > 0 && rustix::fs::tell(&stdin) == Ok(0) {
+        return Err(InvalidArguments::UnusedInput);
+    }
+    let options = &spec.argument_options;
+    let has_list_option = options.is_null_separated
+        || options.table.separator.is_some()
+        || options.table.header == Header::First
+        || options.arguments_per_task.is_some();
+    let has_placeholder = |word: &String| has_list_placeholder(word, options.has_plus);
+    // These have braces of their own.
+    let program = command[0].rsplit('/').next().unwrap_or_default();
+    let has_own_braces = matches!(program, "find" | "xargs" | "awk" | "parallel");
+    let is_wanted = has_list_option || !has_own_braces && command.iter().any(has_placeholder);
+    Ok(kind == FileType::Fifo && is_wanted)
+}

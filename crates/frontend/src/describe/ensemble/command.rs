@@ -1,0 +1,124 @@
+//! Decides whether the command of an ensemble is a program or a line, and how it names its files.
+
+use std::path::Path;
+
+use muster_proto::os_text;
+
+use super::EnsembleSpec;
+use crate::describe::arguments::{ArgumentSources, CommandPattern, PlaceholderText, is_shell_line};
+use crate::describe::command_files::{LocalEntries, NamedFile};
+use crate::describe::sandbox_name::SandboxName;
+use crate::describe::sandbox_path::local_path;
+
+/// The command of an ensemble.
+pub(super) struct ParsedCommand {
+    /// The command as the user wrote it.
+    pub given: CommandPattern,
+    /// Its words, with files from other directories by their names in the sandbox.
+    pub words: Vec<String>,
+    /// The same, parsed.
+    pub pattern: CommandPattern,
+    /// These files.
+    pub renamed_files: Vec<NamedFile>,
+    /// The program, if it runs from its place on this host.
+    pub unsent_program: Option<String>,
+    /// The word that names the category.
+    pub program: String,
+    pub warning: Option<String>,
+}
+
+impl ParsedCommand {
+    pub(super) fn new(
+        spec: &EnsembleSpec,
+        words: &[String],
+        sources: &ArgumentSources,
+        entries: &LocalEntries,
+    ) -> ParsedCommand {
+        let shell = &spec.options.shell;
+        let line = match words {
+            [line] if !spec.is_verbatim => Some(line),
+            _ => None,
+        };
+        let line = line.filter(|line| {
+            !shell.is_default()
+                || is_shell_line(line) && !entries.contains(line)
+                || *line == "{}" && has_command_lines(sources)
+        });
+        let given = match line {
+            Some(line) => CommandPattern::shell_line(line, shell.clone(), sources),
+            None => CommandPattern::new(words, sources),
+        };
+        let given = given.or_appending(sources);
+        let has_unused_shell = line.is_none() && !shell.is_default();
+        let mut command = ParsedCommand {
+            program: line.map_or_else(|| words[0].clone(), |_| given.first_word()),
+            pattern: given.clone(),
+            given,
+            words: words.to_vec(),
+            renamed_files: Vec::new(),
+            unsent_program: None,
+            warning: has_unused_shell.then(|| {
+                "--shell has no effect on a command of several words; put the whole command in \
+                 one pair of quotes"
+                    .to_owned()
+            }),
+        };
+        if line.is_none() {
+            command.rename_files(sources, entries);
+            if !spec.is_verbatim && is_exported_function(&words[0]) {
+                let call = ["bash", "--norc", "-c", r#""$@""#, "bash"];
+                command.words.splice(0..0, call.map(str::to_owned));
+            }
+            command.pattern = CommandPattern::new(&command.words, sources).or_appending(sources);
+        }
+        command
+    }
+
+    /// Gives the words that name files outside the current directory their names in the sandbox.
+    fn rename_files(&mut self, sources: &ArgumentSources, entries: &LocalEntries) {
+        for (at, word) in self.words.iter_mut().enumerate() {
+            let is_file = !word.starts_with('/')
+                && !PlaceholderText::new(word, sources).has_placeholders()
+                && entries.contains(word);
+            if is_file && at == 0 && is_in_python_environment(word) {
+                // It finds its libraries by the place in which it is.
+                let absolute = absolute_text(word);
+                self.unsent_program = Some(std::mem::replace(word, absolute));
+            } else if is_file
+                && let Ok(named) = SandboxName::of(word)
+                && named.is_renamed
+            {
+                let path = std::mem::replace(word, named.to_command_word(at == 0));
+                let name = named.name;
+                self.renamed_files.push(NamedFile { path, name });
+            }
+        }
+    }
+}
+
+/// Whether the arguments are command lines, as in a file of commands.
+fn has_command_lines(sources: &ArgumentSources) -> bool {
+    let is_line = |value: &String| is_shell_line(value) && !local_path(value).is_file();
+    let mut rows = (0..LOOKED_AT_ROWS_MAX).map_while(|at| sources.row(at));
+    sources.width() == 1 && rows.any(|row| row.values.iter().any(is_line))
+}
+
+/// Whether the calling bash has exported a function of this name.
+fn is_exported_function(name: &str) -> bool {
+    !name.contains(['=', '\0']) && std::env::var_os(format!("BASH_FUNC_{name}%%")).is_some()
+}
+
+/// Returns whether a program is in an environment of Python, which it recognises by a file beside its directory.
+fn is_in_python_environment(word: &str) -> bool {
+    let path = local_path(word);
+    let top = path.parent().and_then(Path::parent);
+    top.is_some_and(|top| top.join("pyvenv.cfg").is_file())
+}
+
+fn absolute_text(word: &str) -> String {
+    let path = std::path::absolute(local_path(word)).unwrap_or_else(|_| local_path(word));
+    os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
+}
+
+/// Arguments among which one must be a line.
+const LOOKED_AT_ROWS_MAX: u64 = 100_000;

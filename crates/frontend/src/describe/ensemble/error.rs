@@ -1,0 +1,122 @@
+//! The errors of an ensemble.
+
+use std::path::{Path, PathBuf};
+
+use muster_proto::diagnostic::{Diagnostic, ExitCode};
+use muster_proto::task::InvalidArgv;
+use muster_proto::{InvalidPath, RelPath};
+
+use crate::describe::arguments::InvalidArguments;
+
+/// The reason why an ensemble is invalid, or a file of it cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum EnsembleError {
+    /// The arguments are invalid or cannot be read.
+    #[error(transparent)]
+    ArgumentSources(#[from] InvalidArguments),
+    /// A command line cannot be executed.
+    #[error("task {number}: {source}; give it a file instead")]
+    Argv {
+        /// The task's number.
+        number: u64,
+        /// The error.
+        source: InvalidArgv,
+    },
+    /// A file cannot be read.
+    #[error("cannot read {}: {source}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The system's error.
+        source: std::io::Error,
+    },
+    /// A name is not valid in a sandbox.
+    #[error("{name:?} cannot be a file's name in a task's directory: {source}")]
+    Name {
+        /// The name.
+        name: String,
+        /// The error.
+        source: InvalidPath,
+    },
+    /// Two different files would have the same name.
+    #[error("task {number} would get both {} and {} as {name}; name one of them with --input PATH=NAME", one.display(), other.display())]
+    SameName {
+        /// The task's number; 0 for the files of all tasks.
+        number: u64,
+        /// The name.
+        name: RelPath,
+        /// One file.
+        one: PathBuf,
+        /// The other.
+        other: PathBuf,
+    },
+    /// An output of another task would have the name of a different input.
+    #[error(
+        "two different inputs would be called {0}; give one another name with --input-from TASK:OUTPUT=NAME"
+    )]
+    MadeTwice(RelPath),
+    /// Tasks in place are to get an output of another task.
+    #[error(
+        "--in-place copies no files, so it cannot be used with --input-from; use --after, and let both tasks run in place"
+    )]
+    MadeInPlace,
+    /// Some tasks would have no predecessor of their own.
+    #[error(
+        "--after-each names {predecessors} task(s) for {tasks}; name one for each, or use --after"
+    )]
+    FewPredecessors {
+        /// The tasks of the ensemble.
+        tasks: u64,
+        /// The tasks that the option names.
+        predecessors: u64,
+    },
+    /// Results cannot be written to a directory.
+    #[error("no result can be written to {}: {source}; name another place with --output-dir", path.display())]
+    Place {
+        /// The directory, or what is in its way.
+        path: PathBuf,
+        /// The system's error.
+        source: std::io::Error,
+    },
+    /// Several tasks would return the same file.
+    #[error(
+        "{} would bring back {name} and only the last would be left; put a placeholder into --output or --output-dir, such as {{#}}",
+        match number { 0 => "every task".to_owned(), number => format!("task {number} and one before it") }
+    )]
+    SharedOutput {
+        /// The second task of that file; 0 if it is every task.
+        number: u64,
+        /// The file.
+        name: String,
+    },
+}
+
+impl EnsembleError {
+    /// The error of a file.
+    pub(super) fn file(path: &Path, source: std::io::Error) -> EnsembleError {
+        EnsembleError::File {
+            path: path.to_owned(),
+            source,
+        }
+    }
+}
+
+impl Diagnostic for EnsembleError {
+    fn code(&self) -> &'static str {
+        match self {
+            EnsembleError::ArgumentSources(_)
+            | EnsembleError::MadeInPlace
+            | EnsembleError::FewPredecessors { .. } => "MU0502",
+            EnsembleError::Argv { .. } => "MU0503",
+            EnsembleError::File { .. } => "MU0504",
+            EnsembleError::Name { .. } => "MU0505",
+            EnsembleError::SameName { .. } | EnsembleError::MadeTwice(_) => "MU0506",
+            EnsembleError::SharedOutput { .. } => "MU0507",
+            EnsembleError::Place { .. } => "MU0508",
+        }
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::Usage
+    }
+}

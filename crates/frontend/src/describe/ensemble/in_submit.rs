@@ -1,0 +1,137 @@
+//! What a master keeps of an ensemble's submit: its key, its output directories, and the digests
+//! by which a resumed run recognises its tasks.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_proto::submit::{OutputDir, SubmitKey};
+use muster_proto::tagged;
+use muster_proto::task::{Command, InputFile, InputKind, OutputFile, TaskBody, Template};
+
+use super::Ensemble;
+use crate::describe::arguments::{PlaceholderText, Row};
+use crate::describe::task_options::identity_of;
+use crate::records::signer::Signer;
+
+impl Ensemble {
+    /// Makes its tasks a part of the submit with this key.
+    pub fn join_submit(&mut self, key: SubmitKey) {
+        self.settings.submit = Some(key);
+    }
+
+    /// Returns the key of the submit that its tasks are a part of.
+    pub fn submit_key(&self) -> Option<SubmitKey> {
+        self.settings.submit
+    }
+
+    /// Lets the master keep `dir`, given in the working directory `base`, with each task.
+    pub fn keep_output_dir(&mut self, dir: &PlaceholderText, base: PathBuf, signer: Signer) {
+        if dir.has_placeholders() {
+            self.own_output_dirs = Some((dir.clone(), base, signer));
+        } else {
+            self.settings.output_dir = Some(signer.output_dir(&base, dir.fill(&Row::empty())));
+        }
+    }
+
+    pub(super) fn output_dir_of(&self, row: &Row, sandbox_row: &Row) -> Option<Arc<OutputDir>> {
+        let (dir, base, signer) = self.own_output_dirs.as_ref()?;
+        Some(signer.output_dir(base, dir.fill_local(row, sandbox_row)))
+    }
+}
+
+/// Computes digests of all that a user says of tasks, with the contents of their inputs.
+#[derive(Debug)]
+pub struct TaskDigests<'a> {
+    template: &'a Template,
+    shared: blake3::Hasher,
+}
+
+impl TaskDigests<'_> {
+    /// Prepares the digests of a template's tasks.
+    pub fn of(template: &Template) -> TaskDigests<'_> {
+        let variables = template.environment.iter();
+        let variables = variables.filter(|(name, _)| !is_of_session(name));
+        let directory = template.in_place.as_ref().map(|place| &place.directory);
+        let files = contents(template.files(), &[&template.outputs]);
+        let mut bytes = Vec::new();
+        tagged::append(&(Vec::from_iter(variables), directory, files), &mut bytes);
+        // Every other field counts, also one that is added later. These limits change no result.
+        let options = Template {
+            running_max: None,
+            start_interval: None,
+            command: Command::Noop,
+            environment: Vec::new(),
+            inputs: Vec::new(),
+            software: None,
+            in_place: None,
+            output_dir: None,
+            submit: None,
+            ..identity_of(template)
+        };
+        tagged::append(&options, &mut bytes);
+        let mut shared = blake3::Hasher::new();
+        shared.update(&bytes);
+        TaskDigests { template, shared }
+    }
+
+    /// Returns the digest of a task. It is not 0.
+    pub fn digest(&self, task: &TaskBody) -> u64 {
+        let common = self
+            .template
+            .command
+            .argv()
+            .filter(|_| task.argv.is_empty());
+        let files = contents(task.files(), &[&self.template.outputs, &task.outputs]);
+        let mut bytes = Vec::new();
+        tagged::append(
+            &(
+                common.unwrap_or(&task.argv),
+                files,
+                &task.outputs,
+                &task.dependencies,
+            ),
+            &mut bytes,
+        );
+        let mut digest = [0; 8];
+        self.shared
+            .clone()
+            .update(&bytes)
+            .finalize_xof()
+            .fill(&mut digest);
+        u64::from_le_bytes(digest).max(1)
+    }
+}
+
+/// Returns the names and digests of inputs. An output directory that other tasks have created
+/// meanwhile is sent along empty, and does not count.
+fn contents<'a>(
+    inputs: impl Iterator<Item = &'a InputFile>,
+    outputs: &[&[OutputFile]],
+) -> Vec<(&'a str, &'a [u8])> {
+    let is_output_dir = |input: &InputFile| {
+        input.kind == InputKind::Archive
+            && input.file.bytes <= EMPTY_ARCHIVE_BYTES
+            && outputs
+                .iter()
+                .copied()
+                .flatten()
+                .any(|it| it.name == input.name)
+    };
+    let counted = inputs.filter(|input| !is_output_dir(input));
+    counted
+        .map(|input| (input.name.as_str(), &input.file.digest.0[..]))
+        .collect()
+}
+
+/// Whether a variable differs from one login or shell to the next. Tasks in place get all variables.
+fn is_of_session(name: &str) -> bool {
+    const NAMES: &str = "_ SHLVL OLDPWD DISPLAY STY KRB5CCNAME GPG_TTY GPG_AGENT_INFO INVOCATION_ID JOURNAL_STREAM SYSTEMD_EXEC_PID \
+        MANAGERPID SESSION_MANAGER XAUTHORITY WAYLAND_DISPLAY COLORTERM COLUMNS LINES LS_COLORS MOTD_SHOWN SECURITYSESSIONID";
+    const PREFIXES: &str = "SSH_ TERM TMUX XDG_SESSION_ XDG_VTNR XDG_SEAT WINDOW DBUS_SESSION_ GNOME_ KONSOLE_ KITTY_ ALACRITTY_ \
+        ITERM_ WT_ VTE_ VSCODE_ JPY_ SLURM_ SUDO_ WSL_ DESKTOP_STARTUP_";
+    NAMES.split(' ').any(|known| name == known)
+        || PREFIXES.split(' ').any(|prefix| name.starts_with(prefix))
+}
+
+/// The length of a tar archive with one directory: its header and the two blocks of the end.
+const EMPTY_ARCHIVE_BYTES: u64 = 3 * 512;

@@ -1,0 +1,351 @@
+//! An input option of an ensemble: `--input`, `--unpack`, `--url` or `--piece`.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use muster_proto::os_text;
+use muster_proto::task::{FileRef, InputFile, InputKind};
+
+use super::generated_files::parse_piece;
+use super::sandbox_files::SandboxFiles;
+use super::{EnsembleError, InputFiles, PlannedInput, escape_pattern};
+use crate::describe::arguments::{ArgumentSources, PlaceholderText, Row};
+use crate::describe::input_pattern::{is_input_pattern, matching_paths};
+use crate::describe::sandbox_name::{SandboxName, parse_name, relative_name};
+use crate::describe::sandbox_path::local_path;
+
+/// An input option. Its texts may contain placeholders.
+#[derive(Debug)]
+pub(super) struct InputOption {
+    /// The ways to split its text into a path and a name, longest path first. At least one.
+    splits: Vec<SplitInput>,
+}
+
+/// An input whose path and name are told apart.
+#[derive(Debug)]
+struct SplitInput {
+    kind: InputOptionKind,
+    path: PlaceholderText,
+    /// The name in the sandbox, if one is given.
+    name: Option<PlaceholderText>,
+}
+
+/// The option that gives the input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum InputOptionKind {
+    /// `--input`: a file or directory.
+    Path,
+    /// `--unpack`: an archive that is unpacked in the sandbox.
+    Archive,
+    /// `--software`: what the program runs in.
+    Software,
+    /// `--url`: a file that is fetched.
+    Url,
+    /// `--piece`: a range of bytes of a file.
+    Piece,
+}
+
+impl InputOption {
+    /// The software in the file `path`.
+    pub(super) fn of_software(path: &str) -> InputOption {
+        let sources = ArgumentSources::default();
+        let splits = vec![SplitInput::new(
+            InputOptionKind::Software,
+            path,
+            None,
+            &sources,
+        )];
+        InputOption { splits }
+    }
+
+    /// Parses `PATH` or `PATH=NAME`. Both parts may contain `=`: the longest path that exists
+    /// counts, for each task anew.
+    pub(super) fn parse(
+        kind: InputOptionKind,
+        text: &str,
+        sources: &ArgumentSources,
+    ) -> InputOption {
+        let split = |(path, name)| SplitInput::new(kind, path, name, sources);
+        let splits = split_input(text).map(split).collect();
+        InputOption { splits }
+    }
+
+    /// An input called `name` that is fetched from `url`.
+    pub(super) fn from_url(name: &str, url: &str, sources: &ArgumentSources) -> InputOption {
+        let splits = vec![SplitInput::new(
+            InputOptionKind::Url,
+            url,
+            Some(name),
+            sources,
+        )];
+        InputOption { splits }
+    }
+
+    /// Returns whether the input differs from task to task.
+    pub(super) fn has_placeholders(&self) -> bool {
+        let SplitInput { path, name, .. } = &self.splits[0];
+        path.has_placeholders() || name.as_ref().is_some_and(PlaceholderText::has_placeholders)
+    }
+
+    /// Adds the file, or the files below the directory, to a sandbox.
+    ///
+    /// `row` fills the path, `sandbox_row` the name: there, files have their names in the sandbox.
+    pub(super) fn add_to(
+        &self,
+        sandbox_files: &mut SandboxFiles,
+        input_files: &mut InputFiles,
+        row: &Row,
+        sandbox_row: &Row,
+    ) -> Result<(), EnsembleError> {
+        self.choose_split(input_files, row)
+            .add_to(sandbox_files, input_files, row, sandbox_row)
+    }
+
+    /// Returns the files that it names, without reading them.
+    pub(super) fn plan(&self, row: &Row, sandbox_row: &Row) -> Vec<PlannedInput> {
+        let found = self.splits.iter().find_map(|split| {
+            let (text, pattern) = (
+                split.file_path(row)?,
+                split.path.fill_with(row, escape_pattern),
+            );
+            let matches = is_input_pattern(&pattern).then(|| matching_paths(&pattern).ok());
+            let matches = matches
+                .flatten()
+                .filter(|_| split.kind == InputOptionKind::Path);
+            (matches.is_some() || local_path(&text).exists()).then_some((split, text, matches))
+        });
+        // A URL or a file at a site is not here. Its name is the shortest one.
+        let other = &self.splits[self.splits.len().min(2) - 1];
+        let (split, source, matches) = found.unwrap_or_else(|| (other, other.path.fill(row), None));
+        let given = split.name.as_ref().map(|name| name.fill(sandbox_row));
+        let own_name = |path: &str| {
+            let name = SandboxName::of(path).map(|it| it.name.as_str().to_owned());
+            name.unwrap_or_else(|_| path.to_owned())
+        };
+        let Some(matches) = matches else {
+            let name = given.unwrap_or_else(|| match split.kind {
+                InputOptionKind::Archive => strip_archive_extension(&own_name(&source)),
+                InputOptionKind::Path
+                | InputOptionKind::Software
+                | InputOptionKind::Url
+                | InputOptionKind::Piece => own_name(&source),
+            });
+            return vec![PlannedInput { name, source }];
+        };
+        let planned = |(source, rest): (String, String)| PlannedInput {
+            name: given
+                .as_ref()
+                .map_or_else(|| own_name(&source), |dir| format!("{dir}/{rest}")),
+            source,
+        };
+        matches.into_iter().map(planned).collect()
+    }
+
+    /// Returns the split whose path exists here or at a site. Otherwise returns one whose error
+    /// names the whole path.
+    fn choose_split(&self, input_files: &mut InputFiles, row: &Row) -> &SplitInput {
+        if let [only] = &self.splits[..] {
+            return only;
+        }
+        let paths = self
+            .splits
+            .iter()
+            .filter_map(|split| Some((split, split.file_path(row)?)));
+        let paths: Vec<(&SplitInput, String)> = paths.collect();
+        let here = paths.iter().find(|(_, path)| local_path(path).exists());
+        // Renamed ones first: a site is asked again for each path that it does not have.
+        let elsewhere = || {
+            paths.iter().skip(1).find(|(_, path)| {
+                FileRef::of_reference(path).is_some()
+                    || matches!(input_files.site_data(path), Some(Ok(_)))
+            })
+        };
+        let matching = || {
+            paths
+                .iter()
+                .find(|(_, path)| is_input_pattern(path) && matching_paths(path).is_ok())
+        };
+        here.or_else(matching)
+            .or_else(elsewhere)
+            .or(paths.first())
+            .map_or(&self.splits[0], |(split, _)| split)
+    }
+}
+
+impl SplitInput {
+    fn new(
+        kind: InputOptionKind,
+        path: &str,
+        name: Option<&str>,
+        sources: &ArgumentSources,
+    ) -> SplitInput {
+        SplitInput {
+            kind,
+            path: PlaceholderText::new(path, sources),
+            name: name.map(|name| PlaceholderText::new(name, sources)),
+        }
+    }
+
+    /// Returns the path of the file that is read; none for a piece without a valid range.
+    fn file_path(&self, row: &Row) -> Option<String> {
+        let text = self.path.fill(row);
+        if self.kind == InputOptionKind::Piece {
+            return parse_piece(&text).map(|(whole, _)| whole.to_owned());
+        }
+        Some(text)
+    }
+
+    /// Adds the file or directory that it names, or all that its pattern matches.
+    fn add_local_paths(
+        &self,
+        sandbox_files: &mut SandboxFiles,
+        input_files: &mut InputFiles,
+        row: &Row,
+        sandbox_row: &Row,
+    ) -> Result<(), EnsembleError> {
+        let text = self.path.fill(row);
+        if self.name.is_none() && text.split('/').all(|part| matches!(part, "" | ".")) {
+            return add_current_dir(sandbox_files, input_files);
+        }
+        let name = self.name.as_ref().map(|name| name.fill(sandbox_row));
+        // Wildcards in an argument are its text.
+        let pattern = self.path.fill_with(row, escape_pattern);
+        if !is_input_pattern(&pattern) {
+            return add_local(sandbox_files, input_files, &text, name.as_deref());
+        }
+        let paths = matching_paths(&pattern).map_err(|source| EnsembleError::File {
+            path: PathBuf::from(&text),
+            source,
+        })?;
+        for (path, rest) in paths {
+            let name = name.as_ref().map(|dir| format!("{dir}/{rest}"));
+            add_local(sandbox_files, input_files, &path, name.as_deref())?;
+        }
+        Ok(())
+    }
+
+    fn add_to(
+        &self,
+        sandbox_files: &mut SandboxFiles,
+        input_files: &mut InputFiles,
+        row: &Row,
+        sandbox_row: &Row,
+    ) -> Result<(), EnsembleError> {
+        let text = self.path.fill(row);
+        let path = Path::new(&text);
+        let name_or = |default: &str| match &self.name {
+            Some(name) => parse_name(&name.fill(sandbox_row)),
+            None => Ok(SandboxName::of(default)?.name),
+        };
+        let file_error = |source| EnsembleError::File {
+            path: PathBuf::from(&text),
+            source,
+        };
+        match self.kind {
+            InputOptionKind::Path => {
+                let path = &local_path(&text);
+                let stored = FileRef::of_reference(&text).filter(|_| self.name.is_some());
+                let at_site = || input_files.site_data(&text).transpose();
+                if let Some(file) = stored
+                    .map_or_else(at_site, |file| Ok(Some(file)))
+                    .map_err(file_error)?
+                {
+                    let own_name = text.rsplit('/').next().unwrap_or(&text);
+                    let (name, what) = (name_or(own_name)?, (vec![file], InputKind::Data));
+                    return sandbox_files.insert(input_files, name, path, what);
+                }
+                self.add_local_paths(sandbox_files, input_files, row, sandbox_row)
+            }
+            InputOptionKind::Archive => {
+                let path = &local_path(&text);
+                let (file, _) = input_files.add_file(path)?;
+                let directory = strip_archive_extension(SandboxName::of(&text)?.name.as_str());
+                sandbox_files.insert(
+                    input_files,
+                    name_or(&directory)?,
+                    path,
+                    (vec![file], InputKind::Archive),
+                )
+            }
+            InputOptionKind::Software => {
+                let path = &local_path(&text);
+                let (file, _) = input_files.add_file(path)?;
+                let name = parse_name(&format!(".software-{}", file.digest))?;
+                let kind = InputKind::Data;
+                sandbox_files.software = Some(Box::new(InputFile { name, file, kind }));
+                Ok(())
+            }
+            InputOptionKind::Url => {
+                let file = input_files.add_url(&text).map_err(file_error)?;
+                let what = (vec![file], InputKind::Data);
+                sandbox_files.insert(input_files, name_or(&text)?, path, what)
+            }
+            InputOptionKind::Piece => {
+                let invalid = || io::Error::other("a piece is written PATH:FIRST-LAST");
+                let (whole, range) = parse_piece(&text).ok_or_else(|| file_error(invalid()))?;
+                let piece = input_files.add_piece(&local_path(whole), range);
+                let file = piece.map_err(file_error)?;
+                sandbox_files.insert(
+                    input_files,
+                    name_or(whole)?,
+                    path,
+                    (vec![file], InputKind::Data),
+                )
+            }
+        }
+    }
+}
+
+/// Adds a file or directory of this host, under `name` or else where its path finds it.
+fn add_local(
+    sandbox_files: &mut SandboxFiles,
+    input_files: &mut InputFiles,
+    text: &str,
+    name: Option<&str>,
+) -> Result<(), EnsembleError> {
+    let path = &local_path(text);
+    if let Some(name) = name {
+        return sandbox_files.add_path(input_files, &parse_name(name)?, path);
+    }
+    sandbox_files.add_path(input_files, &SandboxName::of(text)?.name, path)?;
+    relative_name(text).map_or(Ok(()), |name| {
+        sandbox_files.add_path(input_files, &name, path)
+    })
+}
+
+/// Returns the ways to split `PATH[=NAME]`, the longest path first.
+pub(crate) fn split_input(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+    let equals = text.rmatch_indices('=');
+    let named = equals.map(|(at, _)| (&text[..at], Some(&text[at + 1..])));
+    std::iter::once((text, None)).chain(named)
+}
+
+/// Adds all that is in the current directory.
+fn add_current_dir(
+    sandbox_files: &mut SandboxFiles,
+    input_files: &mut InputFiles,
+) -> Result<(), EnsembleError> {
+    let here = Path::new(".");
+    let failed = |source| EnsembleError::file(here, source);
+    for entry in fs::read_dir(here).map_err(failed)? {
+        let name = entry.map_err(failed)?.file_name();
+        let text = os_text::encode(name.as_encoded_bytes());
+        // A link that leads nowhere is left out, as below a directory.
+        if let Ok(found) = fs::metadata(&name)
+            && (found.is_file() || found.is_dir())
+        {
+            sandbox_files.add_path(input_files, &parse_name(&text)?, Path::new(&name))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of the directory into which an archive is unpacked.
+pub(crate) fn strip_archive_extension(name: &str) -> String {
+    let extensions = [".tar.gz", ".tgz", ".tar"].into_iter();
+    let mut stems = extensions.filter_map(|extension| name.strip_suffix(extension));
+    stems
+        .find(|stem| !stem.is_empty() && !stem.ends_with('/'))
+        .map_or_else(|| format!("{name}.unpacked"), str::to_owned)
+}

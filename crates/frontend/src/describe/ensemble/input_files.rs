@@ -1,0 +1,186 @@
+//! The contents of input files: hashed, and collected to be sent.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Metadata};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use muster_proto::peer::is_name;
+use muster_proto::task::{FileAttributes, FileRef};
+use muster_proto::{Digest, SourceUrl};
+use muster_store::{DiskHashCache, Stamp};
+
+use super::EnsembleError;
+use super::directory_files::{ArchiveEntry, attributes_of};
+use super::generated_files::GeneratedFiles;
+use crate::connect::client::DataFinder;
+use crate::describe::url_inputs::UrlInputs;
+use crate::records::dirs;
+
+/// The input files of an ensemble. Each is hashed once unless it changes, and returned to be sent once for each
+/// part that needs it: the master deletes files when the tasks of earlier parts have ended.
+#[derive(Debug, Default)]
+pub struct InputFiles {
+    digests: DiskHashCache,
+    hashed: BTreeMap<PathBuf, HashedFile>,
+    handed_out: BTreeSet<Digest>,
+    files: Vec<(Digest, PathBuf)>,
+    /// Files fetched from URLs, in a directory of `generated`.
+    url_inputs: Option<UrlInputs>,
+    /// Copies of files to which others write, by their paths.
+    copies: BTreeMap<PathBuf, PathBuf>,
+    /// Finds files at sites.
+    finder: Option<DataFinder>,
+    /// Those that were found.
+    at_sites: BTreeMap<String, FileRef>,
+    /// Archives, pieces and copies, kept until they are sent.
+    generated: GeneratedFiles,
+}
+
+#[derive(Debug)]
+struct HashedFile {
+    stamp: Stamp,
+    file: FileRef,
+}
+
+impl InputFiles {
+    /// Creates a set that uses the user's cache of digests, which outlives the command.
+    pub fn with_hash_cache() -> InputFiles {
+        InputFiles {
+            digests: dirs::digests(),
+            ..InputFiles::default()
+        }
+    }
+
+    /// Finds inputs that lie at sites.
+    #[must_use]
+    pub fn with_site_data(self, finder: DataFinder) -> InputFiles {
+        InputFiles {
+            finder: Some(finder),
+            ..self
+        }
+    }
+
+    /// Returns the contents that `SITE:NAME/PATH` names; none if the text has another form, or if there is such a file here.
+    pub(super) fn site_data(&mut self, text: &str) -> Option<io::Result<FileRef>> {
+        let (site, path) = text.split_once(':')?;
+        let is_named = is_name(site) && path.contains('/') && !path.starts_with('/');
+        if !is_named || Path::new(text).exists() {
+            return None;
+        }
+        if let Some(known) = self.at_sites.get(text) {
+            return Some(Ok(*known));
+        }
+        let found = self.finder.as_ref()?.find(site, path);
+        if let Ok(file) = &found {
+            self.at_sites.insert(text.to_owned(), *file);
+        }
+        Some(found)
+    }
+
+    /// Adds the file `path`; returns its contents, its permissions and its time.
+    pub(super) fn add_file(
+        &mut self,
+        path: &Path,
+    ) -> Result<(FileRef, FileAttributes), EnsembleError> {
+        let failed = |source| EnsembleError::file(path, source);
+        let metadata = fs::metadata(path).map_err(failed)?;
+        let attributes = attributes_of(&metadata);
+        if let Some(copy) = self.copies.get(path).cloned() {
+            let copied = self.add_generated(&copy).map_err(failed)?;
+            return Ok((copied, attributes));
+        }
+        let has_changed =
+            || fs::metadata(path).is_ok_and(|now| Stamp::of(&now) != Stamp::of(&metadata));
+        let file = match self.hash_file(path, &metadata) {
+            // Others write to it.
+            Err(_) if has_changed() => {
+                let copy = self.copy_changing(path, metadata.len()).map_err(failed)?;
+                self.add_generated(&copy).map_err(failed)?
+            }
+            hashed => hashed.map_err(failed)?,
+        };
+        Ok((file, attributes))
+    }
+
+    /// Copies a file that has changed since it was added, up to the length that it has now. It is the copy that goes along.
+    pub(crate) fn copy_changed(&mut self, path: &Path) -> io::Result<()> {
+        let bytes = fs::metadata(path)?.len();
+        self.copy_changing(path, bytes).map(drop)
+    }
+
+    fn copy_changing(&mut self, path: &Path, bytes: u64) -> io::Result<PathBuf> {
+        let copy = self.generated.copy_start(path, bytes)?;
+        self.copies.insert(path.to_owned(), copy.clone());
+        Ok(copy)
+    }
+
+    fn hash_file(&mut self, path: &Path, metadata: &Metadata) -> io::Result<FileRef> {
+        let stamp = Stamp::of(metadata);
+        if let Some(hashed) = self.hashed.get(path)
+            && hashed.stamp == stamp
+        {
+            return Ok(self.hand_out(hashed.file, path));
+        }
+        if !metadata.is_file() {
+            return Err(io::Error::other("it is no regular file"));
+        }
+        let (digest, bytes) = self.digests.hash(path)?;
+        let file = self.hand_out(FileRef { digest, bytes }, path);
+        if self.hashed.len() >= HASHED_FILES_MAX {
+            self.hashed.clear();
+        }
+        self.hashed
+            .insert(path.to_owned(), HashedFile { stamp, file });
+        Ok(file)
+    }
+
+    /// Adds an archive. The same entries give the same contents.
+    pub(super) fn add_archive(&mut self, entries: &[ArchiveEntry]) -> io::Result<FileRef> {
+        let archive = self.generated.write_archive(entries)?;
+        self.add_generated(&archive)
+    }
+
+    /// Adds the file that `url` names. Each URL is fetched once.
+    pub(super) fn add_url(&mut self, url: &str) -> io::Result<FileRef> {
+        let url_inputs = match &mut self.url_inputs {
+            Some(url_inputs) => url_inputs,
+            none => none.insert(UrlInputs::new(self.generated.create_dir("urls")?)),
+        };
+        let fetched = url_inputs.fetch(url)?;
+        Ok(self.hand_out(fetched.file, &fetched.path))
+    }
+
+    /// Adds a file to those of the present part, and returns it.
+    fn hand_out(&mut self, file: FileRef, path: &Path) -> FileRef {
+        if self.handed_out.insert(file.digest) {
+            self.files.push((file.digest, path.to_owned()));
+        }
+        file
+    }
+
+    /// Adds a piece of a file, from the first to the last byte of `range`.
+    pub(super) fn add_piece(&mut self, path: &Path, range: (u64, u64)) -> io::Result<FileRef> {
+        let piece = self.generated.write_piece(path, range)?;
+        self.add_generated(&piece)
+    }
+
+    fn add_generated(&mut self, path: &Path) -> io::Result<FileRef> {
+        self.hash_file(path, &fs::metadata(path)?)
+    }
+
+    /// Returns the files added since the last call.
+    pub(super) fn take_files(&mut self) -> Vec<(Digest, PathBuf)> {
+        self.handed_out.clear();
+        std::mem::take(&mut self.files)
+    }
+
+    /// Returns the URLs of files fetched since the last call, if other sites may use them.
+    pub(super) fn take_source_urls(&mut self) -> Vec<(FileRef, SourceUrl)> {
+        let url_inputs = self.url_inputs.as_ref();
+        url_inputs.map_or_else(Vec::new, UrlInputs::take_source_urls)
+    }
+}
+
+/// Files whose digests are kept in memory; beyond that, all are hashed again.
+const HASHED_FILES_MAX: usize = 100_000;

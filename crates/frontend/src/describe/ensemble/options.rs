@@ -1,0 +1,85 @@
+//! Parses the options of an ensemble that have placeholders: its variables, inputs and outputs.
+
+use super::input::{InputOption, InputOptionKind};
+use super::{EnsembleError, EnsembleSpec, OutputOption};
+use crate::describe::arguments::{
+    ArgumentSources, CommandPattern, InvalidArguments, PlaceholderText, check_notation,
+};
+
+/// Returns the variables whose values have placeholders, or those without.
+pub(super) fn own_variables(
+    spec: &EnsembleSpec,
+    sources: &ArgumentSources,
+    has_placeholders: bool,
+) -> impl Iterator<Item = (String, PlaceholderText)> {
+    let parsed = spec.settings.environment.iter();
+    let parsed = parsed.map(|(name, value)| (name.clone(), PlaceholderText::new(value, sources)));
+    parsed.filter(move |(_, value)| value.has_placeholders() == has_placeholders)
+}
+
+/// Returns the texts of the options that name files, and may have placeholders.
+pub(super) fn file_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
+    let options = &spec.options;
+    let inputs = [
+        &options.input,
+        &options.unpack,
+        &options.piece,
+        &spec.filled_texts,
+    ];
+    let urls = options.url.iter().flat_map(|(name, url)| [name, url]);
+    let inputs = inputs.into_iter().flatten().chain(urls).map(String::as_str);
+    inputs.chain(options.outputs().map(|output| output.name))
+}
+
+/// Returns the values of the variables that `--env` sets.
+pub(super) fn variable_texts(spec: &EnsembleSpec) -> impl Iterator<Item = &str> {
+    spec.options
+        .env
+        .iter()
+        .filter_map(|it| Some(it.split_once('=')?.1))
+}
+
+/// Checks the braces of the command and its options, and returns the warnings.
+pub(super) fn check_placeholders(
+    spec: &EnsembleSpec,
+    command: &CommandPattern,
+    sources: &ArgumentSources,
+) -> Result<Vec<String>, EnsembleError> {
+    let parse = |text| PlaceholderText::new(text, sources);
+    if let Some(text) = file_texts(spec).find(|text| parse(text).has_slot()) {
+        return Err(InvalidArguments::SlotOfFile(text.to_owned()).into());
+    }
+    let texts = Vec::from_iter(file_texts(spec).chain(variable_texts(spec)).map(parse));
+    Ok(check_notation(command, &texts, sources)?)
+}
+
+pub(super) fn input_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> Vec<InputOption> {
+    if spec.settings.in_place.is_some() {
+        // The files are where they are.
+        return Vec::new();
+    }
+    let parse = |kind| move |text: &String| InputOption::parse(kind, text, sources);
+    let paths = spec.options.input.iter().map(parse(InputOptionKind::Path));
+    let archives = spec
+        .options
+        .unpack
+        .iter()
+        .map(parse(InputOptionKind::Archive));
+    let pieces = spec.options.piece.iter().map(parse(InputOptionKind::Piece));
+    let urls = spec.options.url.iter();
+    let urls = urls.map(|(name, url)| InputOption::from_url(name, url, sources));
+    let software = spec.options.software.iter();
+    let software = software.map(|path| InputOption::of_software(path));
+    let options = paths.chain(archives).chain(pieces).chain(urls);
+    options.chain(software).collect()
+}
+
+pub(super) fn output_options(spec: &EnsembleSpec, sources: &ArgumentSources) -> Vec<OutputOption> {
+    let outputs = spec.options.outputs().map(|output| OutputOption {
+        name: PlaceholderText::new(output.name, sources),
+        need: spec.options.output_need(),
+        when: output.when,
+        location: output.location,
+    });
+    outputs.collect()
+}

@@ -1,0 +1,217 @@
+//! The files that go along with the tasks of an ensemble, by their paths. Nothing is hashed here.
+
+use std::cell::OnceCell;
+use std::sync::PoisonError;
+
+use super::{Ensemble, escape_pattern, name_arguments};
+use crate::describe::arguments::{CommandPattern, Row};
+use crate::describe::command_files::{Declarations, DeclaredOutputs, NamedFile, SentFiles};
+use crate::receive::notes::{RelatedFiles, TaskFacts};
+
+/// An input as a user would describe it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PlannedInput {
+    /// Its name in the sandbox.
+    pub name: String,
+    /// Its path on this host, its URL, or the task that makes it.
+    pub source: String,
+}
+
+/// One task of an ensemble.
+#[derive(Debug)]
+pub struct EnsembleTask<'a> {
+    /// The ensemble.
+    pub ensemble: &'a Ensemble,
+    /// The task's place in it, counted from 0.
+    pub at: u64,
+}
+
+impl Ensemble {
+    /// Returns the warnings about the command and its files that have come up since the last call.
+    pub fn take_warnings(&self) -> Vec<String> {
+        let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut warnings = std::mem::take(&mut *warnings);
+        warnings.extend(self.files.take_warnings());
+        warnings
+    }
+
+    /// Returns the inputs of the task at `at`, counted from 0, sorted by their names.
+    pub fn planned_inputs(&self, at: u64) -> Vec<PlannedInput> {
+        let mut inputs = self.shared_plan();
+        inputs.extend(
+            self.sources
+                .row(at)
+                .iter()
+                .flat_map(|row| self.own_plan(row)),
+        );
+        inputs.sort();
+        inputs.dedup_by(|next, input| next.name == input.name);
+        inputs
+    }
+
+    /// Returns the inputs and the named outputs of all tasks, unless these are more than `count_max`.
+    pub fn declared_files(&self, count_max: usize) -> Option<SentFiles> {
+        if self.in_place().is_some() || self.task_count() > count_max as u64 {
+            return None;
+        }
+        let mut files = self.inputs_of_all();
+        files.extend(self.surveyed_rows().flat_map(|row| self.output_names(&row)));
+        (files.count() <= count_max).then_some(files)
+    }
+
+    /// Finds the files beside the inputs that programs may open, and that do not go along.
+    pub fn related_files(&self) -> RelatedFiles {
+        if self.in_place().is_some() {
+            return RelatedFiles::default();
+        }
+        let paths_of = |row: Row| {
+            let words = self.command_pattern.own_words(&row).into_iter();
+            let inputs = self.own_plan(&row).into_iter().map(|input| input.source);
+            Vec::from_iter(inputs.chain(words.map(|word| word.text)))
+        };
+        let count = self.sources.unselected_len();
+        let numbers = (1..count.min(SAMPLED_ROWS)).chain([count]);
+        let sample = Vec::from_iter(
+            numbers
+                .filter_map(|it| self.sources.row_of(it))
+                .map(paths_of),
+        );
+        let words = self.command_pattern.shared_words().into_iter();
+        let inputs = self.shared_plan().into_iter().map(|input| input.source);
+        let shared = Vec::from_iter(inputs.chain(words.map(|word| word.text)));
+        let all = OnceCell::new();
+        let is_declared = |path: &str| {
+            self.declared_outputs().covers(path)
+                || all.get_or_init(|| self.inputs_of_all()).covers(path)
+        };
+        RelatedFiles::find(&shared, &sample, &is_declared)
+    }
+
+    /// Returns the files that the words without placeholders name.
+    pub(super) fn find_shared_files(&self, command: &CommandPattern) -> Vec<NamedFile> {
+        let first = self.sources.row(0).unwrap_or_else(Row::empty);
+        let declared = Declarations {
+            outputs: &|| self.declared_outputs(),
+            inputs: &|| self.given_inputs(&first),
+        };
+        self.files.shared(command, &declared)
+    }
+
+    /// Returns the files that the words with placeholders name.
+    pub(super) fn find_own_files(&self, row: &Row, sandbox_row: &Row) -> Vec<NamedFile> {
+        let declared = Declarations {
+            outputs: &|| self.declared_outputs(),
+            inputs: &|| self.given_inputs(row),
+        };
+        self.files
+            .own(&self.command_pattern, (row, sandbox_row), &declared)
+    }
+
+    fn shared_plan(&self) -> Vec<PlannedInput> {
+        let options = self.inputs.iter().filter(|input| !input.has_placeholders());
+        let options = options.flat_map(|input| input.plan(&Row::empty(), &Row::empty()));
+        let made = self.dependencies_of(0).filter_map(|dependency| {
+            let (name, source) = (
+                dependency.input_name()?.to_string(),
+                dependency.last.to_string(),
+            );
+            Some(PlannedInput { name, source })
+        });
+        let named = self.command_files.iter().cloned().map(PlannedInput::from);
+        made.chain(options).chain(named).collect()
+    }
+
+    fn own_plan(&self, row: &Row) -> Vec<PlannedInput> {
+        let Ok((sandbox_row, mut named)) = name_arguments(row, self.files.entries()) else {
+            return Vec::new();
+        };
+        named.extend(self.find_own_files(row, &sandbox_row));
+        let options = self.inputs.iter().filter(|input| input.has_placeholders());
+        let options = options.flat_map(|input| input.plan(row, &sandbox_row));
+        options
+            .chain(named.into_iter().map(PlannedInput::from))
+            .collect()
+    }
+
+    /// Returns the inputs that options give to the task of a row.
+    fn given_inputs(&self, row: &Row) -> SentFiles {
+        let inputs = self.inputs.iter().flat_map(|input| input.plan(row, row));
+        inputs.flat_map(|it| [it.name, it.source]).collect()
+    }
+
+    fn inputs_of_all(&self) -> SentFiles {
+        let own = self.surveyed_rows().flat_map(|row| self.own_plan(&row));
+        own.chain(self.shared_plan())
+            .flat_map(|it| [it.name, it.source])
+            .collect()
+    }
+
+    fn declared_outputs(&self) -> &DeclaredOutputs {
+        self.declared_outputs.get_or_init(|| {
+            let mut declared = DeclaredOutputs::default();
+            let differ = self.outputs.iter().any(|it| it.name.has_placeholders());
+            for row in self
+                .surveyed_rows()
+                .take(if differ { usize::MAX } else { 1 })
+            {
+                self.output_names(&row)
+                    .iter()
+                    .for_each(|name| declared.add(name));
+            }
+            declared
+        })
+    }
+
+    fn output_names(&self, row: &Row) -> Vec<String> {
+        let named = name_arguments(row, self.files.entries());
+        let row = named.as_ref().map_or(row, |(row, _)| row);
+        Vec::from_iter(
+            self.outputs
+                .iter()
+                .map(|it| it.name.fill_with(row, escape_pattern)),
+        )
+    }
+
+    /// Iterates over the first rows, also over those that a resumed run skips.
+    fn surveyed_rows(&self) -> impl Iterator<Item = Row> {
+        (1..=super::CHECKED_ROWS_MAX).map_while(|number| self.sources.row_of(number))
+    }
+}
+
+impl From<NamedFile> for PlannedInput {
+    fn from(file: NamedFile) -> PlannedInput {
+        PlannedInput {
+            name: file.name.as_str().to_owned(),
+            source: file.path,
+        }
+    }
+}
+
+impl TaskFacts for EnsembleTask<'_> {
+    fn prefers_bash(&self) -> bool {
+        self.ensemble.prefers_bash()
+    }
+
+    fn program(&self) -> String {
+        self.ensemble
+            .given_command_of(self.at)
+            .into_iter()
+            .next()
+            .unwrap_or_default()
+    }
+
+    fn directory(&self) -> Option<&str> {
+        self.ensemble.in_place().is_none().then_some(".")
+    }
+
+    fn retain_unsent(&self, paths: &mut Vec<String>) {
+        let inputs = self.ensemble.planned_inputs(self.at).into_iter();
+        let sent: SentFiles = inputs.flat_map(|it| [it.name, it.source]).collect();
+        paths.retain(|path| {
+            !sent.overlaps(path) && !self.ensemble.declared_outputs().has_name(path)
+        });
+    }
+}
+
+/// The rows beside whose files related ones are looked for: the first ones, and the last.
+const SAMPLED_ROWS: u64 = 8;

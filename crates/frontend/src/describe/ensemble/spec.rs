@@ -1,0 +1,46 @@
+//! The description of an ensemble, given by options of a command or by a program.
+
+use muster_proto::task::Template;
+
+use crate::describe::arguments::TableOptions;
+use crate::describe::task_options::TaskOptions;
+
+/// The way in which lists of arguments are read and combined, as GNU parallel's options say.
+#[derive(Clone, Debug, Default)]
+pub struct ArgumentOptions {
+    /// Entries of lists end with NUL instead of a line break.
+    pub is_null_separated: bool,
+    /// The separator, the header and the values of lists and tables.
+    pub table: TableOptions,
+    /// Whether the placeholders of `--plus` are filled.
+    pub has_plus: bool,
+    /// All sources advance together.
+    pub is_linked: bool,
+    /// A task takes so many arguments.
+    pub arguments_per_task: Option<u64>,
+}
+
+/// Describes the tasks of an ensemble. Texts may contain placeholders, and are as [`muster_proto::os_text`] says.
+#[derive(Clone, Debug, Default)]
+pub struct EnsembleSpec {
+    /// The command, then `:::` and its arguments, as in GNU parallel.
+    pub command: Vec<String>,
+    /// A range of numbers, `FIRST-LAST[:STEP]`, with a task for each.
+    pub array: Option<String>,
+    /// A file with a task on each line; `-` is standard input.
+    pub each_line: Option<String>,
+    /// A table with a task in each row.
+    pub from_csv: Option<String>,
+    /// Other texts that the tasks fill, such as the directory of outputs.
+    pub filled_texts: Vec<String>,
+    /// The options, of which the ensemble reads the files, the shell and the category.
+    pub options: TaskOptions,
+    /// The settings that all tasks share. The ensemble sets its command, files and category.
+    pub settings: Template,
+    /// The way in which lists of arguments are read and combined.
+    pub argument_options: ArgumentOptions,
+    /// Whether arguments may come from standard input.
+    pub may_read_stdin: bool,
+    /// Whether the command has neither arguments nor placeholders, whatever its words look like.
+    pub is_verbatim: bool,
+}

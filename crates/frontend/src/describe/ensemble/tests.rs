@@ -1,0 +1,383 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use muster_proto::task::{InputFile, InputKind};
+
+use super::*;
+use crate::describe::sandbox_name::SandboxName;
+
+/// The ensemble of a command line whose `@` stands for `dir`.
+fn ensemble(dir: &Path, line: &[&str]) -> Result<Ensemble, EnsembleError> {
+    let dir = dir.to_str().expect("a directory with a name in text");
+    let mut words = line.iter().map(|word| word.replace('@', dir));
+    let mut spec = EnsembleSpec::default();
+    while let Some(option) = words.next().filter(|word| word != "--") {
+        let value = words.next().expect("an option has a value");
+        match option.as_str() {
+            "--input" => spec.options.input.push(value),
+            "--unpack" => spec.options.unpack.push(value),
+            "--piece" => spec.options.piece.push(value),
+            "--output" => spec.options.output.push(value),
+            "--url" => {
+                let (name, url) = value.split_once('=').expect("a name and a URL");
+                spec.options.url.push((name.to_owned(), url.to_owned()));
+            }
+            _ => panic!("{option} is no option here"),
+        }
+    }
+    spec.command = words.collect();
+    Ensemble::new(&spec)
+}
+
+fn inputs(task: &TaskBody) -> Vec<(&str, bool)> {
+    let inputs = task.inputs.iter();
+    inputs
+        .map(|input| (input.name.as_str(), is_executable(input)))
+        .collect()
+}
+
+fn is_executable(input: &InputFile) -> bool {
+    match input.kind {
+        InputKind::File(attributes) => attributes.is_executable(),
+        InputKind::Program => true,
+        InputKind::Data | InputKind::Archive => false,
+    }
+}
+
+#[test]
+fn names_of_files_keep_their_text_as_long_as_they_stay_inside() {
+    for (path, word, name) in [
+        ("a", "a", "a"),
+        ("d/a b.txt", "d/a b.txt", "d/a b.txt"),
+        ("./a", "./a", "a"),
+        ("d//e/./a", "d//e/./a", "d/e/a"),
+        ("-rf", "-rf", "-rf"),
+        ("/x/y.txt", "y.txt", "y.txt"),
+        ("../y.txt", "y.txt", "y.txt"),
+        ("d/../y.txt", "y.txt", "y.txt"),
+        ("größe/日本", "größe/日本", "größe/日本"),
+    ] {
+        let named = SandboxName::of(path).expect(path);
+        assert_eq!(
+            (named.word.as_str(), named.name.as_str()),
+            (word, name),
+            "{path}"
+        );
+    }
+    let odd = SandboxName::of("a\nb").expect("a name").name;
+    assert_eq!(&*odd.as_bytes(), b"a\nb");
+    let beside = SandboxName::of("../d/../y.txt").expect("a name").beside;
+    assert_eq!(&*beside.expect("a name").as_bytes(), b"../y.txt");
+    for wrong in ["/", ".", ".."] {
+        assert!(SandboxName::of(wrong).is_err(), "{wrong:?}");
+    }
+    assert!(
+        parse_name("/abs").is_err() && parse_name("a/../b").is_err() && parse_name("").is_err()
+    );
+}
+
+#[test]
+fn an_argument_that_is_a_file_goes_along_under_the_name_the_command_is_given() {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("a.dat"), "alpha").expect("a file");
+    let line = [
+        "--output",
+        "{.}.sum",
+        "--",
+        "sum",
+        "<{}>",
+        ":::",
+        "@/a.dat",
+        "not a file",
+    ];
+    let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
+    let mut input_files = InputFiles::default();
+    let prepared = ensemble.tasks(&mut input_files, 0..10).expect("two tasks");
+    let [first, second] = &prepared.value[..] else {
+        panic!("two tasks")
+    };
+    assert_eq!(inputs(first), [("a.dat", false)]);
+    assert_eq!(first.argv.iter().collect::<Vec<_>>(), ["sum", "<a.dat>"]);
+    assert_eq!(first.outputs[0].name.as_str(), "a.sum");
+    assert_eq!(first.inputs[0].file.bytes, 5);
+    assert_eq!(inputs(second), []);
+    assert_eq!(
+        second.argv.iter().collect::<Vec<_>>(),
+        ["sum", "<not a file>"]
+    );
+    let expected = Digest(*blake3::hash(b"alpha").as_bytes());
+    assert_eq!(prepared.files, [(expected, dir.path().join("a.dat"))]);
+    let again = ensemble
+        .tasks(&mut input_files, 0..1)
+        .expect("the first once more");
+    assert_eq!(again.files, prepared.files, "each part has its files");
+}
+
+#[test]
+fn inputs_may_be_files_and_directories_under_other_names() {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::create_dir_all(dir.path().join("set/deep")).expect("directories");
+    for file in ["set/x", "set/deep/y", "a=b", "1.cfg"] {
+        fs::write(dir.path().join(file), file).expect("a file");
+    }
+    let line = [
+        "--input",
+        "@/set=data",
+        "--input",
+        "@/a=b",
+        "--input",
+        "@/{}.cfg=cfg",
+        "--",
+        "true",
+        ":::",
+        "1",
+    ];
+    let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
+    let mut input_files = InputFiles::default();
+    let template = ensemble
+        .template(&mut input_files)
+        .expect("a template")
+        .value;
+    let names: Vec<&str> = template
+        .inputs
+        .iter()
+        .map(|input| input.name.as_str())
+        .collect();
+    assert_eq!(names, ["a=b", "data", "data/deep/y", "data/x"]);
+    let tasks = ensemble
+        .tasks(&mut input_files, 0..1)
+        .expect("a task")
+        .value;
+    assert_eq!(inputs(&tasks[0]), [("cfg", false)]);
+}
+
+#[test]
+fn files_of_one_name_are_told_apart() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for sub in ["p", "q", "r"] {
+        fs::create_dir(dir.path().join(sub)).expect("a directory");
+        let text = if sub == "r" { "p" } else { sub };
+        fs::write(dir.path().join(sub).join("x"), text).expect("a file");
+    }
+    let tasks = |second: &str| {
+        let line = ["--", "cmp", ":::", "@/p/x", ":::+", second];
+        let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
+        ensemble.tasks(&mut InputFiles::default(), 0..1)
+    };
+    for other in ["@/q/x", "@/r/x"] {
+        let task = &tasks(other).expect("a task").value[0];
+        let words: Vec<&str> = task.argv.iter().collect();
+        assert_eq!(words[1], "x");
+        assert!(
+            words[2].starts_with("../") && words[2].ends_with(&other[1..]),
+            "{words:?}"
+        );
+        assert_eq!(task.inputs.len(), 2);
+    }
+    let line = ["--input", "@/p/x=one", "--input", "@/q/x=one", "--", "true"];
+    let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
+    let refused = ensemble.template(&mut InputFiles::default());
+    let refused = refused.expect_err("one name for two").to_string();
+    assert!(refused.contains("as one"), "{refused}");
+}
+
+#[test]
+fn an_archive_is_unpacked_into_the_directory_that_its_option_names() {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("data.tar.gz"), "packed").expect("a file");
+    let line = [
+        "--unpack",
+        "@/data.tar.gz",
+        "--unpack",
+        "@/data.tar.gz=else/where",
+        "--",
+        "true",
+    ];
+    let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
+    let template = ensemble.template(&mut InputFiles::default());
+    let inputs = template.expect("a template").value.inputs;
+    let names = inputs.iter().map(|input| (input.name.as_str(), input.kind));
+    let names: Vec<_> = names.collect();
+    assert_eq!(
+        names,
+        [
+            ("data", InputKind::Archive),
+            ("else/where", InputKind::Archive)
+        ]
+    );
+}
+
+#[test]
+fn a_large_directory_travels_in_archives_of_which_a_change_touches_one() {
+    const FILES: usize = 2_000;
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = |n: usize| dir.path().join(format!("many/deep/{n}"));
+    fs::create_dir_all(dir.path().join("many/deep")).expect("a directory");
+    for n in 0..FILES {
+        fs::write(file(n), n.to_string()).expect("a file");
+    }
+    fs::write(dir.path().join("many/large"), vec![7; 2 << 20]).expect("a file");
+    // What there is to send for a program that may have been run before.
+    let send = |before: &BTreeSet<Digest>| {
+        let ensemble = ensemble(dir.path(), &["--input", "@/many", "--", "true"]);
+        let mut input_files = InputFiles::default();
+        let ensemble = ensemble.expect("an ensemble");
+        let template = ensemble.template(&mut input_files).expect("a template");
+        let is_archive = |input: &&InputFile| input.kind == InputKind::Archive;
+        let inputs = &template.value.inputs;
+        assert!(
+            inputs
+                .iter()
+                .filter(is_archive)
+                .all(|input| input.name.as_str() == "many")
+        );
+        let entries = template.files.iter().map(|(digest, path)| {
+            let of = inputs.iter().find(|input| input.file.digest == *digest);
+            match of.expect("an input").kind {
+                InputKind::Archive => {
+                    let mut archive = tar::Archive::new(fs::File::open(path).expect("a pack"));
+                    (*digest, archive.entries().expect("an archive").count())
+                }
+                InputKind::Data | InputKind::Program | InputKind::File(_) => (*digest, 0),
+            }
+        });
+        let all: BTreeMap<Digest, usize> = entries.collect();
+        let new = all.keys().filter(|digest| !before.contains(digest)).count();
+        (all, new)
+    };
+    let known = |all: &BTreeMap<Digest, usize>| all.keys().copied().collect();
+    let (all, _) = send(&BTreeSet::new());
+    // With the two directories.
+    assert_eq!(
+        all.values().sum::<usize>(),
+        FILES + 2,
+        "each small file once"
+    );
+    assert!((8..40).contains(&all.len()), "{} archives", all.len());
+    assert_eq!(send(&known(&all)).1, 0, "the same files, the same contents");
+    fs::write(file(700), "changed").expect("a file");
+    let (all, new) = send(&known(&all));
+    assert_eq!(new, 1, "one file has changed");
+    fs::remove_file(file(300)).expect("a file");
+    let (_, new) = send(&known(&all));
+    assert!(
+        new <= 2,
+        "a file that is gone changes its archive, and the time of its directory"
+    );
+}
+
+#[test]
+fn a_piece_of_a_file_and_what_a_url_names_go_along_as_files() {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("data"), "0123456789").expect("a file");
+    let url = format!("get=file://{}/data", dir.path().display());
+    let line = |piece| {
+        let line = [
+            "--piece", piece, "--url", &url, "--", "true", ":::", "2", "4",
+        ];
+        let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
+        let mut input_files = InputFiles::default();
+        let template = ensemble.template(&mut input_files)?;
+        Ok((
+            template.value.inputs,
+            ensemble.tasks(&mut input_files, 0..2)?.value,
+        ))
+    };
+    let digest = |text: &str| Digest(*blake3::hash(text.as_bytes()).as_bytes());
+    let (shared, tasks) = line("@/data:{}-8=part").expect("pieces");
+    assert_eq!(shared[0].file.digest, digest("0123456789"));
+    for (task, text) in tasks.iter().zip(["2345678", "45678"]) {
+        assert_eq!(inputs(task), [("part", false)]);
+        assert_eq!(task.inputs[0].file.digest, digest(text));
+    }
+    for (wrong, why) in [
+        ("@/data:{}-10", "ends before byte 10"),
+        ("@/data:{}", "FIRST-LAST"),
+    ] {
+        let error: EnsembleError = line(wrong).expect_err("no such piece");
+        assert!(error.to_string().contains(why), "{error}");
+    }
+}
+
+#[test]
+fn outputs_stay_inside_and_do_not_overwrite_each_other() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let prepare = |output: &str, output_dir: &str| {
+        let line = ["--output", output, "--", "true", ":::", "a", "b"];
+        let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
+        ensemble.check_outputs(&ensemble.parse_placeholders(output_dir))?;
+        ensemble.template(&mut InputFiles::default())?;
+        ensemble.tasks(&mut InputFiles::default(), 0..2).map(|_| ())
+    };
+    prepare("{}.out", ".").expect("one for each");
+    prepare("{//}.out", ".").expect_err("the same for two");
+    prepare("./{}.out", ".").expect("one for each");
+    prepare("*.out", ".").expect("who knows");
+    prepare("out", "{}").expect("a directory for each");
+    for (output, output_dir) in [
+        ("out", "."),
+        ("/tmp/{}", "."),
+        ("../{}", "."),
+        ("{}/../../x", "."),
+    ] {
+        assert!(prepare(output, output_dir).is_err(), "{output}");
+    }
+}
+
+#[test]
+fn a_command_without_arguments_is_one_task_of_its_programs_category() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ensemble = ensemble(dir.path(), &["--", "/bin/true"]).expect("an ensemble");
+    let mut files = InputFiles::default();
+    let template = ensemble.template(&mut files).expect("a template").value;
+    assert_eq!(template.category, "true");
+    assert_eq!((ensemble.task_count(), template.inputs.len()), (1, 0));
+    let tasks = ensemble.tasks(&mut files, 0..1).expect("one task").value;
+    assert!(tasks[0].argv.is_empty(), "the template's command");
+}
+
+#[test]
+fn files_that_a_script_or_an_option_names_go_along_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for file in ["ref.txt", "a.txt", "b c.txt"] {
+        fs::write(dir.path().join(file), file).expect("a file");
+    }
+    // Paths are relative to the package.
+    let here = std::env::current_dir().expect("a directory");
+    let up = "../".repeat(here.components().count() - 1);
+    let path = |name: &str| format!("{up}{}/{name}", dir.path().display()).replace("//", "/");
+    let [reference, a, spaced] = ["ref.txt", "a.txt", "b c.txt"].map(path);
+    let script = format!("cat {reference} {{}} '{spaced}' > out");
+    let option = format!("--config={a}");
+    let line = ["--", "sh", "-c", &script, &option, ":::", &reference, "x"];
+    let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
+    let mut input_files = InputFiles::default();
+    let template = ensemble
+        .template(&mut input_files)
+        .expect("its files")
+        .value;
+    let names = |inputs: &[InputFile]| -> Vec<String> {
+        inputs.iter().map(|input| input.name.to_string()).collect()
+    };
+    assert_eq!(names(&template.inputs), [a, spaced, reference]);
+    let prepared = ensemble.tasks(&mut input_files, 0..2).expect("two tasks");
+    // The command names an argument from another directory by its base name.
+    let own = prepared.value.iter().map(|task| names(&task.inputs));
+    assert_eq!(Vec::from_iter(own), [vec!["ref.txt"], vec![]]);
+}
+
+#[test]
+fn tasks_may_write_into_one_directory_but_not_one_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let check = |output: &str, script: &str| {
+        let line = [
+            "--output", output, "--", "sh", "-c", script, ":::", "1", "2",
+        ];
+        let ensemble = ensemble(dir.path(), &line).expect("an ensemble");
+        ensemble.check_outputs(&ensemble.parse_placeholders(""))
+    };
+    assert!(check("made", "echo {} > made").is_err());
+    assert!(check("made", "mkdir made; echo {} > made/{}").is_ok());
+    assert!(check("made/", "./write {}").is_ok());
+    assert!(check("made-{}", "echo {} > made-{}").is_ok());
+}

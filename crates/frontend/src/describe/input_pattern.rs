@@ -1,0 +1,57 @@
+//! Finds the files that a pattern in `--input` names. Texts are as [`os_text`] says.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError};
+use muster_proto::limits::FILES_PER_TASK_MAX;
+use muster_proto::os_text;
+
+use crate::describe::sandbox_path::{is_pattern, local_path};
+
+/// Whether a text is a pattern. A file that has this very name is meant first.
+pub fn is_input_pattern(text: &str) -> bool {
+    is_pattern(text) && local_path(text).symlink_metadata().is_err()
+}
+
+/// Returns the paths that match a pattern, in order, each with its part below the last directory
+/// without a wildcard.
+///
+/// # Errors
+/// Nothing matches, too much does, or a directory cannot be read.
+pub fn matching_paths(text: &str) -> io::Result<Vec<(String, String)>> {
+    let root = if text.starts_with('/') { "/" } else { "" };
+    let pattern = PathPattern::new(text.trim_start_matches('/'));
+    let (mut found, mut steps) = (Vec::new(), SEARCH_STEPS_MAX);
+    let visit = |path: Vec<u8>| {
+        found.push(os_text::encode(&path).into_owned());
+        if found.len() > FILES_PER_TASK_MAX {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    };
+    match pattern.search_directory(&Path::new(".").join(root), &mut steps, visit) {
+        Err(SearchError::Io(error)) => return Err(error),
+        Ok(()) if found.is_empty() => {
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "no file matches this pattern",
+            ));
+        }
+        Ok(()) if found.len() <= FILES_PER_TASK_MAX => {}
+        Ok(()) | Err(SearchError::TooLarge) => {
+            return Err(io::Error::other(format!(
+                "more than {FILES_PER_TASK_MAX} files match, or the search is too long; name their directory"
+            )));
+        }
+    }
+    found.sort();
+    let base = pattern.base();
+    let slash = if base.is_empty() { "" } else { "/" };
+    Ok(found
+        .into_iter()
+        .map(|rest| (format!("{root}{base}{slash}{rest}"), rest))
+        .collect())
+}

@@ -1,0 +1,82 @@
+//! The names that files of an ensemble have in the sandbox.
+//!
+//! A relative path keeps its text: `data/a.txt` is `data/a.txt` in the sandbox, and so is `./data/a.txt`. A file outside the
+//! current directory gets its base name, and the command is given that name instead of the path. It is also where a relative
+//! path leads: `../a.txt` is both `a.txt` and `../a.txt`.
+
+use muster_proto::{RelPath, os_text};
+
+use crate::describe::ensemble::EnsembleError;
+use crate::describe::sandbox_path::parse_sandbox_path;
+
+/// A file's names in the sandbox, and the word by which the command refers to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SandboxName {
+    pub(crate) word: String,
+    pub(crate) name: RelPath,
+    /// The name by which a relative path leads to it from beside the working directory.
+    pub(crate) beside: Option<RelPath>,
+    /// Whether the word is another one than the path.
+    pub(crate) is_renamed: bool,
+}
+
+impl SandboxName {
+    /// Returns the names of the file with this path.
+    pub(crate) fn of(path: &str) -> Result<SandboxName, EnsembleError> {
+        let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
+        if !leads_out {
+            return Ok(SandboxName {
+                word: path.to_owned(),
+                name: parse_name(path)?,
+                beside: None,
+                is_renamed: false,
+            });
+        }
+        let base = path
+            .trim_end_matches('/')
+            .rsplit('/')
+            .next()
+            .unwrap_or(path);
+        Ok(SandboxName {
+            word: base.to_owned(),
+            name: parse_name(base)?,
+            beside: relative_name(path),
+            is_renamed: true,
+        })
+    }
+
+    /// Returns the word for the command line. A program gets a slash, or it would be searched in `PATH`.
+    pub(crate) fn to_command_word(&self, program: bool) -> String {
+        match self.is_renamed && program {
+            true => format!("./{}", self.word),
+            false => self.word.clone(),
+        }
+    }
+}
+
+/// Returns the name that the file with this path has in the sandbox.
+pub(crate) fn sandbox_name_of(path: &str) -> Result<RelPath, EnsembleError> {
+    Ok(SandboxName::of(path)?.name)
+}
+
+/// Returns the name of a relative path that begins above the working directory, after its `..` are resolved.
+pub(crate) fn relative_name(path: &str) -> Option<RelPath> {
+    let mut parts: Vec<&str> = Vec::new();
+    for part in path.split('/').filter(|part| !matches!(*part, "" | ".")) {
+        match part {
+            ".." if parts.last().is_some_and(|last| *last != "..") => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    let is_beside = !path.starts_with('/') && parts.first() == Some(&"..");
+    let name = || RelPath::of_bytes(&os_text::decode(&parts.join("/"))).ok();
+    is_beside.then(name).flatten()
+}
+
+/// Parses a name in the sandbox.
+pub(crate) fn parse_name(text: &str) -> Result<RelPath, EnsembleError> {
+    parse_sandbox_path(text).map_err(|source| EnsembleError::Name {
+        name: os_text::display(text).into_owned(),
+        source,
+    })
+}

@@ -1,0 +1,334 @@
+//! The options of tasks. The command line, Rust, Python and C all fill a [`TaskOptions`].
+//!
+//! A new option takes a field here, a line in `by_name.rs`, an argument of `muster submit`, a method
+//! of Rust's `Task`, a keyword of Python's `Task` and a row in `muster.h`. A test of the
+//! command line fails until all of them exist.
+
+mod by_name;
+mod environment;
+pub mod values;
+
+use muster_proto::allocation::AllocationMode;
+use muster_proto::counted::Counted;
+use muster_proto::limits::NAME_BYTES_MAX;
+use muster_proto::task::{
+    Algorithm, InPlace, OutputLocation, OutputNeed, Policy, ReturnWhen, Template,
+};
+use muster_proto::{Resources, Span, os_text};
+
+use crate::describe::arguments::Shell;
+use values::{GpuAmount, check_counted};
+
+pub use by_name::OptionValue;
+pub use environment::{PassedVariables, select_variables};
+
+/// The options of tasks, named as those of `muster submit`. Texts are as [`os_text`] says.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TaskOptions {
+    /// Input files and directories, as `PATH[=NAME]`.
+    pub input: Vec<String>,
+    /// Archives that are unpacked in the sandbox, as `PATH[=DIR]`.
+    pub unpack: Vec<String>,
+    /// The packed environment or image in which the tasks run.
+    pub software: Option<String>,
+    /// Names of inputs, and the URLs from which they are fetched.
+    pub url: Vec<(String, String)>,
+    /// Pieces of files, as `PATH:FIRST-LAST[=NAME]`.
+    pub piece: Vec<String>,
+    /// Outputs to return.
+    pub output: Vec<String>,
+    /// Outputs to return if the task succeeds.
+    pub output_on_success: Vec<String>,
+    /// Outputs to return if the task fails.
+    pub output_on_failure: Vec<String>,
+    /// Outputs to keep at the task's site.
+    pub output_at_site: Vec<String>,
+    /// Files that an interrupted task saves for its next attempt.
+    pub checkpoint: Vec<String>,
+    /// The run time after which a task with a checkpoint is stopped, saved and continued.
+    pub checkpoint_every: Option<Span>,
+    /// Whether an output that existed before and was not written is accepted.
+    pub allow_unchanged: bool,
+    /// Whether the tasks run in the current directory instead of sandboxes.
+    pub in_place: bool,
+    /// The directory below which the relative paths of outputs begin.
+    pub output_dir: Option<String>,
+    /// Thousandths of cores; one core by default.
+    pub cores_milli: Option<u32>,
+    /// The limit of memory; 0 for none.
+    pub memory_bytes: u64,
+    /// The limit of disk space; 0 for none.
+    pub disk_bytes: u64,
+    /// The GPUs.
+    pub gpus: GpuAmount,
+    /// The counted resources, of the worker or of the project.
+    pub resource: Counted,
+    /// The way in which the resources of first attempts are chosen.
+    pub allocation: AllocationMode,
+    /// The limit of the run time.
+    pub time_limit: Option<Span>,
+    /// The time between SIGTERM and SIGKILL.
+    pub grace: Option<Span>,
+    /// The number of tasks that may run at once.
+    pub jobs: Option<u32>,
+    /// The least time between the starts of two tasks.
+    pub delay: Option<Span>,
+    /// The features that a worker must have.
+    pub feature: Vec<String>,
+    /// The time for which workers keep the sandboxes of failed tasks.
+    pub keep_failed: Option<Span>,
+    /// The priority; greater numbers run first.
+    pub priority: i32,
+    /// The number of retries of a failed task.
+    pub retries: u16,
+    /// The category; the program's name by default.
+    pub category: Option<String>,
+    /// The run time after which an attempt is aborted, in percent of the category's mean.
+    pub fast_abort_percent: Option<u32>,
+    /// The run time after which a second attempt starts, in percent of the category's mean.
+    pub speculate_percent: Option<u32>,
+    /// Whether the tasks change something other than their outputs.
+    pub side_effects: bool,
+    /// The algorithm that chooses workers.
+    pub algorithm: Option<Algorithm>,
+    /// Preferred hosts or sites, best first.
+    pub prefer: Vec<String>,
+    /// Environment variables, as `NAME=VALUE`, or as a name or pattern of those of this process.
+    pub env: Vec<String>,
+    /// Whether the tasks get all variables of this process.
+    pub env_all: bool,
+    /// The shell of a command line.
+    pub shell: Shell,
+}
+
+/// The reason why options are refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidOption {
+    /// No option has this name.
+    #[error("a task has no option {0:?}")]
+    Unknown(String),
+    /// The option takes another type of value.
+    #[error("{name} is {wanted}")]
+    Type {
+        /// The option.
+        name: String,
+        /// What it takes.
+        wanted: &'static str,
+    },
+    /// The value is malformed or out of range.
+    #[error("{name} cannot be {value}: {reason}")]
+    Value {
+        /// The option.
+        name: String,
+        /// The value.
+        value: String,
+        /// What a valid value looks like.
+        reason: String,
+    },
+    /// Two options exclude each other.
+    #[error("{0} cannot be used with {1}")]
+    Conflict(&'static str, &'static str),
+    /// An option has no meaning without another.
+    #[error("{0} needs {1}")]
+    Needs(&'static str, &'static str),
+}
+
+/// The owner of the workers that run the tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TaskHosts {
+    /// Those of this command, which have its environment.
+    Own,
+    /// Those of a running federation.
+    Others,
+}
+
+/// An output that an option declares.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeclaredOutput<'a> {
+    /// Its name or pattern in the sandbox.
+    pub name: &'a str,
+    /// When it is returned.
+    pub when: ReturnWhen,
+    /// Where it goes.
+    pub location: OutputLocation,
+}
+
+/// An option's name, and the test whether it is given.
+type GivenOption = (&'static str, fn(&TaskOptions) -> bool);
+
+const IN_PLACE: GivenOption = ("in_place", |options| options.in_place);
+const SPECULATE: GivenOption = ("speculate", |options| options.speculate_percent.is_some());
+
+/// Pairs of options that exclude each other.
+const CONFLICTS: [(GivenOption, GivenOption); 10] = [
+    (IN_PLACE, ("unpack", |it| !it.unpack.is_empty())),
+    (IN_PLACE, ("software", |it| it.software.is_some())),
+    (IN_PLACE, ("url", |it| !it.url.is_empty())),
+    (IN_PLACE, ("piece", |it| !it.piece.is_empty())),
+    (
+        IN_PLACE,
+        ("output_at_site", |it| !it.output_at_site.is_empty()),
+    ),
+    (
+        IN_PLACE,
+        ("allocation", |it| it.allocation != AllocationMode::Fixed),
+    ),
+    (IN_PLACE, ("keep_failed", |it| it.keep_failed.is_some())),
+    (SPECULATE, IN_PLACE),
+    (SPECULATE, ("resource", |it| !it.resource.is_empty())),
+    (
+        SPECULATE,
+        ("fast_abort", |it| it.fast_abort_percent.is_some()),
+    ),
+];
+
+impl TaskOptions {
+    /// Returns the options that `name` excludes, for the parser of the command line.
+    pub fn excluded_by(name: &str) -> impl Iterator<Item = &'static str> {
+        let pairs = CONFLICTS.into_iter();
+        pairs.filter_map(move |((first, _), (second, _))| (first == name).then_some(second))
+    }
+
+    /// Refuses options that exclude each other.
+    ///
+    /// # Errors
+    /// Names the first such pair.
+    pub fn check(&self) -> Result<(), InvalidOption> {
+        for ((first, has_first), (second, has_second)) in CONFLICTS {
+            if has_first(self) && has_second(self) {
+                return Err(InvalidOption::Conflict(first, second));
+            }
+        }
+        if self.checkpoint_every.is_some() && self.checkpoint.is_empty() {
+            return Err(InvalidOption::Needs("checkpoint_every", "checkpoint"));
+        }
+        check_counted(&self.resource).map_err(|reason| InvalidOption::Value {
+            name: "resource".to_owned(),
+            value: self.resource.to_string(),
+            reason,
+        })
+    }
+
+    /// Returns a template with all that the options say, except files. It has no command, and no
+    /// category unless one is given. With `in_place`, tasks run in that directory.
+    pub fn template(&self, hosts: TaskHosts, in_place: Option<InPlace>) -> Template {
+        // A command starts as many workers of its own as may run tasks, and they take every task.
+        let (running_max, features, counted) = match hosts {
+            TaskHosts::Own => (None, Vec::new(), Counted::NONE),
+            TaskHosts::Others => (self.jobs, self.feature.clone(), self.resource.clone()),
+        };
+        Template {
+            environment: select_variables(&self.env, self.passed_variables(hosts)),
+            resources: self.resources(),
+            policy: self.policy(),
+            category: self.category.clone().unwrap_or_default(),
+            grace: self.grace,
+            in_place,
+            running_max,
+            start_interval: self.delay,
+            checkpoint: !self.checkpoint.is_empty(),
+            checkpoint_interval: self.checkpoint_every,
+            features,
+            counted,
+            gpu_share_milli: self.gpus.share_milli,
+            allocation: self.allocation,
+            speculation: self.speculate_percent.is_some(),
+            keep_failed: self.keep_failed,
+            side_effects: self.side_effects,
+            ..Template::default()
+        }
+    }
+
+    /// Returns the resources of each task.
+    pub fn resources(&self) -> Resources {
+        Resources {
+            cores_milli: self.cores_milli.unwrap_or(1_000),
+            gpus: self.gpus.devices,
+            memory_bytes: self.memory_bytes,
+            disk_bytes: self.disk_bytes,
+        }
+    }
+
+    /// Returns whether any option names a file to read.
+    pub fn has_inputs(&self) -> bool {
+        let count = self.input.len() + self.unpack.len() + self.piece.len() + self.url.len();
+        count > 0 || self.software.is_some()
+    }
+
+    /// Returns the outputs of all options that declare some.
+    pub fn outputs(&self) -> impl Iterator<Item = DeclaredOutput<'_>> {
+        use OutputLocation::{Master, Site};
+        use ReturnWhen::{Always, Checkpoint, Failure, Success};
+        let options = [
+            (&self.output, Always, Master),
+            (&self.output_on_success, Success, Master),
+            (&self.output_on_failure, Failure, Master),
+            (&self.checkpoint, Checkpoint, Master),
+            (&self.output_at_site, Success, Site),
+        ];
+        options.into_iter().flat_map(|(names, when, location)| {
+            names.iter().map(move |name| DeclaredOutput {
+                name,
+                when,
+                location,
+            })
+        })
+    }
+
+    /// Returns what a task must do about an output that is no pattern.
+    pub fn output_need(&self) -> OutputNeed {
+        if self.allow_unchanged {
+            OutputNeed::Present
+        } else {
+            OutputNeed::Required
+        }
+    }
+
+    /// Whether the tasks get variables of this process.
+    pub fn reads_environment(&self) -> bool {
+        self.in_place || self.env_all || self.env.iter().any(|text| !text.contains('='))
+    }
+
+    fn passed_variables(&self, hosts: TaskHosts) -> PassedVariables {
+        match hosts {
+            TaskHosts::Others if self.in_place => PassedVariables::All,
+            TaskHosts::Others if self.env_all => PassedVariables::AllButOwn,
+            TaskHosts::Own | TaskHosts::Others => PassedVariables::None,
+        }
+    }
+
+    fn policy(&self) -> Policy {
+        let default_algorithm = if self.prefer.is_empty() {
+            Algorithm::FirstCome
+        } else {
+            Algorithm::PreferredHosts
+        };
+        Policy {
+            priority: self.priority,
+            retries: self.retries,
+            wall_max: self.time_limit,
+            fast_abort_percent: self.fast_abort_percent.or(self.speculate_percent),
+            algorithm: self.algorithm.unwrap_or(default_algorithm),
+            preferred: self.prefer.clone(),
+        }
+    }
+}
+
+/// Returns a template as digests and keys see it. The default shell is no part of a task's identity,
+/// so tasks that an earlier release has submitted are recognised.
+pub fn identity_of(template: &Template) -> Template {
+    Template {
+        prefers_bash: false,
+        ..template.clone()
+    }
+}
+
+/// Returns the category of tasks that run `program`: its base name, within the limits of a name.
+pub fn default_category(program: &str) -> String {
+    let name = os_text::display(program.rsplit('/').next().unwrap_or(program));
+    let mut name: String = name.chars().filter(|c| !c.is_control()).collect();
+    while name.len() > NAME_BYTES_MAX {
+        name.pop();
+    }
+    name
+}

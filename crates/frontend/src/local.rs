@@ -1,0 +1,7 @@
+//! Masters and workers that a command or program starts on this host, and their scratch files.
+
+pub mod embedded;
+pub(crate) mod embedded_master;
+pub mod local_sites;
+pub mod program;
+pub mod scratch;

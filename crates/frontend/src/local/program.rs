@@ -1,0 +1,45 @@
+//! Finds the program `muster`, which runs local workers.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::{self, Path, PathBuf};
+use std::{env, io};
+
+const NOT_INSTALLED: &str = "local workers need the program muster, which is not in PATH: install it with \
+    `cargo install --locked --path crates/muster` in a checkout of Muster, or set MUSTER_BIN to its path";
+
+/// Returns the program that `MUSTER_BIN` names, or else the first one in `bundled` or in `PATH`.
+/// `bundled` are the directories in which the caller's package may have it.
+///
+/// # Errors
+/// There is none. The message says how to install it.
+pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
+    if let Some(named) = env::var_os("MUSTER_BIN").filter(|named| !named.is_empty()) {
+        return check_program(Path::new(&named), "MUSTER_BIN");
+    }
+    let search_path = env::var_os("PATH").unwrap_or_default();
+    let dirs = bundled
+        .iter()
+        .cloned()
+        .chain(env::split_paths(&search_path));
+    let mut programs = dirs.map(|dir| dir.join("muster"));
+    let found = programs.find(|program| is_executable(program));
+    path::absolute(found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, NOT_INSTALLED))?)
+}
+
+/// Returns the absolute path of a program that the setting `origin` names.
+///
+/// # Errors
+/// It cannot be executed.
+pub fn check_program(program: &Path, origin: &str) -> io::Result<PathBuf> {
+    if !is_executable(program) {
+        let program = program.display();
+        let message = format!("{origin} names {program}, which is not there or cannot be executed");
+        return Err(io::Error::new(io::ErrorKind::NotFound, message));
+    }
+    path::absolute(program)
+}
+
+fn is_executable(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
+}

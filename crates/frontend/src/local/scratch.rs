@@ -1,0 +1,197 @@
+//! Directories that are removed when their process ends. Those of killed processes are removed by a later one.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use muster_proto::diagnostic::CommandError;
+use muster_store::DirLock;
+
+use muster_transport::clock::wall_ms;
+
+use crate::FileError;
+use crate::records::dirs;
+
+/// A directory of this process. It is removed when dropped, unless it is to be kept.
+#[derive(Debug)]
+pub struct Scratch {
+    path: PathBuf,
+    cleanup: Cleanup,
+    /// Marks the directory as in use.
+    _lock: DirLock,
+}
+
+/// The treatment of a directory when its process ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cleanup {
+    /// It is removed.
+    Remove,
+    /// It stays, for inspection or for a later process.
+    Keep,
+}
+
+impl Scratch {
+    /// Creates a directory below `base`. With [`Cleanup::Remove`], it first removes directories of killed processes.
+    ///
+    /// # Errors
+    /// `base` cannot be used.
+    pub fn create(base: &Path, cleanup: Cleanup) -> io::Result<Scratch> {
+        create_private_dir(base)?;
+        match cleanup {
+            Cleanup::Remove => remove_abandoned(base),
+            Cleanup::Keep => {}
+        }
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
+        let name = format!("{}-{}-{number}", wall_ms(), std::process::id());
+        // It is locked under a temporary name, so that no other process takes it for abandoned.
+        let temp_path = base.join(format!("{TEMP_PREFIX}{name}"));
+        create_private_dir(&temp_path)?;
+        let lock = DirLock::acquire(&temp_path).map_err(io::Error::other)?;
+        let path = base.join(name);
+        fs::rename(&temp_path, &path)?;
+        Ok(Scratch {
+            path,
+            cleanup,
+            _lock: lock,
+        })
+    }
+
+    /// Opens the directory `path` and creates it if missing. It is kept.
+    ///
+    /// # Errors
+    /// It cannot be used, or another process has locked it.
+    pub fn open(path: &Path) -> io::Result<Scratch> {
+        create_private_dir(path)?;
+        let lock = DirLock::acquire(path).map_err(io::Error::other)?;
+        Ok(Scratch {
+            path: path.to_owned(),
+            cleanup: Cleanup::Keep,
+            _lock: lock,
+        })
+    }
+
+    /// Returns its path.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Creates a directory in it; returns its path.
+    ///
+    /// # Errors
+    /// The directory cannot be created.
+    pub fn create_dir(&self, name: &str) -> io::Result<PathBuf> {
+        let path = self.path.join(name);
+        create_private_dir(&path)?;
+        Ok(path)
+    }
+}
+
+/// Creates a directory for one command below the user's state directory, and removes those of killed commands.
+///
+/// # Errors
+/// The state directory cannot be used.
+pub fn command_scratch(cleanup: Cleanup) -> Result<Scratch, CommandError> {
+    let state = dirs::state()?;
+    let base = match cleanup {
+        Cleanup::Remove => state.join("runs"),
+        Cleanup::Keep => state.join("kept"),
+    };
+    Ok(Scratch::create(&base, cleanup).map_err(|source| FileError::new(&base, source))?)
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        match self.cleanup {
+            Cleanup::Keep => {}
+            // Killed child processes may still write there, hence several tries. What remains is removed by a later
+            // process.
+            Cleanup::Remove => {
+                let remove = |_| match fs::remove_dir_all(&self.path) {
+                    Ok(()) => true,
+                    Err(error) => error.kind() == io::ErrorKind::NotFound,
+                };
+                (0..REMOVE_TRIES_MAX).any(remove);
+            }
+        }
+    }
+}
+
+fn create_private_dir(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Removes directories without a lock. A new one has no lock yet, and is recognised by its age.
+fn remove_abandoned(base: &Path) {
+    let entries = fs::read_dir(base).into_iter().flatten().flatten();
+    for entry in entries.take(ABANDONED_SCAN_MAX) {
+        let name = entry.file_name();
+        let is_abandoned = match name
+            .to_str()
+            .and_then(|name| name.strip_prefix(TEMP_PREFIX))
+        {
+            Some(name) => creation_ms(name)
+                .is_some_and(|created_ms| created_ms + LOCK_DELAY_MAX_MS < wall_ms()),
+            None => name.to_str().and_then(creation_ms).is_some(),
+        };
+        if is_abandoned && DirLock::acquire(&entry.path()).is_ok() {
+            // Another process may remove it at the same time.
+            drop(fs::remove_dir_all(entry.path()));
+        }
+    }
+}
+
+/// Returns when a directory of this name was created, in milliseconds since 1970.
+fn creation_ms(name: &str) -> Option<u64> {
+    let created_ms: u64 = name.split_once('-')?.0.parse().ok()?;
+    (created_ms < u64::MAX / 2).then_some(created_ms)
+}
+
+static NEXT_NUMBER: AtomicU32 = AtomicU32::new(0);
+/// Prefix of a directory's name until it is locked.
+const TEMP_PREFIX: &str = ".new-";
+/// A process locks its directory within this time.
+const LOCK_DELAY_MAX_MS: u64 = 60_000;
+/// Tries to remove a directory.
+const REMOVE_TRIES_MAX: u32 = 100;
+/// Directories that one process examines, so that a thousand abandoned ones delay none.
+const ABANDONED_SCAN_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(base: &Path) -> Vec<String> {
+        let entries = fs::read_dir(base).unwrap().flatten();
+        let mut names: Vec<String> = entries
+            .map(|entry| entry.file_name().into_string().unwrap())
+            .collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn abandoned_directories_are_removed_by_the_next_process() {
+        let base = tempfile::tempdir().unwrap();
+        let mine = Scratch::create(base.path(), Cleanup::Remove).unwrap();
+        let now = wall_ms();
+        let killed = base.path().join(format!("{now}-1-0"));
+        let starting = base.path().join(format!("{TEMP_PREFIX}{now}-1-1"));
+        let never_started = base.path().join(format!("{TEMP_PREFIX}1000-1-2"));
+        let foreign = base.path().join("notes");
+        for path in [&killed, &starting, &never_started, &foreign] {
+            create_private_dir(&path.join("within")).unwrap();
+        }
+        let next = Scratch::create(base.path(), Cleanup::Remove).unwrap();
+        assert!(mine.path().is_dir() && next.path().is_dir());
+        assert!(starting.is_dir() && foreign.is_dir());
+        assert!(!killed.exists() && !never_started.exists());
+        drop((mine, next));
+        let kept = Scratch::create(base.path(), Cleanup::Keep).unwrap();
+        let stays = kept.path().to_owned();
+        drop(kept);
+        assert!(stays.is_dir());
+        assert_eq!(names(base.path()).len(), 3);
+    }
+}

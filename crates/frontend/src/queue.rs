@@ -1,0 +1,161 @@
+//! The queue below the libraries of all languages and the workflow engines. They hold a
+//! [`QueueHandle`].
+//!
+//! `QueueConnection` runs a [`Client`](crate::Client) on its own thread. Callers exchange requests and ended tasks
+//! with it through [`QueueState`]. An outcome is acknowledged to the master when the program has accepted it, and not
+//! before: a program that is killed receives it again.
+
+mod awaited;
+mod call_error;
+mod checked_options;
+mod download;
+mod handle;
+mod inputs;
+mod keyed_tasks;
+mod live_output;
+mod new_task;
+mod outcome;
+mod own_master;
+mod remote_master;
+mod session;
+mod state;
+mod submission_log;
+mod task_inputs;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, mpsc};
+use std::thread::{self, JoinHandle};
+
+use muster_proto::TaskId;
+
+use crate::describe::url_inputs::UrlInputs;
+use crate::{Client, ClientError, ClientOptions, MasterUse};
+
+pub use call_error::CallError;
+pub use checked_options::{CheckedOptions, input_name};
+pub use handle::{LocalWorkers, QueueHandle};
+pub use inputs::{QueueInput, QueueInputs};
+pub use live_output::{OutputReceiver, WatchedOutput, WrittenPart};
+pub use new_task::{
+    InputSource, NewInput, NewOutput, NewTask, check_template, cores_milli, default_template,
+    parse_command, parse_name, plain_words, shell_words,
+};
+pub use outcome::{EndedTask, OutputDestination, describe_failure};
+pub use own_master::{MasterSettings, catalog_addresses, queues_dir};
+pub use remote_master::RemoteMaster;
+pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};
+
+use session::{QueueSession, SubmitPosition};
+use submission_log::SubmissionLog;
+
+/// A connection to a master on its own thread. Dropped, it submits what is pending and closes the connection.
+#[derive(Debug)]
+struct QueueConnection {
+    state: Arc<QueueState>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// The options of a queue.
+#[derive(Debug)]
+struct QueueOptions {
+    /// The way in which the master is reached.
+    pub client: ClientOptions,
+    /// Whether the master has tasks of other programs.
+    pub master_use: MasterUse,
+    /// The directory for long standard streams until they are read.
+    pub streams_dir: PathBuf,
+    /// The file that describes submitted tasks to a later process; `None` if no later process resumes the project.
+    pub submission_log: Option<PathBuf>,
+    /// Inputs from files and memory.
+    pub inputs: Arc<Mutex<QueueInputs>>,
+    /// Inputs from URLs.
+    pub url_inputs: Arc<UrlInputs>,
+}
+
+/// The reason why a queue cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum QueueError {
+    /// The master cannot be reached or refuses.
+    #[error(transparent)]
+    Client(#[from] ClientError),
+    /// A file or thread cannot be created.
+    #[error(transparent)]
+    System(#[from] io::Error),
+}
+
+impl QueueConnection {
+    /// Connects to the master; returns when tasks can be submitted.
+    ///
+    /// # Errors
+    /// The master cannot be reached, or a file or thread cannot be created.
+    fn start(options: QueueOptions, state: Arc<QueueState>) -> Result<QueueConnection, QueueError> {
+        let (connected_sender, connected) = mpsc::channel();
+        let thread_state = Arc::clone(&state);
+        let thread = thread::Builder::new().name("muster-line".to_owned());
+        let thread = thread.spawn(move || {
+            let reason = match run(options, &thread_state, &connected_sender) {
+                Ok(()) => QueueFailed::new("the queue is closed"),
+                Err(error) => {
+                    let failed = QueueFailed::from(&error);
+                    // Received only while the queue starts. Later errors are in the state.
+                    connected_sender.send(Err(error)).ok();
+                    failed
+                }
+            };
+            thread_state.fail(reason);
+        })?;
+        connected
+            .recv()
+            .map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))??;
+        let thread = Some(thread);
+        Ok(QueueConnection { state, thread })
+    }
+}
+
+impl Drop for QueueConnection {
+    fn drop(&mut self) {
+        // Fails if the connection has failed already.
+        self.state.send_request(QueueRequest::Close).ok();
+        if let Some(thread) = self.thread.take() {
+            // A panic of the thread has been reported.
+            thread.join().ok();
+        }
+    }
+}
+
+/// Connects, reports it to `connected_sender`, and serves the queue until it is closed.
+fn run(
+    options: QueueOptions,
+    state: &QueueState,
+    connected_sender: &mpsc::Sender<Result<(), QueueError>>,
+) -> Result<(), QueueError> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let client = Client::connect(options.client.clone()).await?;
+        let mut position = SubmitPosition {
+            log: SubmissionLog::none(),
+            next_task: TaskId(1),
+            keyed: keyed_tasks::KeyedTasks::default(),
+        };
+        let numbering = client.numbering().await?;
+        if options.master_use == MasterUse::Exclusive {
+            let tasks = client.status().await?.tasks;
+            let open = tasks.waiting + tasks.leased + tasks.undelivered;
+            let mut entries = BTreeMap::new();
+            if let Some(path) = &options.submission_log {
+                (position.log, entries) = SubmissionLog::open(path, open)?;
+            }
+            position.next_task = numbering.next_task();
+            state.resume(numbering.last_used, open, entries);
+        }
+        // The receiver waits for this.
+        connected_sender.send(Ok(())).ok();
+        QueueSession::new(client, state, options)
+            .run(position)
+            .await
+    })
+}

@@ -1,0 +1,71 @@
+//! The errors of calls on a queue.
+
+use std::io;
+
+use muster_node::daemon::DaemonError;
+use muster_transport::identity::IdentityError;
+
+use super::{QueueError, QueueFailed};
+use crate::describe::task_options::InvalidOption;
+use crate::records::dirs::NoHome;
+use crate::{ClientError, FileError};
+
+/// The reason why a call on a queue has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// An argument is invalid or beyond a limit.
+    #[error("{0}")]
+    Invalid(String),
+    /// A file that the caller has named cannot be used.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A port, process, thread or file of the queue itself cannot be had.
+    #[error(transparent)]
+    System(#[from] io::Error),
+    /// The master of this process cannot start.
+    #[error(transparent)]
+    Master(DaemonError),
+    /// The keys cannot be used.
+    #[error(transparent)]
+    Keys(IdentityError),
+    /// No master of the project is found.
+    #[error("{0}")]
+    NotFound(String),
+    /// The master cannot be reached, or refuses the connection.
+    #[error(transparent)]
+    Unreachable(ClientError),
+    /// The queue is closed, or has lost its master.
+    #[error(transparent)]
+    Failed(#[from] QueueFailed),
+    /// The threads of a queue do not exist in a forked process.
+    #[error("this queue was made before a fork; a forked process makes its own")]
+    Forked,
+}
+
+impl CallError {
+    /// Returns the error for an invalid argument.
+    pub fn invalid(text: impl Into<String>) -> CallError {
+        CallError::Invalid(text.into())
+    }
+}
+
+impl From<QueueError> for CallError {
+    fn from(error: QueueError) -> CallError {
+        match error {
+            QueueError::Client(error) => CallError::Unreachable(error),
+            QueueError::System(error) => error.into(),
+        }
+    }
+}
+
+impl From<InvalidOption> for CallError {
+    fn from(error: InvalidOption) -> CallError {
+        CallError::Invalid(error.to_string())
+    }
+}
+
+impl From<NoHome> for CallError {
+    fn from(error: NoHome) -> CallError {
+        io::Error::other(error).into()
+    }
+}

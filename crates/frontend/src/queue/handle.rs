@@ -1,0 +1,392 @@
+//! The queue that a program holds, in any language: its connection, its inputs, and the master and workers that it has started.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_proto::limits::{BODY_BYTES_MAX, FILES_PER_TASK_MAX};
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::wire::OutputSource;
+use muster_proto::{Role, TaskId};
+
+use super::new_task::parse_outputs;
+use super::task_inputs::{TaskInputs, buffers};
+use super::{
+    CallError, CheckedOptions, MasterSettings, NewTask, OutputReceiver, PendingTask,
+    QueueConnection, QueueOptions, QueueRequest, QueueState, RemoteMaster, ReplySender,
+    WatchedOutput, check_template, parse_command, parse_name,
+};
+use crate::local::local_sites::{LocalSites, LocalSitesPlan, StopMode};
+use crate::local::scratch::Scratch;
+use crate::{ClientOptions, EmbeddedMaster, MasterUse, ShareDir, issue_user_credentials};
+
+/// A queue of tasks at a master. Any thread may use it. In a forked process its calls fail with [`CallError::Forked`].
+#[derive(Debug)]
+pub struct QueueHandle {
+    state: Arc<QueueState>,
+    inputs: TaskInputs,
+    /// The latest templates, the last one first.
+    templates: Mutex<VecDeque<Arc<Template>>>,
+    /// `None` once the queue is closed.
+    open: Mutex<Option<OpenQueue>>,
+    address: SocketAddr,
+    /// Whether only its own workers can connect.
+    is_private: bool,
+    /// The process that created the queue: threads do not survive a fork.
+    pid: u32,
+}
+
+/// The parts of an open queue. Fields are dropped in this order.
+#[derive(Debug)]
+struct OpenQueue {
+    sites: Vec<LocalSites>,
+    connection: QueueConnection,
+    master: Option<EmbeddedMaster>,
+    scratch: Scratch,
+    keys: PathBuf,
+}
+
+/// Returns the directory of the foremen and workers that a queue has started with this number.
+pub(super) fn sites_dir(scratch: &Path, number: usize) -> PathBuf {
+    scratch.join(format!("sites-{number}"))
+}
+
+/// What a new queue begins with.
+pub(super) struct QueueParts {
+    pub scratch: Scratch,
+    pub keys: PathBuf,
+    /// The master, if it runs in this process.
+    pub master: Option<EmbeddedMaster>,
+    pub address: SocketAddr,
+    /// The project, if the master was found by its name.
+    pub project: Option<String>,
+    pub relocation: crate::Relocation,
+    pub reconnect_timeout: Duration,
+    pub submission_log: Option<PathBuf>,
+    /// Where the master's store is registered, if it is on this host.
+    pub share_dir: ShareDir,
+    /// Whether only its own workers can connect.
+    pub is_private: bool,
+}
+
+/// Foremen and workers on this host.
+#[derive(Debug)]
+pub struct LocalWorkers {
+    /// The executable `muster`.
+    pub binary: PathBuf,
+    /// Number of foremen. Without any, workers connect to the master.
+    pub sites: u32,
+    /// Number of workers in total.
+    pub workers: u32,
+    /// Cores of each worker.
+    pub cores: u32,
+    /// Memory of each worker; by default all that the host has.
+    pub memory_bytes: Option<u64>,
+}
+
+impl QueueHandle {
+    /// Creates a queue whose master runs in this process. Status pages show `program` as its kind.
+    pub fn open(settings: &MasterSettings, program: &str) -> Result<QueueHandle, CallError> {
+        QueueHandle::start(settings.start()?, program)
+    }
+
+    /// Creates a queue at a master in another process, given by its project or as `HOST:PORT`.
+    pub fn connect(
+        project: &str,
+        remote: RemoteMaster,
+        program: &str,
+    ) -> Result<QueueHandle, CallError> {
+        QueueHandle::start(remote.find(project)?, program)
+    }
+
+    fn start(parts: QueueParts, program: &str) -> Result<QueueHandle, CallError> {
+        let credentials = issue_user_credentials(&parts.keys, program).map_err(CallError::Keys)?;
+        let inputs = TaskInputs::new(&parts.scratch)?;
+        let state = Arc::new(QueueState::default());
+        let options = QueueOptions {
+            client: ClientOptions {
+                role: Role::Master,
+                address: parts.address,
+                project: parts.project,
+                relocation: parts.relocation,
+                credentials: Arc::new(credentials),
+                reconnect_timeout: parts.reconnect_timeout,
+                share_dir: parts.share_dir,
+            },
+            master_use: match parts.master {
+                Some(_) => MasterUse::Exclusive,
+                None => MasterUse::Shared,
+            },
+            streams_dir: parts.scratch.create_dir("streams")?,
+            submission_log: parts.submission_log,
+            inputs: Arc::clone(&inputs.inputs),
+            url_inputs: Arc::clone(&inputs.url_inputs),
+        };
+        let open = OpenQueue {
+            sites: Vec::new(),
+            connection: QueueConnection::start(options, Arc::clone(&state))?,
+            master: parts.master,
+            scratch: parts.scratch,
+            keys: parts.keys,
+        };
+        Ok(QueueHandle {
+            state,
+            inputs,
+            templates: Mutex::default(),
+            open: Mutex::new(Some(open)),
+            address: parts.address,
+            is_private: parts.is_private,
+            pid: std::process::id(),
+        })
+    }
+
+    /// The state from which outcomes are taken.
+    pub fn state(&self) -> &QueueState {
+        &self.state
+    }
+
+    /// The master's address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Starts foremen and workers for the master.
+    pub fn add_sites(&self, wanted: LocalWorkers) -> Result<(), CallError> {
+        let mut open = self.lock_open()?;
+        let open = open.as_mut().ok_or_else(|| self.state.failure())?;
+        let sites = LocalSites::start(LocalSitesPlan {
+            binary: wanted.binary,
+            dir: sites_dir(open.scratch.path(), open.sites.len()),
+            keys: open.keys.clone(),
+            master: self.address,
+            sites: wanted.sites,
+            workers: wanted.workers,
+            cores_per_worker: wanted.cores,
+            memory_bytes_per_worker: wanted.memory_bytes,
+        })?;
+        open.sites.push(sites);
+        Ok(())
+    }
+
+    /// Stops the foremen and workers that were started last.
+    pub fn drop_sites(&self, stop_mode: StopMode) -> Result<(), CallError> {
+        let last = self.lock_open()?.as_mut().and_then(|open| open.sites.pop());
+        if let Some(sites) = last {
+            sites.stop(stop_mode);
+        }
+        Ok(())
+    }
+
+    /// Checks a template. Returns one object for equal ones, because tasks are sent in groups that share an object.
+    pub fn share_template(&self, template: Template) -> Result<Arc<Template>, CallError> {
+        self.check_process()?;
+        check_template(&template)?;
+        Ok(self.find_equal(&Arc::new(template)))
+    }
+
+    /// Returns the remembered template that equals this one, or else remembers this one.
+    fn find_equal(&self, template: &Arc<Template>) -> Arc<Template> {
+        let mut known = self
+            .templates
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if let Some(equal) = known.iter().find(|known| *known == template) {
+            return Arc::clone(equal);
+        }
+        known.truncate(TEMPLATES_MAX - 1);
+        known.push_front(Arc::clone(template));
+        Arc::clone(template)
+    }
+
+    /// Submits a task with the template and the files of `options`, as [`submit`](Self::submit) does.
+    pub fn submit_with(
+        &self,
+        number: u64,
+        options: &CheckedOptions,
+        mut task: NewTask,
+    ) -> Result<(), CallError> {
+        self.check_process()?;
+        let mut numbered = task.dependencies.iter().filter(|it| it.first != TaskId(0));
+        if let Some(later) = numbered.find(|it| it.last.0 >= number) {
+            let later = later.last.0;
+            return Err(CallError::invalid(format!(
+                "task {later} is not in this queue"
+            )));
+        }
+        options.add_files(&mut task)?;
+        let mut template = Arc::clone(options.template());
+        if self.is_private && !(template.features.is_empty() && template.counted.is_empty()) {
+            // As under `muster run`, the queue's own workers take every task.
+            let own = Arc::make_mut(&mut template);
+            (own.features, own.counted) = Default::default();
+        }
+        self.submit(number, &self.find_equal(&template), task)
+    }
+
+    /// Hashes the inputs of a task, and submits it under a reserved number. It is durable after the next flush.
+    pub fn submit(
+        &self,
+        number: u64,
+        template: &Arc<Template>,
+        task: NewTask,
+    ) -> Result<(), CallError> {
+        self.send_task(self.prepare(number, template, task)?)
+    }
+
+    /// Checks a task and hashes its inputs. It must then be sent or discarded.
+    pub fn prepare(
+        &self,
+        number: u64,
+        template: &Arc<Template>,
+        task: NewTask,
+    ) -> Result<PendingTask, CallError> {
+        self.check_process()?;
+        check_counts(&task)?;
+        let argv = parse_command(&task.command)?;
+        let (outputs, mut destinations) = parse_outputs(task.outputs, template)?;
+        if template.in_place.is_some() {
+            // They are where the task writes them.
+            destinations.clear();
+        }
+        let (files, local) = if task.inputs.is_empty() {
+            (TaskBody::default(), Vec::new())
+        } else {
+            self.inputs.add(task.inputs)?
+        };
+        let buffers = buffers(&local);
+        let body = TaskBody {
+            argv,
+            outputs: outputs.into(),
+            dependencies: task.dependencies.into(),
+            ..files
+        };
+        if body.weight() + template.weight() > BODY_BYTES_MAX {
+            self.inputs.release_buffers(buffers);
+            return Err(CallError::invalid(format!(
+                "the task is larger than {BODY_BYTES_MAX} bytes; give it files instead of long arguments"
+            )));
+        }
+        let files = local
+            .into_iter()
+            .map(|input| (input.file.digest, input.path));
+        Ok(PendingTask {
+            number,
+            template: Arc::clone(template),
+            body,
+            files: files.collect(),
+            buffers,
+            destinations,
+            note: task.note,
+            key: task.key,
+        })
+    }
+
+    /// Submits a prepared task.
+    pub fn send_task(&self, task: PendingTask) -> Result<(), CallError> {
+        Ok(self
+            .state
+            .send_request(QueueRequest::Submit(Box::new(task)))?)
+    }
+
+    /// Releases the inputs of a prepared task that is not submitted. Returns its body.
+    pub fn discard(&self, task: PendingTask) -> TaskBody {
+        self.inputs.release_buffers(task.buffers);
+        task.body
+    }
+
+    /// Copies outputs of a running task, given by their names in the sandbox, to these files as it writes them.
+    pub fn watch(&self, number: u64, outputs: Vec<(String, PathBuf)>) -> Result<(), CallError> {
+        let mut watched = Vec::new();
+        for (name, path) in outputs {
+            watched.push(WatchedOutput {
+                source: OutputSource::File(parse_name(&name)?),
+                receiver: OutputReceiver::File(path),
+            });
+        }
+        self.state.watch_outputs(number, watched);
+        Ok(())
+    }
+
+    /// Sends a request, and waits for its reply.
+    pub fn request<T>(
+        &self,
+        request: impl FnOnce(ReplySender<T>) -> QueueRequest,
+    ) -> Result<T, CallError> {
+        Ok(self
+            .send(request)?
+            .recv()
+            .map_err(|_| self.state.failure())?)
+    }
+
+    /// Sends a request. The channel closes without a reply if the queue fails.
+    pub fn send<T>(
+        &self,
+        request: impl FnOnce(ReplySender<T>) -> QueueRequest,
+    ) -> Result<Receiver<T>, CallError> {
+        self.check_process()?;
+        let (sender, reply) = sync_channel(1);
+        self.state.send_request(request(sender))?;
+        Ok(reply)
+    }
+
+    /// Closes the queue, and stops what it has started. Does nothing in a forked process.
+    pub fn close(&self, stop_mode: StopMode) {
+        let Some(mut open) = self.lock_open().ok().and_then(|mut open| open.take()) else {
+            return;
+        };
+        if stop_mode == StopMode::Ask {
+            open.sites.drain(..).for_each(|sites| sites.stop(stop_mode));
+        }
+        // The master stops before the sites are killed: running processes notice at once that it closes its connections.
+        // Killed ones would leave it waiting for them.
+        drop((open.connection, open.master, open.sites, open.scratch));
+    }
+
+    /// Returns an error in a forked process.
+    pub fn check_process(&self) -> Result<(), CallError> {
+        match std::process::id() == self.pid {
+            true => Ok(()),
+            false => Err(CallError::Forked),
+        }
+    }
+
+    fn lock_open(&self) -> Result<MutexGuard<'_, Option<OpenQueue>>, CallError> {
+        self.check_process()?;
+        Ok(self.open.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+impl Drop for QueueHandle {
+    fn drop(&mut self) {
+        if self.check_process().is_err() {
+            // The threads to wait for do not exist here, and the files belong to the parent process.
+            let open = self.open.get_mut().unwrap_or_else(PoisonError::into_inner);
+            std::mem::forget(open.take());
+        }
+    }
+}
+
+fn check_counts(task: &NewTask) -> Result<(), CallError> {
+    if task.inputs.len() > FILES_PER_TASK_MAX {
+        return Err(CallError::invalid(format!(
+            "a task has at most {FILES_PER_TASK_MAX} inputs; pack them into an archive"
+        )));
+    }
+    // Consecutive numbers need not have consecutive ids, so each task counts.
+    let counts = task.dependencies.iter().map(|it| match it.first {
+        TaskId(0) => 1,
+        TaskId(first) => it.last.0 - first + 1,
+    });
+    if counts.sum::<u64>() > FILES_PER_TASK_MAX as u64 {
+        return Err(CallError::invalid(format!(
+            "a task waits for at most {FILES_PER_TASK_MAX} others"
+        )));
+    }
+    Ok(())
+}
+
+/// Templates that are remembered.
+const TEMPLATES_MAX: usize = 256;

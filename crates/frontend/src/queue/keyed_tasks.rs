@@ -1,0 +1,207 @@
+//! Tasks with keys: a program that is started again goes on with the tasks that it has submitted before.
+//!
+//! The master keeps the tasks of one person and category as one submit, with a digest for each. So
+//! nothing is stored on the program's host, and a program may be killed at any moment.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+
+use muster_proto::submit::SubmitKey;
+use muster_proto::task::Template;
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::wire::KnownState;
+use muster_proto::{Capabilities, TaskId, tagged};
+
+use crate::describe::task_options::identity_of;
+
+use super::{PendingTask, QueueState};
+use crate::{Client, ClientError};
+
+/// What the master has of the keyed submits that this queue has used.
+#[derive(Debug, Default)]
+pub(super) struct KeyedTasks {
+    submits: BTreeMap<SubmitKey, KeyedSubmit>,
+    /// The number of this queue's last task with each key.
+    numbers: BTreeMap<(String, SubmitKey), u64>,
+}
+
+#[derive(Debug, Default)]
+struct KeyedSubmit {
+    /// The tasks of earlier processes whose results have not been taken, each with its digest, by
+    /// the part of that which stands for the key.
+    earlier: BTreeMap<u64, (u64, TaskId, KnownState)>,
+    next_row: u64,
+}
+
+/// What a task with a key has to do with an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Earlier {
+    /// There is none.
+    None,
+    /// It goes on with this one.
+    Continued(TaskId),
+    /// It replaces this one, which has failed, has other options, or has followed an earlier run of a predecessor.
+    Replaced(TaskId),
+}
+
+impl KeyedTasks {
+    /// Returns why a task is refused because of its key, if it is.
+    pub fn check(
+        &mut self,
+        client: &Client,
+        state: &QueueState,
+        task: &PendingTask,
+    ) -> Option<&'static str> {
+        let name = (task.key.clone()?, submit_key(&task.template));
+        if !client.keeps_submits() {
+            return Some("the master is of an earlier release, which keeps no keys of tasks");
+        }
+        let holder = self.numbers.entry(name).or_insert(task.number);
+        if *holder != task.number && state.has_open_task(*holder) {
+            return Some("another open task of this queue has the same key");
+        }
+        *holder = task.number;
+        None
+    }
+
+    /// Takes the earlier task of a task's key. Its dependencies must have the master's ids.
+    pub async fn take_earlier(
+        &mut self,
+        client: &Client,
+        task: &PendingTask,
+    ) -> Result<Earlier, ClientError> {
+        let Some(digest) = digest_of(task) else {
+            return Ok(Earlier::None);
+        };
+        let submit = match self.submits.entry(submit_key(&task.template)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let submit = KeyedSubmit::read(client, *new.key()).await?;
+                new.insert(submit)
+            }
+        };
+        let Some((its_digest, id, state)) = submit.earlier.remove(&(digest >> OPTION_BITS)) else {
+            return Ok(Earlier::None);
+        };
+        // Task numbers only grow, so a predecessor with a greater one has been submitted again.
+        let is_current = task
+            .body
+            .dependencies
+            .iter()
+            .all(|awaited| awaited.last < id);
+        let is_usable = [KnownState::Open, KnownState::Done].contains(&state);
+        Ok(if is_current && is_usable && its_digest == digest {
+            Earlier::Continued(id)
+        } else {
+            Earlier::Replaced(id)
+        })
+    }
+
+    /// Returns the template and the rows with which tasks of one template are submitted, if they have keys.
+    pub fn rows_of(&mut self, tasks: &[PendingTask]) -> Option<(Template, Vec<(u64, u64)>)> {
+        let digests: Vec<u64> = tasks.iter().map(digest_of).collect::<Option<_>>()?;
+        let template = &tasks.first()?.template;
+        let key = submit_key(template);
+        let submit = self.submits.entry(key).or_default();
+        let rows: Vec<(u64, u64)> = (submit.next_row..).zip(digests).collect();
+        submit.next_row += rows.len() as u64;
+        Some((
+            Template {
+                submit: Some(key),
+                ..Template::clone(template)
+            },
+            rows,
+        ))
+    }
+}
+
+impl KeyedSubmit {
+    async fn read(client: &Client, key: SubmitKey) -> Result<KeyedSubmit, ClientError> {
+        let runs = client
+            .submit_by_key(key)
+            .await?
+            .map(|record| record.runs)
+            .unwrap_or_default();
+        let next_row = runs
+            .iter()
+            .map(|run| run.row.saturating_add(run.count))
+            .max()
+            .unwrap_or(0);
+        let tasks: TaskSet = runs.iter().map(|run| run.range()).collect();
+        let states = client.durable_states(&tasks).await?.unwrap_or_default();
+        // A task that `muster retry` has submitted again has its row, and no digest.
+        let digests = runs
+            .iter()
+            .filter(|run| run.digest != 0)
+            .map(|run| (run.row, run.digest));
+        let digests: BTreeMap<u64, u64> = digests.collect();
+        let mut earlier = BTreeMap::new();
+        for run in &runs {
+            for (task, row) in tasks_of(run.range()).zip(run.row..) {
+                let found = states.get(states.partition_point(|it| it.range.1 < task));
+                let untaken = found.filter(|it| it.is_undelivered || it.state == KnownState::Open);
+                match (digests.get(&row), untaken) {
+                    (Some(digest), Some(found)) => {
+                        earlier.extend([(digest >> OPTION_BITS, (*digest, task, found.state))])
+                    }
+                    (Some(digest), None) => {
+                        earlier.remove(&(digest >> OPTION_BITS));
+                    }
+                    (None, _) => {}
+                }
+            }
+        }
+        Ok(KeyedSubmit { earlier, next_row })
+    }
+}
+
+/// Returns the key of the submit that has the keyed tasks of a template. Tasks with limits have a
+/// submit for each set of options, as those without keys do.
+fn submit_key(template: &Template) -> SubmitKey {
+    let mut bytes = format!("keyed tasks of {}", template.category).into_bytes();
+    if template.running_max.is_some() || template.start_interval.is_some() {
+        tagged::append(&identity_of(template), &mut bytes);
+    }
+    let mut key = [0; 16];
+    blake3::Hasher::new()
+        .update(&bytes)
+        .finalize_xof()
+        .fill(&mut key);
+    SubmitKey(key)
+}
+
+/// Returns what identifies a task with a key. The high bits stand for the key, the low ones for the
+/// command and all options. Inputs are left out, because an output of a predecessor may be a file by now.
+fn digest_of(task: &PendingTask) -> Option<u64> {
+    let (key, body) = (task.key.as_ref()?, &task.body);
+    let options = Template {
+        inputs: Vec::new(),
+        body_needs: Capabilities::default(),
+        // Each process marks its directory anew.
+        in_place: None,
+        software: None,
+        ..identity_of(&task.template)
+    };
+    let software = body.software.as_ref().or(task.template.software.as_ref());
+    let software = software.map(|software| software.file.digest);
+    let is_in_place = task.template.in_place.is_some();
+    let mut bytes = Vec::new();
+    tagged::append(&(key, options, is_in_place), &mut bytes);
+    tagged::append(&(&body.argv, &body.outputs, software), &mut bytes);
+    let digest = hash(key.as_bytes()) << OPTION_BITS | hash(&bytes) >> (u64::BITS - OPTION_BITS);
+    // Zero stands for no digest.
+    Some(digest.max(1))
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    let mut first = [0; 8];
+    blake3::Hasher::new()
+        .update(bytes)
+        .finalize_xof()
+        .fill(&mut first);
+    u64::from_le_bytes(first)
+}
+
+/// The bits of a digest that stand for the options. Two keys with the same other bits only make a
+/// task run again.
+const OPTION_BITS: u32 = 28;

@@ -1,0 +1,242 @@
+//! A task as a program describes it, and the checks of its parts.
+
+use std::path::PathBuf;
+
+use muster_executor::glob::declared_need;
+use muster_proto::limits::{
+    BODY_BYTES_MAX, ENVIRONMENT_MAX, FILES_PER_TASK_MAX, HOST_BYTES_MAX, NAME_BYTES_MAX,
+    PREFERRED_MAX, TEXT_BYTES_MAX,
+};
+use muster_proto::task::{
+    Argv, Command, Dependency, InputKind, OutputFile, OutputLocation, OutputNeed, ReturnWhen,
+    Template,
+};
+use muster_proto::{RelPath, Resources};
+
+use super::{CallError, OutputDestination};
+use crate::describe::sandbox_path::{is_pattern, parse_sandbox_path};
+
+/// The part of a task that it does not share with others.
+#[derive(Clone, Debug, Default)]
+pub struct NewTask {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// Its inputs.
+    pub inputs: Vec<NewInput>,
+    /// Its outputs.
+    pub outputs: Vec<NewOutput>,
+    /// The tasks for which it waits, by their numbers at the queue. If `first` is 0, `last` is the
+    /// master's id of one task.
+    pub dependencies: Vec<Dependency>,
+    /// A note that a later process receives with the outcome.
+    pub note: Option<String>,
+    /// Names the work. If an earlier process has submitted the same command with this key, and its
+    /// result has not been taken, that task is continued instead.
+    pub key: Option<String>,
+}
+
+/// An input of a task.
+#[derive(Clone, Debug)]
+pub struct NewInput {
+    /// Its contents.
+    pub source: InputSource,
+    /// Its name in the sandbox.
+    pub name: String,
+    /// Its kind; by default that of the source.
+    pub kind: Option<InputKind>,
+}
+
+/// The source of an input.
+#[derive(Clone, Debug)]
+pub enum InputSource {
+    /// Memory.
+    Bytes(bytes::Bytes),
+    /// A file, a directory, a URL, or the reference of an output that stays at a site.
+    Path(PathBuf),
+    /// A file or directory that the command names. Its name in the sandbox may begin with `..`.
+    Named(PathBuf),
+    /// The software in which the task runs.
+    Software(PathBuf),
+    /// The bytes of a file from the first to the last, both counted from 0.
+    Piece(PathBuf, (u64, u64)),
+}
+
+/// An output of a task.
+#[derive(Clone, Debug)]
+pub struct NewOutput {
+    /// Its name or pattern in the sandbox.
+    pub name: String,
+    /// Its path here; none if it is not downloaded.
+    pub path: Option<PathBuf>,
+    /// Whether it must exist. Patterns and the outputs of failures never must.
+    pub need: OutputNeed,
+    /// When it is returned.
+    pub when: ReturnWhen,
+    /// Where it goes.
+    pub location: OutputLocation,
+}
+
+impl NewOutput {
+    /// An output that must exist, and is always downloaded.
+    pub fn required(name: String, path: PathBuf) -> NewOutput {
+        NewOutput {
+            name,
+            path: Some(path),
+            need: OutputNeed::Required,
+            when: ReturnWhen::Always,
+            location: OutputLocation::Master,
+        }
+    }
+}
+
+/// Returns the outputs of a task, and where they go.
+pub(super) fn parse_outputs(
+    outputs: Vec<NewOutput>,
+    template: &Template,
+) -> Result<(Vec<OutputFile>, Vec<OutputDestination>), CallError> {
+    if outputs.len() > FILES_PER_TASK_MAX {
+        return Err(CallError::invalid(format!(
+            "a task has at most {FILES_PER_TASK_MAX} outputs; name a directory"
+        )));
+    }
+    let parse = |NewOutput {
+                     name,
+                     path,
+                     mut need,
+                     when,
+                     location,
+                 }| {
+        if matches!(when, ReturnWhen::Failure | ReturnWhen::Checkpoint) || is_pattern(&name) {
+            need = OutputNeed::Optional;
+        }
+        let name = parse_name(&name)?;
+        let destination = OutputDestination {
+            name: name.as_str().to_owned(),
+            path,
+            required: need != OutputNeed::Optional && when == ReturnWhen::Always,
+        };
+        if is_pattern(name.as_str()) && template.in_place.is_none() {
+            need = declared_need(name.as_str());
+        }
+        Ok((
+            OutputFile {
+                name,
+                need,
+                when,
+                location,
+            },
+            destination,
+        ))
+    };
+    outputs.into_iter().map(parse).collect()
+}
+
+/// Returns the template of tasks with one core and a command line of their own.
+pub fn default_template() -> Template {
+    Template {
+        command: Command::Exec(Argv::new(&["/bin/true"]).expect("it is a short word")),
+        resources: Resources::cores(1),
+        ..Template::default()
+    }
+}
+
+/// Returns the words of a line that needs no shell: an absolute program, and words without meaning to a shell.
+pub fn plain_words(line: &str) -> Option<Vec<String>> {
+    let is_plain = |letter: char| letter.is_alphanumeric() || " _./:=,+@%-".contains(letter);
+    (line.starts_with('/') && line.chars().all(is_plain))
+        .then(|| line.split_whitespace().map(str::to_owned).collect())
+}
+
+/// Returns the words that make a shell run a script.
+pub fn shell_words(script: String) -> Vec<String> {
+    vec!["/bin/sh".to_owned(), "-c".to_owned(), script]
+}
+
+/// Converts cores to thousandths.
+///
+/// # Errors
+/// The number is negative or too large.
+pub fn cores_milli(cores: f64) -> Result<u32, CallError> {
+    match (0.0..=1e6).contains(&cores) {
+        true => Ok((cores * 1e3).round() as u32),
+        false => Err(CallError::invalid("cores is from 0 to a million")),
+    }
+}
+
+/// Parses a name in the sandbox.
+///
+/// # Errors
+/// The name is invalid.
+pub fn parse_name(text: &str) -> Result<RelPath, CallError> {
+    parse_sandbox_path(text)
+        .map_err(|why| CallError::invalid(format!("{text:?} cannot be a name in a sandbox: {why}")))
+}
+
+/// Parses a command line.
+///
+/// # Errors
+/// The command is empty or too long.
+pub fn parse_command(list: &[String]) -> Result<Argv, CallError> {
+    if list.first().is_none_or(String::is_empty) {
+        return Err(CallError::invalid("a task needs a command"));
+    }
+    Argv::new(list).map_err(|why| CallError::invalid(format!("{why}; give it a file instead")))
+}
+
+/// Checks the limits for which a master would close the connection.
+///
+/// # Errors
+/// The template is beyond one.
+pub fn check_template(template: &Template) -> Result<(), CallError> {
+    let pairs = template.environment.iter();
+    let is_long = |text: &String| text.len() > TEXT_BYTES_MAX;
+    if template.environment.len() > ENVIRONMENT_MAX
+        || template.policy.preferred.len() > PREFERRED_MAX
+    {
+        return Err(CallError::invalid(format!(
+            "a task has at most {ENVIRONMENT_MAX} variables and {PREFERRED_MAX} preferred hosts"
+        )));
+    }
+    if pairs
+        .clone()
+        .any(|(name, value)| is_long(name) || is_long(value))
+    {
+        return Err(CallError::invalid(format!(
+            "a variable has at most {TEXT_BYTES_MAX} bytes; give longer texts as files"
+        )));
+    }
+    for (name, value) in pairs {
+        if name.is_empty()
+            || name.contains('=')
+            || name.contains(char::is_control)
+            || value.contains('\0')
+        {
+            return Err(CallError::invalid(format!(
+                "{name:?} cannot be set: a variable's name has no '=' or control character, and its value no NUL"
+            )));
+        }
+    }
+    let hosts = template
+        .policy
+        .preferred
+        .iter()
+        .map(|host| ("host", host, HOST_BYTES_MAX));
+    for (kind, name, bytes_max) in hosts.chain([("category", &template.category, NAME_BYTES_MAX)]) {
+        if name.len() > bytes_max || name.contains(char::is_control) {
+            return Err(CallError::invalid(format!(
+                "the name of a {kind} has at most {bytes_max} bytes and no control character"
+            )));
+        }
+    }
+    if template.features.iter().any(is_long) {
+        return Err(CallError::invalid(format!(
+            "a feature has at most {TEXT_BYTES_MAX} bytes"
+        )));
+    }
+    if template.weight() > BODY_BYTES_MAX / 2 {
+        return Err(CallError::invalid(
+            "the environment is too large; give it as a file",
+        ));
+    }
+    Ok(())
+}

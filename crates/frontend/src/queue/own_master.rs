@@ -1,0 +1,191 @@
+//! Starts the master of a queue in the program's own process.
+
+use std::env;
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use muster_proto::peer::is_name;
+use muster_store::HostShare;
+
+use super::CallError;
+use super::handle::{QueueParts, sites_dir};
+use crate::connect::address::resolve_address;
+use crate::connect::joined;
+use crate::local::embedded::home_share_dir;
+use crate::local::scratch::{Cleanup, Scratch};
+use crate::records::dirs;
+use crate::{EmbeddedMaster, EmbeddedMasterOptions, FileError, ShareDir};
+
+/// The settings of a master in this process.
+#[derive(Clone, Debug)]
+pub struct MasterSettings {
+    /// Its project.
+    pub project: String,
+    /// An address of this host, or a name that resolves to one.
+    pub host: String,
+    /// The first and the last port to try; 0 for any.
+    pub ports: (u16, u16),
+    /// The directory that contains the directories of queues.
+    pub base: PathBuf,
+    /// The state directory of a project that outlives the process.
+    pub kept: Option<PathBuf>,
+    /// The directory of the authority; `None` for one that exists as long as the queue.
+    pub keys: Option<PathBuf>,
+    /// The file in which the master registers for commands of this user.
+    pub register: Option<PathBuf>,
+    /// Addresses of the catalog's replicas, if the master registers there.
+    pub catalog: Vec<String>,
+}
+
+impl MasterSettings {
+    /// A master that only the workers of its queue reach.
+    pub fn private(project: &str) -> Result<MasterSettings, CallError> {
+        Ok(MasterSettings::private_below(project, queues_dir()?))
+    }
+
+    /// A private master whose files are below `base`.
+    pub fn private_below(project: &str, base: PathBuf) -> MasterSettings {
+        MasterSettings {
+            project: project.to_owned(),
+            host: "127.0.0.1".to_owned(),
+            ports: (0, 0),
+            base,
+            kept: None,
+            keys: None,
+            register: None,
+            catalog: Vec::new(),
+        }
+    }
+
+    /// A master that workers with the user's keys reach from any host.
+    pub fn listening(project: &str, ports: (u16, u16)) -> Result<MasterSettings, CallError> {
+        Ok(MasterSettings {
+            host: "0.0.0.0".to_owned(),
+            ports,
+            keys: Some(dirs::keys()?),
+            ..MasterSettings::private(project)?
+        })
+    }
+
+    /// Makes the master known by a name: on this host, and in a catalog if there is one.
+    pub fn register_as(&mut self, project: String, catalog: Vec<String>) -> Result<(), CallError> {
+        self.register = Some(state_subdirectory("projects")?.join(&project));
+        (self.project, self.catalog) = (project, catalog);
+        Ok(())
+    }
+
+    pub(super) fn start(&self) -> Result<QueueParts, CallError> {
+        check_project(&self.project)?;
+        let scratch = match &self.kept {
+            // A subdirectory, since `muster master` can use the same state directory.
+            Some(path) => Scratch::open(&path.join("python"))?,
+            None => Scratch::create(&self.base, Cleanup::Remove)?,
+        };
+        let keys = match &self.keys {
+            Some(keys) => joined::keys_for_own_master(keys.clone()),
+            None => scratch.create_dir("keys")?,
+        };
+        let mut share_dir = ShareDir::PerUser;
+        if self.keys.is_none() && self.kept.is_none() {
+            // All stores end with the queue, so they need no copies of their own.
+            let dir = home_share_dir(&sites_dir(scratch.path(), 0));
+            HostShare::create_temporary(&dir).map_err(|source| FileError::new(&dir, source))?;
+            share_dir = ShareDir::Path(dir);
+        }
+        let master = self.start_on_free_port(scratch.path(), &keys, &share_dir)?;
+        let mut address = master.address();
+        if address.ip().is_unspecified() {
+            address.set_ip(IpAddr::from([127, 0, 0, 1]));
+        }
+        let submission_log = self
+            .kept
+            .as_ref()
+            .map(|_| scratch.path().join("ledger.jsonl"));
+        Ok(QueueParts {
+            scratch,
+            keys,
+            master: Some(master),
+            address,
+            project: None,
+            relocation: crate::Relocation::None,
+            reconnect_timeout: RECONNECT_TIMEOUT,
+            submission_log,
+            share_dir,
+            is_private: self.keys.is_none(),
+        })
+    }
+
+    fn start_on_free_port(
+        &self,
+        scratch: &Path,
+        keys: &Path,
+        share_dir: &ShareDir,
+    ) -> Result<EmbeddedMaster, CallError> {
+        let state_dir = self.kept.clone().unwrap_or_else(|| scratch.join("master"));
+        let catalog = match (&self.catalog[..], &self.register) {
+            ([], Some(_)) => joined::catalog(Some(keys)).unwrap_or_default(),
+            // The catalog is that of the federation, and the keys are not.
+            _ if self.keys.as_deref().is_some_and(|own| own != keys) => Vec::new(),
+            (given, _) => given.to_vec(),
+        };
+        let mut master = Err(CallError::invalid("there is no port between these"));
+        for port in self.ports.0..=self.ports.1 {
+            let started = EmbeddedMaster::start(EmbeddedMasterOptions {
+                project: self.project.clone(),
+                listen: resolve(&format!("{}:{port}", self.host))?,
+                state_dir: state_dir.clone(),
+                keys_dir: keys.to_owned(),
+                register: self.register.clone(),
+                keeps_event_log: self.register.is_some() || self.kept.is_some(),
+                catalog: catalog.clone(),
+                share_dir: share_dir.clone(),
+            });
+            master = started.map_err(CallError::Master);
+            if master.is_ok() {
+                break;
+            }
+        }
+        master
+    }
+}
+
+/// Creates and returns the directory that contains the directories of this user's queues.
+pub fn queues_dir() -> Result<PathBuf, CallError> {
+    state_subdirectory("queues")
+}
+
+/// Returns the addresses in a list with commas; by default those of `MUSTER_CATALOG`.
+pub fn catalog_addresses(list: Option<String>) -> Vec<String> {
+    let list = list
+        .or_else(|| env::var("MUSTER_CATALOG").ok())
+        .unwrap_or_default();
+    let addresses = list
+        .split(',')
+        .map(str::trim)
+        .filter(|address| !address.is_empty());
+    addresses.map(str::to_owned).collect()
+}
+
+fn state_subdirectory(name: &str) -> Result<PathBuf, CallError> {
+    let dir = dirs::state()?.join(name);
+    dirs::create_private(&dir)?;
+    Ok(dir)
+}
+
+pub(super) fn check_project(project: &str) -> Result<(), CallError> {
+    if !is_name(project) {
+        return Err(CallError::invalid(format!(
+            "{project:?} is no name of a project: 1 to 64 of A-Z a-z 0-9 . _ -, beginning with neither - nor ."
+        )));
+    }
+    Ok(())
+}
+
+pub(super) fn resolve(text: &str) -> Result<SocketAddr, CallError> {
+    resolve_address(text)
+        .map_err(|_| CallError::invalid(format!("{text:?} is not an address: give HOST:PORT")))
+}
+
+/// The time that a master may be unreachable by default.
+pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,0 +1,413 @@
+//! Serves a queue at its master, with four concurrent loops over one client.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use muster_proto::limits::{BATCH_MAX, RANGES_MAX};
+use muster_proto::task::Template;
+use muster_proto::task_record::TaskState;
+use muster_proto::task_set::tasks_of;
+use muster_proto::wire::ExplainSubject;
+use muster_proto::{Digest, TaskId};
+use tokio::time::sleep;
+
+use super::awaited::awaited_by;
+use super::download::{Downloader, OutcomeToDownload};
+use super::keyed_tasks::{Earlier, KeyedTasks};
+use super::live_output::LiveOutputReader;
+use super::submission_log::SubmissionLog;
+use super::{
+    PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, ReplySender,
+};
+use crate::describe::url_inputs::UrlInputs;
+use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, to_ranges};
+
+/// A connected queue.
+pub(super) struct QueueSession<'a> {
+    client: Client,
+    state: &'a QueueState,
+    inputs: Arc<Mutex<QueueInputs>>,
+    url_inputs: Arc<UrlInputs>,
+    master_use: MasterUse,
+    downloader: Downloader,
+}
+
+/// The position at which the next submit continues.
+pub(super) struct SubmitPosition {
+    pub(super) log: SubmissionLog,
+    /// The id that the next task gets. Only known, and only needed for the log, if the queue has the master to itself.
+    pub(super) next_task: TaskId,
+    pub(super) keyed: KeyedTasks,
+}
+
+impl QueueSession<'_> {
+    pub(super) fn new(
+        client: Client,
+        state: &QueueState,
+        options: QueueOptions,
+    ) -> QueueSession<'_> {
+        QueueSession {
+            client,
+            state,
+            inputs: options.inputs,
+            url_inputs: options.url_inputs,
+            master_use: options.master_use,
+            downloader: Downloader::new(options.streams_dir),
+        }
+    }
+
+    /// Serves the queue until it is closed.
+    pub(super) async fn run(self, position: SubmitPosition) -> Result<(), QueueError> {
+        let ended = tokio::select! {
+            ended = self.handle_requests(position) => ended,
+            ended = self.receive_outcomes() => ended,
+            ended = self.acknowledge_outcomes() => ended,
+            ended = self.read_live_output() => ended,
+        };
+        ended?;
+        self.acknowledge_accepted().await?;
+        self.client.close().await;
+        Ok(())
+    }
+
+    /// Handles the program's requests until it closes the queue.
+    async fn handle_requests(&self, mut position: SubmitPosition) -> Result<(), QueueError> {
+        let mut cancelled = BTreeSet::new();
+        loop {
+            let requests = self.state.take_requests();
+            if requests.is_empty() {
+                self.state.requests_added.notified().await;
+                continue;
+            }
+            let mut pending = Vec::new();
+            for request in requests {
+                // A reply cannot be sent if the caller has stopped waiting.
+                match request {
+                    QueueRequest::Submit(task) => pending.push(*task),
+                    QueueRequest::Cancel(numbers, reply) => {
+                        self.submit(&mut pending, &mut position).await?;
+                        self.cancel((&numbers, &reply), &mut cancelled).await?;
+                    }
+                    QueueRequest::Flush(reply) => {
+                        self.submit(&mut pending, &mut position).await?;
+                        reply.send(()).ok();
+                    }
+                    QueueRequest::Status(reply) => {
+                        self.submit(&mut pending, &mut position).await?;
+                        reply.send(self.client.status().await?).ok();
+                    }
+                    QueueRequest::Events(position, reply) => {
+                        reply.send(self.client.events(position).await?).ok();
+                    }
+                    QueueRequest::Explain(number, reply) => {
+                        self.submit(&mut pending, &mut position).await?;
+                        let lines = match self.state.task_id(number) {
+                            Some(task) => self.client.explain(ExplainSubject::Task(task)).await?,
+                            None => Vec::new(),
+                        };
+                        reply.send(lines).ok();
+                    }
+                    QueueRequest::FindRunning(numbers, reply) => {
+                        self.submit(&mut pending, &mut position).await?;
+                        reply.send(self.find_running(&numbers).await?).ok();
+                    }
+                    QueueRequest::Drain(change, windows, reply) => {
+                        let drained = self.client.drain(change, windows).await?;
+                        reply.send(drained.is_some()).ok();
+                    }
+                    QueueRequest::Close => {
+                        self.submit(&mut pending, &mut position).await?;
+                        return Ok(());
+                    }
+                }
+            }
+            self.submit(&mut pending, &mut position).await?;
+        }
+    }
+
+    /// Cancels tasks that are not among the `cancelled`, and adds them. A second cancellation would end them before they have
+    /// saved.
+    async fn cancel(
+        &self,
+        (numbers, reply): (&[u64], &ReplySender<u64>),
+        cancelled: &mut BTreeSet<TaskId>,
+    ) -> Result<(), QueueError> {
+        let open = self.state.open_tasks(Some(numbers)).into_iter();
+        let open = open.flat_map(|(first, last)| (first.0..=last.0).map(TaskId));
+        let new: Vec<TaskId> = open.filter(|task| cancelled.insert(*task)).collect();
+        let count = new.len() as u64;
+        for ranges in to_ranges(new).chunks(RANGES_MAX) {
+            // Their outcomes come like all others, with what they save.
+            self.client.begin_stop(ranges.to_vec()).await?;
+        }
+        reply.send(count).ok();
+        Ok(())
+    }
+
+    /// Returns those of these tasks that a worker or foreman has. A master of an earlier release does not tell.
+    async fn find_running(&self, numbers: &[u64]) -> Result<Vec<u64>, QueueError> {
+        let mut running = Vec::new();
+        for (first, last) in self.state.open_tasks(Some(numbers)) {
+            let mut next = first;
+            while next <= last {
+                let page = self.client.list_tasks(next, last).await?;
+                let page = page.unwrap_or_default();
+                let Some(end) = page.last().map(|record| record.task) else {
+                    break;
+                };
+                let records = page.iter();
+                let records = records.filter(|record| record.state == TaskState::Running);
+                running.extend(records.filter_map(|record| self.state.number_of(record.task)));
+                next = TaskId(end.0 + 1);
+            }
+        }
+        Ok(running)
+    }
+
+    /// Submits all `pending` tasks. One that waits for another follows it.
+    async fn submit(
+        &self,
+        pending: &mut Vec<PendingTask>,
+        position: &mut SubmitPosition,
+    ) -> Result<(), QueueError> {
+        let (mut part, mut numbers, mut replaced) = (Vec::new(), BTreeSet::new(), Vec::new());
+        for mut task in std::mem::take(pending) {
+            if awaited_by(&task.body).any(|number| numbers.contains(&number)) {
+                self.submit_part(&mut part, position).await?;
+                numbers.clear();
+            }
+            if let Err(missing) = self.state.resolve_dependencies(&mut task.body) {
+                let detail = format!("task {missing}, which was not submitted");
+                self.state.fail_task(task.number, "dependency", detail);
+                self.release_buffers(task.buffers);
+                continue;
+            }
+            if let Some(detail) = position.keyed.check(&self.client, self.state, &task) {
+                self.state
+                    .fail_task(task.number, "refused", detail.to_owned());
+                self.release_buffers(task.buffers);
+                continue;
+            }
+            match position.keyed.take_earlier(&self.client, &task).await? {
+                Earlier::Continued(id) if self.state.continue_earlier(task.number, id) => {
+                    self.client.rely_on(&[(id, id)].into_iter().collect());
+                    self.release_buffers(task.buffers);
+                    continue;
+                }
+                Earlier::Replaced(id) => replaced.push(id),
+                Earlier::Continued(_) | Earlier::None => {}
+            }
+            numbers.insert(task.number);
+            part.push(task);
+        }
+        self.discard(replaced).await?;
+        self.submit_part(&mut part, position).await
+    }
+
+    /// Cancels tasks of an earlier process that others replace. A queue with a master of its own
+    /// returns their outcomes, as all of an earlier process; otherwise they are dropped.
+    async fn discard(&self, mut tasks: Vec<TaskId>) -> Result<(), QueueError> {
+        tasks.sort_unstable();
+        for ranges in to_ranges(tasks.iter().copied()).chunks(RANGES_MAX) {
+            self.client.cancel(ranges.to_vec()).await?;
+        }
+        if self.master_use == MasterUse::Shared {
+            self.client.mark_delivered(&tasks).await?;
+        }
+        Ok(())
+    }
+
+    /// Submits tasks in groups with the same template.
+    async fn submit_part(
+        &self,
+        pending: &mut Vec<PendingTask>,
+        position: &mut SubmitPosition,
+    ) -> Result<(), QueueError> {
+        for group in group_by_template(std::mem::take(pending)) {
+            let mut group = group.into_iter().peekable();
+            while group.peek().is_some() {
+                let mut batch: Vec<PendingTask> = group.by_ref().take(BATCH_MAX).collect();
+                self.send_files(&mut batch).await?;
+                if let Some(first) = batch.first() {
+                    let template = Arc::clone(&first.template);
+                    self.submit_batch(&template, batch, position).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn submit_batch(
+        &self,
+        template: &Template,
+        batch: Vec<PendingTask>,
+        position: &mut SubmitPosition,
+    ) -> Result<(), QueueError> {
+        position.log.write(position.next_task, &batch)?;
+        let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
+        let buffers: Vec<Digest> = batch.iter().flat_map(|task| task.buffers.clone()).collect();
+        let bodies = batch.iter().map(|task| task.body.clone()).collect();
+        let keyed = position.keyed.rows_of(&batch);
+        let (template, rows) =
+            keyed.unwrap_or_else(|| (self.client.in_own_submit(template), Vec::new()));
+        let tasks = NewTasks {
+            bodies,
+            rows,
+            ..NewTasks::default()
+        };
+        match self.client.submit_rows(&template, tasks).await {
+            Ok(ranges) => {
+                if let Some((_, last)) = ranges.last() {
+                    position.next_task = TaskId(last.0 + 1);
+                }
+                let tasks = numbers
+                    .iter()
+                    .zip(ranges.iter().copied().flat_map(tasks_of));
+                let ids =
+                    tasks.filter_map(|(number, task)| Some((*number, self.client.identify(task)?)));
+                self.state.add_new_ids(ids);
+                self.state.register(&numbers, &ranges);
+            }
+            Err(
+                error @ (ClientError::SubmitRefused(_)
+                | ClientError::TooLarge { .. }
+                | ClientError::EarlierRelease { .. }),
+            ) => {
+                for number in &numbers {
+                    self.state.fail_task(*number, "refused", error.to_string());
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+        self.release_buffers(buffers);
+        Ok(())
+    }
+
+    /// Sends the files of a batch. Tasks whose files have changed or vanished fail and leave the batch.
+    async fn send_files(&self, batch: &mut Vec<PendingTask>) -> Result<(), QueueError> {
+        let files = unique_files(batch);
+        if files.is_empty() {
+            return Ok(());
+        }
+        let source_urls = self.url_inputs.take_source_urls();
+        self.client.put_source_urls(&source_urls).await?;
+        match self.client.put_files(&files).await {
+            Ok(()) => return Ok(()),
+            Err(error) if !is_file_error(&error) => return Err(error.into()),
+            Err(_) => {}
+        }
+        let mut complete = Vec::new();
+        for task in batch.drain(..) {
+            match self.client.put_files(&task.files).await {
+                Ok(()) => complete.push(task),
+                Err(error) if is_file_error(&error) => {
+                    let text = error.to_string();
+                    self.state.fail_task(task.number, "input_missing", text);
+                    self.release_buffers(task.buffers);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        *batch = complete;
+        Ok(())
+    }
+
+    fn release_buffers(&self, buffers: Vec<Digest>) {
+        let mut inputs = self.inputs.lock().unwrap_or_else(PoisonError::into_inner);
+        inputs.release_buffers(buffers);
+    }
+
+    /// Receives outcomes and downloads their files. Returns only with an error.
+    async fn receive_outcomes(&self) -> Result<(), QueueError> {
+        let mut watch = OutcomeWatch::new(&self.client, self.master_use);
+        loop {
+            let arrivals = tokio::select! {
+                arrivals = watch.next() => arrivals?,
+                () = self.state.tasks_registered.notified() => {
+                    watch.add(self.state.take_unwatched());
+                    continue;
+                }
+            };
+            self.state.end_taken(&arrivals.taken);
+            let ended = arrivals.outcomes.into_iter().filter_map(|outcome| {
+                let (record, destinations) = self.state.end_task(outcome.task)?;
+                Some(OutcomeToDownload {
+                    record,
+                    destinations,
+                    outcome,
+                })
+            });
+            let ended = self
+                .downloader
+                .download(&self.client, ended.collect())
+                .await?;
+            self.state.add_ended(ended);
+        }
+    }
+
+    /// Follows the watched outputs of running tasks. Returns only with an error.
+    async fn read_live_output(&self) -> Result<(), QueueError> {
+        let mut reader = LiveOutputReader::default();
+        loop {
+            if !self.state.has_watched_outputs() {
+                self.state.outputs_watched.notified().await;
+            }
+            reader.read_all(&self.client, self.state).await?;
+            sleep(LIVE_OUTPUT_INTERVAL).await;
+        }
+    }
+
+    /// Acknowledges accepted outcomes. Returns only with an error.
+    async fn acknowledge_outcomes(&self) -> Result<(), QueueError> {
+        loop {
+            self.state.outcomes_accepted.notified().await;
+            // Programs accept outcomes one by one; this gathers them into one frame.
+            sleep(ACKNOWLEDGE_DELAY).await;
+            self.acknowledge_accepted().await?;
+        }
+    }
+
+    async fn acknowledge_accepted(&self) -> Result<(), QueueError> {
+        let tasks = self.state.take_accepted();
+        if !tasks.is_empty() {
+            self.client.mark_delivered(&tasks).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Groups tasks by template and by whether they have keys, in the order of their first tasks.
+fn group_by_template(tasks: Vec<PendingTask>) -> Vec<Vec<PendingTask>> {
+    let mut indexes: HashMap<(*const Template, bool), usize> = HashMap::new();
+    let mut groups: Vec<Vec<PendingTask>> = Vec::new();
+    for task in tasks {
+        let kind = (Arc::as_ptr(&task.template), task.key.is_some());
+        let index = *indexes.entry(kind).or_insert(groups.len());
+        if index == groups.len() {
+            groups.push(Vec::new());
+        }
+        groups[index].push(task);
+    }
+    groups
+}
+
+/// Returns the files that tasks need, each once.
+fn unique_files(tasks: &[PendingTask]) -> Vec<(Digest, PathBuf)> {
+    let files = tasks.iter().flat_map(|task| task.files.iter().cloned());
+    files.collect::<BTreeMap<_, _>>().into_iter().collect()
+}
+
+/// Returns whether the error concerns a local file and not the master.
+fn is_file_error(error: &ClientError) -> bool {
+    matches!(
+        error,
+        ClientError::File { .. } | ClientError::InputChanged { .. }
+    )
+}
+
+/// The time that an accepted outcome waits for others. A program killed meanwhile receives it again, as if killed earlier.
+const ACKNOWLEDGE_DELAY: Duration = Duration::from_millis(5);
+/// Interval between reads of live output; people perceive it as immediate.
+const LIVE_OUTPUT_INTERVAL: Duration = Duration::from_millis(300);

@@ -1,0 +1,183 @@
+//! Turns the inputs that a program names into the input files of a task.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use muster_proto::task::{FileRef, InputFile, InputKind, TaskBody};
+use muster_proto::{Digest, RelPath};
+
+use super::{CallError, InputSource, NewInput, QueueInput, QueueInputs, parse_name};
+use crate::FileError;
+use crate::describe::sandbox_name::relative_name;
+use crate::describe::url_inputs::{UrlInputs, parse_url};
+use crate::local::scratch::Scratch;
+
+/// The inputs of a queue's tasks.
+#[derive(Debug)]
+pub struct TaskInputs {
+    /// Inputs from files and memory.
+    pub inputs: Arc<Mutex<QueueInputs>>,
+    /// Inputs from URLs.
+    pub url_inputs: Arc<UrlInputs>,
+}
+
+impl TaskInputs {
+    /// Stores contents from memory and from URLs in directories of `scratch`.
+    ///
+    /// # Errors
+    /// The directories cannot be created.
+    pub fn new(scratch: &Scratch) -> io::Result<TaskInputs> {
+        let inputs = QueueInputs::new(scratch.create_dir("buffers")?);
+        Ok(TaskInputs {
+            inputs: Arc::new(Mutex::new(inputs)),
+            url_inputs: Arc::new(UrlInputs::new(scratch.create_dir("web")?)),
+        })
+    }
+
+    /// Hashes the inputs of a task. Returns a body with them, and those of them whose contents are on this host.
+    ///
+    /// # Errors
+    /// An input cannot be read, or a name or kind is invalid.
+    pub fn add(
+        &self,
+        mut task_inputs: Vec<NewInput>,
+    ) -> Result<(TaskBody, Vec<QueueInput>), CallError> {
+        for NewInput { source, .. } in &mut task_inputs {
+            if let InputSource::Path(path) | InputSource::Software(path) = source
+                && let Some(url) = path.to_str().and_then(parse_url)
+            {
+                let fetched = self.url_inputs.fetch(url);
+                *path = fetched.map_err(|error| FileError::new(&*path, error))?.path;
+            }
+        }
+        let mut inputs = self.lock();
+        let mut files = Vec::with_capacity(task_inputs.len());
+        let mut body = TaskBody::default();
+        let mut local: Vec<QueueInput> = Vec::with_capacity(task_inputs.len());
+        let added = task_inputs.into_iter().try_for_each(|input| {
+            let added = match &input {
+                NewInput {
+                    source: InputSource::Path(path) | InputSource::Named(path),
+                    kind: None,
+                    ..
+                } if path.is_dir() => add_directory(&mut inputs, path, name_of(&input)?)?,
+                NewInput {
+                    source: InputSource::Software(_),
+                    ..
+                } => {
+                    let (file, input) = add_input(&mut inputs, input)?;
+                    body.software = Some(Box::new(file));
+                    local.extend(input);
+                    Vec::new()
+                }
+                _ => vec![add_input(&mut inputs, input)?],
+            };
+            for (file, input) in added {
+                files.push(file);
+                local.extend(input);
+            }
+            Ok(())
+        });
+        let checked = added.and_then(|()| check_names(&mut files));
+        if let Err(error) = checked {
+            inputs.release_buffers(buffers(&local));
+            return Err(error);
+        }
+        body.inputs = files.into();
+        Ok((body, local))
+    }
+
+    /// Releases contents from memory of a task that is not submitted.
+    pub fn release_buffers(&self, buffers: Vec<Digest>) {
+        self.lock().release_buffers(buffers);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, QueueInputs> {
+        self.inputs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the digests of inputs that came from memory.
+pub fn buffers(inputs: &[QueueInput]) -> Vec<Digest> {
+    let buffers = inputs.iter().filter(|input| input.is_buffer);
+    buffers.map(|input| input.file.digest).collect()
+}
+
+/// Adds what is below a directory.
+fn add_directory(
+    inputs: &mut QueueInputs,
+    path: &Path,
+    top: RelPath,
+) -> Result<Vec<(InputFile, Option<QueueInput>)>, CallError> {
+    let found = inputs.add_directory(path);
+    let found = found.map_err(|error| FileError::new(path, error))?;
+    let named = found.into_iter().map(|(below, input)| {
+        let name = match below.as_str() {
+            "" => top.clone(),
+            below => {
+                let name = format!("{top}/{below}");
+                RelPath::new(&name).map_err(|why| CallError::invalid(format!("{name:?}: {why}")))?
+            }
+        };
+        let (file, kind) = (input.file, input.kind);
+        Ok((InputFile { name, file, kind }, Some(input)))
+    });
+    named.collect()
+}
+
+/// Drops repeated inputs. Archives may share a name, since they are unpacked there.
+fn check_names(files: &mut Vec<InputFile>) -> Result<(), CallError> {
+    let mut known = BTreeMap::new();
+    let mut clash = None;
+    files.retain(|input| {
+        if input.kind == InputKind::Archive {
+            return true;
+        }
+        match known.insert(input.name.clone(), input.file) {
+            Some(before) if before != input.file => {
+                clash = Some(input.name.clone());
+                true
+            }
+            before => before.is_none(),
+        }
+    });
+    match clash {
+        Some(name) => Err(CallError::invalid(format!("two inputs are called {name}"))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the name of an input in the sandbox. Only one that the command names may be above it.
+fn name_of(input: &NewInput) -> Result<RelPath, CallError> {
+    let is_named = matches!(input.source, InputSource::Named(_));
+    let above = is_named.then(|| relative_name(&input.name)).flatten();
+    above.map_or_else(|| parse_name(&input.name), Ok)
+}
+
+/// Adds an input. The second value is `None` if its contents are not on this host.
+fn add_input(
+    inputs: &mut QueueInputs,
+    input: NewInput,
+) -> Result<(InputFile, Option<QueueInput>), CallError> {
+    let (name, NewInput { source, kind, .. }) = (name_of(&input)?, input);
+    let input = match source {
+        InputSource::Piece(path, range) => {
+            let added = inputs.add_piece(&path, range);
+            added.map_err(|error| FileError::new(&path, error))?
+        }
+        InputSource::Bytes(bytes) => inputs.add_bytes(&bytes)?,
+        InputSource::Path(path) | InputSource::Named(path) | InputSource::Software(path) => {
+            if let Some(file) = path.to_str().and_then(FileRef::of_reference) {
+                let kind = kind.unwrap_or(InputKind::Data);
+                return Ok((InputFile { name, file, kind }, None));
+            }
+            inputs
+                .add_file(&path)
+                .map_err(|error| FileError::new(&path, error))?
+        }
+    };
+    let (file, kind) = (input.file, kind.unwrap_or(input.kind));
+    Ok((InputFile { name, file, kind }, Some(input)))
+}

@@ -1,0 +1,117 @@
+//! Finds files that programs open by the name of another: indexes, and the parts of databases.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::PermissionsExt as _;
+
+use muster_proto::outcome::RunResult;
+
+use super::{Syntax, list};
+use crate::describe::command_files::Listings;
+
+/// Files beside the inputs of an ensemble that do not go along, by the pattern that sends them.
+#[derive(Debug, Default)]
+pub struct RelatedFiles {
+    /// Those beside what all tasks share. They are named in any case.
+    of_shared: BTreeMap<String, BTreeSet<String>>,
+    /// Those that are less likely to be needed. They are named after a failure.
+    of_others: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl RelatedFiles {
+    /// Looks beside the paths and words that all tasks have, and beside those of a `sample` of
+    /// tasks. `is_declared` says whether a path is an input or an output of any task.
+    pub fn find(
+        shared: &[String],
+        sample: &[Vec<String>],
+        is_declared: &dyn Fn(&str) -> bool,
+    ) -> RelatedFiles {
+        let (listings, mut related) = (Listings::below("."), RelatedFiles::default());
+        let others = sample
+            .iter()
+            .flat_map(|paths| paths.iter().take(SAMPLED_PATHS_MAX));
+        // A source with one argument gives all tasks the same.
+        let is_common = |path| sample.len() > 1 && sample.iter().all(|it| it.contains(path));
+        let shared = shared.iter().map(|word| (word, true));
+        let words = shared.chain(others.map(|word| (word, is_common(word))));
+        let mut seen = BTreeSet::new();
+        for (word, is_shared) in words.filter(|(word, _)| !word.starts_with('/')) {
+            let word = word.trim_start_matches("./");
+            let found = listings.metadata(word);
+            if word.is_empty() || found.as_ref().is_some_and(|it| it.is_dir()) {
+                continue;
+            }
+            let is_program = found
+                .as_ref()
+                .is_some_and(|it| it.permissions().mode() & 0o111 != 0);
+            let stem = word
+                .rsplit_once('.')
+                .filter(|(_, it)| found.is_some() && !it.contains('/'));
+            let stem = stem
+                .map(|(stem, _)| stem)
+                .filter(|it| !it.is_empty() && !it.ends_with('/'));
+            for (start, path) in [word].into_iter().chain(stem).flat_map(|start| {
+                let paths = listings.starting_with(&format!("{start}."));
+                paths.into_iter().map(move |path| (start, path))
+            }) {
+                let ending = path.rsplit('.').next().unwrap_or_default();
+                let (is_index, adds_extension) = (INDEX_ENDINGS.contains(&ending), start == word);
+                let is_likely = is_index || adds_extension && found.is_some() && is_shared;
+                let is_wanted = is_likely || adds_extension && found.is_none();
+                let is_source = is_program && SOURCE_ENDINGS.contains(&ending);
+                if is_wanted && !is_source && !is_declared(&path) && seen.insert(path.clone()) {
+                    let files = if is_likely && is_shared {
+                        &mut related.of_shared
+                    } else {
+                        &mut related.of_others
+                    };
+                    files.entry(format!("{start}.*")).or_default().insert(path);
+                }
+            }
+        }
+        related
+    }
+
+    /// Forgets the files that a task has written itself.
+    pub(super) fn remove_written(&mut self, ran: &RunResult) {
+        for files in self
+            .of_shared
+            .values_mut()
+            .chain(self.of_others.values_mut())
+        {
+            for output in &ran.outputs {
+                files.remove(output.name.as_str());
+            }
+        }
+    }
+
+    /// Returns a note for each input, or after a failure for the first one that has any.
+    pub fn describe(&self, syntax: Syntax, has_failure: bool) -> Vec<String> {
+        let is_left = |(_, files): &(&String, &BTreeSet<String>)| !files.is_empty();
+        let shared = self
+            .of_shared
+            .iter()
+            .filter(is_left)
+            .take(super::NAMES_SHOWN_MAX);
+        let other = self.of_others.iter().find(is_left).filter(|_| has_failure);
+        let describe = |(pattern, files): (&String, &BTreeSet<String>)| {
+            format!(
+                "not sent: {}; if the program reads such files beside its input, add {}",
+                list(&Vec::from_iter(files.iter().cloned())),
+                syntax.input(pattern)
+            )
+        };
+        shared.chain(other).map(describe).collect()
+    }
+}
+
+/// Paths of one task beside which files are looked for.
+const SAMPLED_PATHS_MAX: usize = 64;
+/// Those of samtools, tabix, bwa, bowtie2, Picard, BLAST and others.
+const INDEX_ENDINGS: [&str; 24] = [
+    "fai", "gzi", "bai", "crai", "csi", "tbi", "idx", "index", "dict", "amb", "ann", "bwt", "pac",
+    "sa", "0123", "bt2", "ht2", "mmi", "nhr", "nin", "nsq", "phr", "pin", "psq",
+];
+/// The files from which a program of the same name is built.
+const SOURCE_ENDINGS: [&str; 13] = [
+    "c", "cc", "cpp", "cxx", "cu", "h", "hpp", "f", "f90", "F90", "rs", "go", "o",
+];

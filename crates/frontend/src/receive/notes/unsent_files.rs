@@ -1,0 +1,163 @@
+//! Finds the files of this host that a task names on standard error, and did not get.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::outcome::RunResult;
+
+use super::{Occurrences, Syntax, TaskFacts};
+use crate::describe::command_files::Listings;
+use crate::describe::sandbox_path::{is_pattern, local_path};
+
+/// The files that tasks have named and lacked.
+#[derive(Debug, Default)]
+pub(super) struct UnsentFiles {
+    /// By the directory from which tasks were submitted.
+    listings: BTreeMap<String, Listings>,
+    files: Occurrences,
+}
+
+impl UnsentFiles {
+    pub(super) fn add(&mut self, ran: &RunResult, stderr: &str, task: &dyn TaskFacts) {
+        let Some(directory) = task.directory().filter(|_| !stderr.is_empty()) else {
+            return;
+        };
+        let listings = self.listings.entry(directory.to_owned());
+        let listings = listings.or_insert_with(|| Listings::below(directory));
+        let mentions: BTreeSet<Mention<'_>> = stderr.lines().flat_map(mentions).collect();
+        let found = mentions.iter().flat_map(|it| it.local_paths(listings));
+        let mut paths = Vec::from_iter(found.collect::<BTreeSet<String>>());
+        // A file that the task has written was not missing.
+        let is_written = |path: &str| {
+            let mut names = ran.outputs.iter().map(|output| output.name.as_str());
+            names.any(|name| {
+                name.strip_prefix(path)
+                    .is_some_and(|it| it.is_empty() || it.starts_with('/'))
+            })
+        };
+        paths.retain(|path| !is_written(path));
+        if !paths.is_empty() {
+            task.retain_unsent(&mut paths);
+        }
+        if !paths.is_empty() {
+            self.files.add(paths);
+        }
+    }
+
+    pub(super) fn describe(&self, syntax: Syntax) -> Option<String> {
+        let names = Vec::from_iter(self.files.names.iter().cloned());
+        let inputs = if names.len() > super::NAMES_SHOWN_MAX {
+            widen(&names)
+        } else {
+            names
+        };
+        (self.files.tasks > 0).then(|| {
+            format!(
+                "not sent, but named on the standard error of {}: {}; add {} or {}",
+                self.files.tasks(),
+                self.files.names(),
+                syntax.option("input", &inputs),
+                syntax.in_place()
+            )
+        })
+    }
+}
+
+/// Returns a pattern for each directory and extension among the names, which are only a sample.
+fn widen(names: &[String]) -> Vec<String> {
+    let pattern = |name: &String| {
+        let (directory, base) = name.split_at(name.rfind('/').map_or(0, |at| at + 1));
+        let extension = base.rsplit_once('.').filter(|(stem, _)| !stem.is_empty());
+        extension.map_or(name.clone(), |(_, extension)| {
+            format!("{directory}*.{extension}")
+        })
+    };
+    Vec::from_iter(names.iter().map(pattern).collect::<BTreeSet<String>>())
+}
+
+/// A part of a message that may be a path.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Mention<'a> {
+    text: &'a str,
+    /// Whether the message sets it off, as in `cat: NAME: No such file` or `cannot open 'NAME'`.
+    is_set_off: bool,
+}
+
+impl Mention<'_> {
+    /// Returns the files of this host that it stands for.
+    fn local_paths(&self, listings: &Listings) -> Vec<String> {
+        let text = self.text.trim_start_matches("./").trim_end_matches('/');
+        // A plain word such as "data" names a file only where a message sets it off.
+        let is_path = self.is_set_off || text.contains(['.', '/']);
+        if !is_path || !text.contains(char::is_alphanumeric) {
+            return Vec::new();
+        }
+        let exists = |path: &&str| {
+            let found = listings.metadata(path);
+            found.is_some_and(|it| it.is_file() || it.is_dir() && self.is_set_off)
+        };
+        if text.starts_with('/') {
+            // The directory of a sandbox is called `box`, and is empty by now or on another host.
+            let name = text
+                .split_once("/box/")
+                .map(|(_, it)| it.trim_start_matches("here/"));
+            let found = name.filter(|name| exists(name) && !local_path(text).exists());
+            return Vec::from_iter(found.map(str::to_owned));
+        }
+        if exists(&text) {
+            return vec![text.to_owned()];
+        }
+        // A shell passes on a wildcard that matches nothing.
+        if self.is_set_off && is_pattern(text) && !text.contains(' ') {
+            return listings.matches(text);
+        }
+        Vec::new()
+    }
+}
+
+/// Returns the parts of a line that may be paths.
+fn mentions(line: &str) -> Vec<Mention<'_>> {
+    const QUOTES: [char; 7] = ['\'', '"', '`', '‘', '’', '“', '”'];
+    let is_between =
+        |it: char| it.is_whitespace() || QUOTES.contains(&it) || ":;,=()[]<>".contains(it);
+    let words: Vec<&str> = line
+        .split(is_between)
+        .map(|it| it.trim_end_matches(['.', '!']))
+        .collect();
+    let mention = |is_set_off| move |text| Mention { text, is_set_off };
+    let mut found: Vec<Mention<'_>> = words.iter().copied().map(mention(false)).collect();
+    if is_complaint(line) {
+        let quoted = line.split(QUOTES).skip(1);
+        let between_colons = line.split(": ").map(str::trim);
+        // The first part is the name of the program, unless the line has only one colon.
+        let between_colons = between_colons.skip(usize::from(line.matches(": ").count() > 1));
+        let last = words.iter().rfind(|word| !word.is_empty()).copied();
+        let before_colons = line
+            .split(": ")
+            .skip(1)
+            .filter_map(|it| it.rsplit(' ').next());
+        let set_off = quoted
+            .chain(between_colons)
+            .chain(before_colons)
+            .chain(last);
+        found.extend(set_off.map(mention(true)));
+    }
+    found
+}
+
+/// Whether a line says that something is missing, in the words of common programs.
+fn is_complaint(line: &str) -> bool {
+    const PHRASES: [&str; 9] = [
+        "no such",
+        "not found",
+        "not exist",
+        "n't exist",
+        "missing",
+        "cannot",
+        "can't",
+        "could not",
+        "unable to",
+    ];
+    let line = line.to_ascii_lowercase();
+    PHRASES.iter().any(|phrase| line.contains(phrase))
+        || line.contains("fail") && line.contains("open")
+}

@@ -1,0 +1,151 @@
+//! Finds results that a killed `muster run` had not delivered, so that `--resume` does not run their tasks again.
+//!
+//! They are in the files of its workers, which stay until a later command removes them.
+
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use muster_node::task_runner::read_left_results;
+use muster_proto::outcome::{Outcome, OutcomeKind, RunResult};
+use muster_proto::task::Argv;
+use muster_proto::{AttemptNo, Digest, Epoch, TaskId};
+use muster_store::{ContentStore, DirLock};
+
+use crate::describe::ensemble::Ensemble;
+use crate::local::scratch::Scratch;
+use crate::records::dirs;
+
+/// Results of killed runs with the same job log.
+#[derive(Debug, Default)]
+pub struct LeftResults {
+    results: Vec<(Argv, Arc<RunResult>)>,
+    stores: Vec<ContentStore>,
+    /// Keep other commands from removing the files.
+    _locks: Vec<DirLock>,
+}
+
+/// Results that belong to tasks of an ensemble.
+#[derive(Debug)]
+pub struct RecoveredResults {
+    /// The place of the first task in the ensemble; the others follow.
+    pub at: u64,
+    /// Their outcomes, under numbers that no master gives.
+    pub outcomes: Vec<Outcome>,
+    /// The files of the results.
+    pub files: Vec<(Digest, PathBuf)>,
+}
+
+/// Notes in the directory of a run which job log it writes. Without it, results that are lost with the run are not found.
+pub fn note_job_log(scratch: &Scratch, job_log: &Path) {
+    let note = |job_log: PathBuf| {
+        let path = scratch.path().join(JOB_LOG_FILE);
+        fs::write(path, job_log.as_os_str().as_bytes())
+    };
+    if let Err(error) = std::path::absolute(job_log).and_then(note) {
+        tracing::debug!(%error, "the job log of this run is not noted");
+    }
+}
+
+impl LeftResults {
+    /// Finds the results of killed runs that wrote `job_log`.
+    pub fn find(job_log: &Path) -> LeftResults {
+        let mut left = LeftResults::default();
+        let (Ok(state), Ok(job_log)) = (dirs::state(), std::path::absolute(job_log)) else {
+            return left;
+        };
+        let runs = fs::read_dir(state.join("runs")).into_iter().flatten();
+        for run in runs.flatten().map(|entry| entry.path()) {
+            let is_same = fs::read(run.join(JOB_LOG_FILE))
+                .is_ok_and(|path| OsStr::from_bytes(&path) == job_log.as_os_str());
+            // A run that is alive holds the lock.
+            if is_same && let Ok(lock) = DirLock::acquire(&run) {
+                left.add_run(&run);
+                left._locks.push(lock);
+            }
+        }
+        left
+    }
+
+    fn add_run(&mut self, run: &Path) {
+        let processes = fs::read_dir(run.join("federation")).into_iter().flatten();
+        for process in processes.flatten().map(|entry| entry.path()) {
+            self.results.extend(read_left_results(&process));
+            let store = Some(process.join("files")).filter(|files| files.is_dir());
+            self.stores
+                .extend(store.and_then(|files| ContentStore::open(&files).ok()));
+        }
+    }
+
+    /// Takes the results of tasks that are still to be submitted, and marks these as submitted. Tasks that have failed run again,
+    /// because the end of the run may have caused it. So do those whose files are gone.
+    pub fn match_tasks(self, ensemble: &mut Ensemble) -> RecoveredResults {
+        let mut places: HashMap<String, Vec<u64>> = HashMap::new();
+        if !self.results.is_empty() {
+            for at in (0..ensemble.task_count().min(SEARCHED_TASKS_MAX)).rev() {
+                let command = ensemble.command_of(at);
+                // Files of two directories may have one name in their sandboxes.
+                if command == ensemble.given_command_of(at)
+                    && let Ok(argv) = Argv::new(&command)
+                {
+                    places.entry(argv.as_str().to_owned()).or_default().push(at);
+                }
+            }
+        }
+        let (mut taken, mut outcomes, mut files) = (Vec::new(), Vec::new(), Vec::new());
+        for (argv, ran) in &self.results {
+            let found = ran.files().map(|file| self.find_file(file.digest));
+            let Some(found) = found.collect::<Option<Vec<_>>>() else {
+                continue;
+            };
+            let place = places.get_mut(argv.as_str()).filter(|_| ran.result.is_ok());
+            if let Some(at) = place.and_then(Vec::pop) {
+                taken.push(at);
+                files.extend(found);
+                outcomes.push(recovered_outcome(outcomes.len() as u64, ran));
+            }
+        }
+        let at = match taken.is_empty() {
+            true => ensemble.task_count(),
+            false => ensemble.mark_submitted(&taken),
+        };
+        RecoveredResults {
+            at,
+            outcomes,
+            files,
+        }
+    }
+
+    fn find_file(&self, digest: Digest) -> Option<(Digest, PathBuf)> {
+        let mut paths = self.stores.iter().map(|store| store.path(digest));
+        Some((digest, paths.find(|path| path.is_file())?))
+    }
+}
+
+fn recovered_outcome(n: u64, ran: &Arc<RunResult>) -> Outcome {
+    let attempt_no = AttemptNo {
+        epoch: Epoch(1),
+        n: 1,
+    };
+    Outcome {
+        task: TaskId(FIRST_TASK + n),
+        kind: OutcomeKind::Ran {
+            attempt_no,
+            ran: Arc::clone(ran),
+        },
+        attempts: 1,
+        site: Arc::default(),
+        output_dir: None,
+        mixed_input: None,
+    }
+}
+
+/// The file that names a run's job log.
+const JOB_LOG_FILE: &str = "job-log";
+/// Greater than the number of any task.
+const FIRST_TASK: u64 = 1 << 62;
+/// Tasks among which results are looked up: twice as many as a run has open at once.
+const SEARCHED_TASKS_MAX: u64 = 1 << 17;

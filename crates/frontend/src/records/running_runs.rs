@@ -1,0 +1,46 @@
+//! Finds the `muster run` commands of the user that run on this host, so that others can ask their masters.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use crate::records::dirs;
+
+/// A running `muster run` with a federation of its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunningRun {
+    /// The name by which commands refer to it: `run-` and its process id.
+    pub name: String,
+    /// The directory of its keys.
+    pub keys: PathBuf,
+    /// The address of its master.
+    pub address: SocketAddr,
+}
+
+/// Lists those of the user on this host, by name.
+pub fn running_runs() -> Vec<RunningRun> {
+    let Ok(state) = dirs::state() else {
+        return Vec::new();
+    };
+    let entries = fs::read_dir(state.join("runs")).into_iter().flatten();
+    let runs = entries
+        .flatten()
+        .filter_map(|entry| find_run(&entry.path()));
+    let mut runs: Vec<RunningRun> = runs.collect();
+    runs.sort_by(|a, b| a.name.cmp(&b.name));
+    runs
+}
+
+/// Returns the run whose files are in `dir`, if it is alive.
+fn find_run(dir: &Path) -> Option<RunningRun> {
+    let mut parts = dir.file_name()?.to_str()?.split('-');
+    let process: u32 = parts.nth(1)?.parse().ok()?;
+    let federation = dir.join("federation");
+    let port = fs::read_to_string(federation.join("master.port")).ok()?;
+    let is_alive = Path::new("/proc").join(process.to_string()).exists();
+    is_alive.then_some(RunningRun {
+        name: format!("run-{process}"),
+        keys: federation.join("keys"),
+        address: SocketAddr::from(([127, 0, 0, 1], port.trim().parse().ok()?)),
+    })
+}

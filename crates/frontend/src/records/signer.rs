@@ -1,0 +1,157 @@
+//! Signs what this computer leaves at a master, and checks it when it comes back.
+//!
+//! A master is not trusted with the user's files. So a path or a command line that it returns is
+//! used only if this computer has written it.
+
+use std::fs;
+use std::io::{self, Write};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+
+use muster_proto::diagnostic::CommandError;
+use muster_proto::os_text;
+use muster_proto::submit::{OutputDir, Signature, SubmitKey};
+use rustix::rand::{GetRandomFlags, getrandom};
+use tempfile::NamedTempFile;
+
+use crate::FileError;
+use crate::describe::sandbox_path::local_path;
+use crate::records::dirs;
+
+/// The secret of this computer's state directory.
+#[derive(Clone)]
+pub struct Signer([u8; blake3::KEY_LEN]);
+
+impl Signer {
+    /// Reads the secret, or creates it.
+    ///
+    /// # Errors
+    /// The state directory cannot be written.
+    pub fn open() -> Result<Signer, CommandError> {
+        if let Some(signer) = Signer::read() {
+            return Ok(signer);
+        }
+        let dir = dirs::state()?.join("submitted");
+        let create = || {
+            dirs::create_private(&dir)?;
+            let mut draft = NamedTempFile::new_in(&dir)?;
+            draft.write_all(&random::<{ blake3::KEY_LEN }>()?)?;
+            draft.as_file().sync_all()?;
+            // Of two commands at once, the first one's secret counts.
+            draft.persist_noclobber(dir.join(FILE_NAME)).ok();
+            Signer::read().ok_or(io::Error::from(io::ErrorKind::InvalidData))
+        };
+        Ok(create().map_err(|source| FileError::new(dir.join(FILE_NAME), source))?)
+    }
+
+    /// Reads the secret, if this computer has one.
+    pub fn read() -> Option<Signer> {
+        let path = dirs::state().ok()?.join("submitted").join(FILE_NAME);
+        fs::read(path).ok()?.try_into().ok().map(Signer)
+    }
+
+    /// Returns `bytes` behind their signature.
+    pub fn seal(&self, bytes: &[u8]) -> Vec<u8> {
+        [&self.sign(&[b"note", bytes]).0, bytes].concat()
+    }
+
+    /// Returns the bytes that this computer has sealed.
+    pub fn unseal<'a>(&self, sealed: &'a [u8]) -> Option<&'a [u8]> {
+        let (signature, bytes) = sealed.split_first_chunk()?;
+        (self.sign(&[b"note", bytes]) == Signature(*signature)).then_some(bytes)
+    }
+
+    /// Returns the output directory `path`, given in the working directory `base`.
+    pub fn output_dir(&self, base: &Path, path: String) -> Arc<OutputDir> {
+        let base = os_text::encode(base.as_os_str().as_encoded_bytes()).into_owned();
+        let signature = self.sign(&[b"dir", base.as_bytes(), path.as_bytes()]);
+        Arc::new(OutputDir {
+            base,
+            path,
+            signature,
+        })
+    }
+
+    fn sign(&self, parts: &[&[u8]]) -> Signature {
+        let mut hasher = blake3::Hasher::new_keyed(&self.0);
+        for part in parts {
+            hasher
+                .update(&(part.len() as u64).to_le_bytes())
+                .update(part);
+        }
+        let mut signature = [0; 16];
+        hasher.finalize_xof().fill(&mut signature);
+        Signature(signature)
+    }
+}
+
+impl std::fmt::Debug for Signer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Signer")
+    }
+}
+
+/// Returns where an output directory is on this computer. One that another computer has given is
+/// below the current directory, or nowhere if it was absolute or led upwards.
+pub fn locate(dir: &OutputDir, signer: Option<&Signer>) -> Option<PathBuf> {
+    let path = local_path(&dir.path);
+    let parts: [&[u8]; 3] = [b"dir", dir.base.as_bytes(), dir.path.as_bytes()];
+    if signer.is_some_and(|signer| signer.sign(&parts) == dir.signature) {
+        return Some(local_path(&dir.base).join(path));
+    }
+    let is_below = |part| matches!(part, Component::Normal(_) | Component::CurDir);
+    path.components()
+        .all(is_below)
+        .then(|| Path::new(".").join(&path))
+}
+
+/// Draws the key of a new submit.
+///
+/// # Errors
+/// The system has no random numbers.
+pub fn random_key() -> io::Result<SubmitKey> {
+    random().map(SubmitKey)
+}
+
+fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    getrandom(&mut bytes, GetRandomFlags::empty())?;
+    Ok(bytes)
+}
+
+const FILE_NAME: &str = "secret";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_signing_computer_uses_a_path_outside_the_current_directory() {
+        let (own, other) = (Signer([1; 32]), Signer([2; 32]));
+        for (path, here, elsewhere) in [
+            ("out/1", "/data/out/1", Some("./out/1")),
+            ("../out", "/data/../out", None),
+            ("/data", "/data", None),
+        ] {
+            let dir = own.output_dir(Path::new("/data"), path.to_owned());
+            assert_eq!(locate(&dir, Some(&own)), Some(here.into()));
+            assert_eq!(locate(&dir, Some(&other)), elsewhere.map(PathBuf::from));
+            let path = "/etc".to_owned();
+            assert_eq!(
+                locate(
+                    &OutputDir {
+                        path,
+                        ..OutputDir::clone(&dir)
+                    },
+                    Some(&own)
+                ),
+                None
+            );
+        }
+        let sealed = own.seal(b"line");
+        assert_eq!(
+            [own.unseal(&sealed), other.unseal(&sealed)],
+            [Some(&b"line"[..]), None]
+        );
+    }
+}

@@ -1,0 +1,146 @@
+//! Finds the tasks of this computer that the master of a name lacks (M11).
+//!
+//! A project that is created again has a new master id under the same name. Each name and address
+//! has a file with the ids that it has had at submits from here, the oldest first.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::PathBuf;
+
+use muster_proto::MasterId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::numbering::Numbering;
+use muster_proto::task_set::TaskSet;
+
+use super::{Part, SubmittedTasks};
+use crate::FileError;
+use crate::records::dirs;
+
+/// The tasks that this computer has submitted under one name.
+#[derive(Debug)]
+pub struct SubmitHistory<'a> {
+    numbering: &'a Numbering,
+    present: SubmittedTasks,
+    /// The tasks of the masters that had the name before, the latest first.
+    former: Vec<SubmittedTasks>,
+}
+
+/// Lost tasks whose outcomes the user has not received.
+#[derive(Debug, Default)]
+pub struct UnreportedLosses {
+    /// Those of the master to which the last submit went.
+    pub latest: TaskSet,
+    /// Those of projects that had the name before that master.
+    pub earlier: TaskSet,
+}
+
+impl<'a> SubmitHistory<'a> {
+    /// Reads the submits to `name`, whose master has issued `numbering`.
+    ///
+    /// # Errors
+    /// A file exists and cannot be read.
+    pub fn read(name: &str, numbering: &'a Numbering) -> Result<SubmitHistory<'a>, CommandError> {
+        let masters = masters_of(name)?.into_iter().rev();
+        let former = masters.filter(|master| *master != numbering.master);
+        let former = former.take(FORMER_MASTERS_MAX).map(SubmittedTasks::read);
+        Ok(SubmitHistory {
+            numbering,
+            present: SubmittedTasks::read(numbering.master)?,
+            former: former.collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Returns the numbers that this computer was last given for tasks which the master lacks.
+    /// After a submit to a new project, those of the former one count until they are reported.
+    pub fn lost(&self) -> TaskSet {
+        let (latest, earlier) = self.split();
+        let parts = self.present.parts.values();
+        let kept: TaskSet = parts.flat_map(|part| part.kept(self.numbering)).collect();
+        let unreported = earlier.iter().flat_map(|tasks| {
+            let parts = tasks.parts.values();
+            parts.flat_map(|part| tasks.unreported_losses(part, self.numbering))
+        });
+        let given = latest.parts.values().map(|part| part.range);
+        given
+            .chain(unreported)
+            .flat_map(|range| kept.absent_in(range))
+            .collect()
+    }
+
+    /// Returns the tasks of a category that the master lacks.
+    pub fn lost_of_category(&self, category: &str) -> TaskSet {
+        let is_meant = |part: &&Part| part.description.category == category;
+        let parts = self.split().0.parts.values().filter(is_meant);
+        parts.flat_map(|part| part.lost(self.numbering)).collect()
+    }
+
+    /// Returns the lost tasks of which no command has told the user, and notes that one has now.
+    pub fn take_unreported_losses(&self) -> UnreportedLosses {
+        let take = |tasks: &SubmittedTasks, lost: &mut TaskSet| {
+            for part in tasks.parts.values() {
+                let new = tasks.unreported_losses(part, self.numbering);
+                lost.extend(new.iter().copied());
+                tasks.append_reported(part.incarnation, new);
+            }
+        };
+        let (latest, earlier) = self.split();
+        let mut losses = UnreportedLosses::default();
+        take(latest, &mut losses.latest);
+        for tasks in earlier {
+            take(tasks, &mut losses.earlier);
+        }
+        losses
+    }
+
+    /// Notes that the user has learned of the loss of these numbers.
+    pub fn note_lost(&self, numbers: &TaskSet) {
+        for tasks in self.former.iter().chain([&self.present]) {
+            for part in tasks.parts.values() {
+                let lost = tasks.unreported_losses(part, self.numbering).into_iter();
+                let told = lost.flat_map(|range| numbers.present_in(range));
+                tasks.append_reported(part.incarnation, told.collect());
+            }
+        }
+    }
+
+    /// Returns the tasks of the master to which the last submit went, and those of earlier ones.
+    fn split(&self) -> (&SubmittedTasks, &[SubmittedTasks]) {
+        match self.former.split_first() {
+            Some(split) if self.present.parts.is_empty() => split,
+            Some(_) | None => (&self.present, &self.former),
+        }
+    }
+}
+
+/// Notes that `master` has this name at a submit.
+pub(super) fn note_name(name: &str, master: MasterId) -> Result<(), CommandError> {
+    if masters_of(name)?.last() == Some(&master) {
+        return Ok(());
+    }
+    let (dir, line) = (names_dir()?, format!("\n{:016x}\n", master.0));
+    let append = || {
+        dirs::create_private(&dir)?;
+        let mut options = File::options();
+        let file = options.create(true).append(true);
+        file.open(dir.join(file_name(name)))?
+            .write_all(line.as_bytes())
+    };
+    Ok(append().map_err(|source| FileError::new(&dir, source))?)
+}
+
+fn masters_of(name: &str) -> Result<Vec<MasterId>, CommandError> {
+    let text = fs::read_to_string(names_dir()?.join(file_name(name))).unwrap_or_default();
+    let ids = text.lines().map(|line| u64::from_str_radix(line, 16));
+    Ok(ids.flatten().map(MasterId).collect())
+}
+
+fn names_dir() -> Result<PathBuf, CommandError> {
+    Ok(dirs::state()?.join("submitted").join("names"))
+}
+
+fn file_name(name: &str) -> String {
+    format!("{}.masters", name.replace('/', "_"))
+}
+
+/// Former masters of one name whose tasks are checked.
+const FORMER_MASTERS_MAX: usize = 16;

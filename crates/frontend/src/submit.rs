@@ -1,0 +1,3 @@
+//! Sends tasks and their inputs to a master.
+
+pub mod submit_ensemble;

@@ -1,0 +1,308 @@
+//! Submits an ensemble in parts, so that its first tasks run while its last files are still being read.
+
+use std::ops::Range;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use muster_proto::limits::{BATCH_MAX, UNNEEDED_GRACE};
+use muster_proto::task::Template;
+use muster_proto::{Digest, Span, TaskId};
+use muster_transport::clock::Clock;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{JoinHandle, spawn_blocking};
+
+use crate::describe::ensemble::{
+    Ensemble, EnsembleError, InputFiles, Prepared, ReadableTasks, TaskDigests,
+};
+use crate::records::dirs;
+use crate::{Client, ClientError, NewTasks, TaskRange};
+use muster_proto::diagnostic::CommandError;
+
+/// A submitted part of an ensemble.
+#[derive(Debug, Default)]
+pub struct SubmittedPart {
+    /// Index of its first row, counted from 0.
+    pub at: u64,
+    /// The tasks of its rows, in order.
+    pub ranges: Vec<TaskRange>,
+    /// Rows whose files cannot be read, and why. They are not submitted.
+    pub unreadable: Vec<(u64, String)>,
+}
+
+/// What the master keeps of an ensemble's tasks, if they have the key of a submit.
+#[derive(Debug, Default)]
+pub struct SubmitOptions {
+    /// The note with which the submit begins anew. Without one, the tasks are added to it.
+    pub begins: Option<Vec<u8>>,
+    /// Whether each task has its digest.
+    pub has_digests: bool,
+    /// The failed task of each row, if the rows only bring new files for these.
+    pub amends: Vec<TaskId>,
+}
+
+/// Submits all of `ensemble` that a master does not have, or stops early once `stop` is true, and sends each submitted part to `submitted`. A
+/// submit in progress is completed, the transfer of files is not.
+///
+/// # Errors
+/// A file that all tasks need cannot be read, or the master cannot be reached or refuses.
+pub async fn submit_ensemble(
+    client: &Client,
+    (ensemble, options): (&Arc<Ensemble>, SubmitOptions),
+    stop: watch::Receiver<bool>,
+    submitted: mpsc::Sender<SubmittedPart>,
+) -> Result<(), CommandError> {
+    let all = watch::Sender::new(u64::MAX);
+    submit_windowed(
+        client,
+        (ensemble, options),
+        stop,
+        submitted,
+        all.subscribe(),
+    )
+    .await
+}
+
+/// Like [`submit_ensemble`], but a part waits until its first row is below `window_end`. No part
+/// has more rows than the first window.
+///
+/// # Errors
+/// See [`submit_ensemble`].
+pub async fn submit_windowed(
+    client: &Client,
+    (ensemble, mut options): (&Arc<Ensemble>, SubmitOptions),
+    mut stop: watch::Receiver<bool>,
+    submitted: mpsc::Sender<SubmittedPart>,
+    mut window_end: watch::Receiver<u64>,
+) -> Result<(), CommandError> {
+    let part_rows_max = (*window_end.borrow()).clamp(1, BATCH_MAX as u64);
+    let mut sender = FileSender::new(client);
+    let mut input_files = InputFiles::with_hash_cache().with_site_data(client.data_finder());
+    let template = loop {
+        let shared = Arc::clone(ensemble);
+        let prepared = spawn_blocking(move || (shared.template(&mut input_files), input_files));
+        let Some((template, files)) = run_unless_stopped(&mut stop, join_blocking(prepared)).await
+        else {
+            return Ok(());
+        };
+        let template = template?;
+        match run_unless_stopped(&mut stop, sender.send(&template)).await {
+            None => return Ok(()),
+            Some(sent) => match sent? {
+                None => {
+                    input_files = files;
+                    break template;
+                }
+                Some(changed) => input_files = copy_changed(files, changed).await?,
+            },
+        }
+    };
+    let mut rows = 0..ensemble
+        .unsubmitted_count()
+        .min(FIRST_PART_ROWS.min(part_rows_max));
+    let clock = Clock::start();
+    let mut template_sent = clock.now();
+    let mut preparing = prepare(ensemble, input_files, rows.clone());
+    while !rows.is_empty() {
+        let has_room = async { window_end.wait_for(|end| rows.start < *end).await.is_ok() };
+        if run_unless_stopped(&mut stop, has_room).await != Some(true) {
+            return Ok(());
+        }
+        let Some((prepared, files)) = run_unless_stopped(&mut stop, join_blocking(preparing)).await
+        else {
+            return Ok(());
+        };
+        let prepared = prepared?;
+        let rows_max = ((rows.end - rows.start) * 2).min(part_rows_max);
+        let next = rows.end
+            ..ensemble
+                .unsubmitted_count()
+                .min(rows.end.saturating_add(rows_max));
+        // The next part is prepared while this one is sent.
+        preparing = prepare(ensemble, files, next.clone());
+        let Some(sent) = run_unless_stopped(&mut stop, sender.send(&prepared)).await else {
+            return Ok(());
+        };
+        if let Some(changed) = sent? {
+            let (next_part, files) = join_blocking(preparing).await;
+            if let Ok(next_part) = next_part {
+                sender.add(&next_part);
+            }
+            let files = copy_changed(files, changed).await?;
+            preparing = prepare(ensemble, files, rows.clone());
+            continue;
+        }
+        if clock.now().since(template_sent) > TEMPLATE_CHECK_INTERVAL {
+            template_sent = clock.now();
+            client.put_files(&template.files).await?;
+        }
+        let tasks = (&template.value, prepared.value);
+        for part in submit_part(client, (ensemble, &mut options), tasks).await? {
+            // A receiver that is gone has set `stop` as well.
+            let _sent = submitted.send(part).await;
+        }
+        rows = next;
+    }
+    Ok(())
+}
+
+/// Submits the tasks of a part. Consecutive rows are returned together.
+async fn submit_part(
+    client: &Client,
+    (ensemble, options): (&Ensemble, &mut SubmitOptions),
+    (template, tasks): (&Template, ReadableTasks),
+) -> Result<Vec<SubmittedPart>, ClientError> {
+    let ReadableTasks { tasks, unreadable } = tasks;
+    let (rows, bodies): (Vec<u64>, Vec<_>) = tasks.into_iter().unzip();
+    let digests = options.has_digests.then(|| TaskDigests::of(template));
+    let known = rows
+        .iter()
+        .zip(&bodies)
+        .filter(|_| template.submit.is_some());
+    let known = known.map(|(at, body)| {
+        (
+            ensemble.number_of(*at) - 1,
+            digests.as_ref().map_or(0, |it| it.digest(body)),
+        )
+    });
+    let begins = options.begins.take_if(|_| !bodies.is_empty());
+    let tasks = NewTasks {
+        amends: rows
+            .iter()
+            .filter_map(|at| options.amends.get(usize::try_from(*at).ok()?).copied())
+            .collect(),
+        rows: known.collect(),
+        bodies,
+        begins,
+    };
+    let ranges = client.submit_rows(template, tasks).await?;
+    let ids = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
+    let mut parts: Vec<SubmittedPart> = Vec::new();
+    let mut next = None;
+    for (row, id) in rows.into_iter().zip(ids) {
+        match parts.last_mut().and_then(|part| part.ranges.last_mut()) {
+            Some((_, last)) if next == Some((row, id)) => *last = TaskId(id),
+            Some(_) | None => parts.push(SubmittedPart {
+                at: row,
+                ranges: vec![(TaskId(id), TaskId(id))],
+                unreadable: Vec::new(),
+            }),
+        }
+        next = Some((row + 1, id + 1));
+    }
+    if !unreadable.is_empty() {
+        let unreadable = unreadable.into_iter();
+        parts.push(SubmittedPart {
+            unreadable: unreadable
+                .map(|(row, error)| (row, error.to_string()))
+                .collect(),
+            ..SubmittedPart::default()
+        });
+    }
+    Ok(parts)
+}
+
+/// Sends files and their source URLs to the master.
+struct FileSender<'a> {
+    client: &'a Client,
+    /// Files that the master may lack.
+    unsent: Vec<(Digest, PathBuf)>,
+    /// The number of times that a file may still change while it is sent.
+    changes_left: u32,
+}
+
+impl FileSender<'_> {
+    fn new(client: &Client) -> FileSender<'_> {
+        FileSender {
+            client,
+            unsent: Vec::new(),
+            changes_left: CHANGES_MAX,
+        }
+    }
+
+    /// Adds the files of a part that is prepared once more.
+    fn add<T>(&mut self, prepared: &Prepared<T>) {
+        self.unsent.extend_from_slice(&prepared.files);
+    }
+
+    /// Sends the files of a part. Returns the path of one that has changed or gone since it was read.
+    async fn send<T>(&mut self, prepared: &Prepared<T>) -> Result<Option<PathBuf>, ClientError> {
+        self.add(prepared);
+        let changed = match self.client.put_files(&self.unsent).await {
+            Ok(()) => {
+                self.unsent.clear();
+                self.client.put_source_urls(&prepared.source_urls).await?;
+                return Ok(None);
+            }
+            Err(ClientError::InputChanged { path } | ClientError::File { path, .. })
+                if self.changes_left > 0 =>
+            {
+                path
+            }
+            Err(error) => return Err(error),
+        };
+        dirs::forget_digests();
+        self.changes_left -= 1;
+        self.unsent.retain(|(_, path)| *path != changed);
+        Ok(Some(changed))
+    }
+}
+
+/// Copies a file that changes while it is sent. One that cannot be read any more is found when it is read again.
+async fn copy_changed(
+    mut input_files: InputFiles,
+    changed: PathBuf,
+) -> Result<InputFiles, ClientError> {
+    let copy = spawn_blocking(move || {
+        let copied = input_files.copy_changed(&changed);
+        if let Err(error) = copied {
+            tracing::debug!(path = %changed.display(), %error, "a changed file cannot be copied");
+        }
+        input_files
+    });
+    Ok(join_blocking(copy).await)
+}
+
+/// Returns the result of `work`, or `None` as soon as `stop` is true.
+async fn run_unless_stopped<T>(
+    stop: &mut watch::Receiver<bool>,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        // A dropped sender also means that the result is not wanted.
+        _ = stop.wait_for(|stop| *stop) => None,
+        done = work => Some(done),
+    }
+}
+
+type PreparedPart = (Result<Prepared<ReadableTasks>, EnsembleError>, InputFiles);
+
+fn prepare(
+    ensemble: &Arc<Ensemble>,
+    mut input_files: InputFiles,
+    rows: Range<u64>,
+) -> JoinHandle<PreparedPart> {
+    let ensemble = Arc::clone(ensemble);
+    spawn_blocking(move || (ensemble.readable_tasks(&mut input_files, rows), input_files))
+}
+
+/// Waits for a blocking task, and passes on its panic.
+async fn join_blocking<T>(task: JoinHandle<T>) -> T {
+    match task.await {
+        Ok(value) => value,
+        Err(error) => std::panic::resume_unwind(error.into_panic()),
+    }
+}
+
+/// Rows of the first part: enough for the first task of every worker of a small federation.
+const FIRST_PART_ROWS: u64 = 64;
+
+/// Submitted parts that the receiver has not read.
+pub const SUBMITTED_PARTS_MAX: usize = 64;
+
+/// Files of one ensemble that may change while they are sent.
+const CHANGES_MAX: u32 = 1_000;
+
+/// The time after which the common files are offered again. A master deletes them if the connection
+/// is cut and all submitted tasks have ended.
+const TEMPLATE_CHECK_INTERVAL: Span = Span(UNNEEDED_GRACE.0 / 2);

@@ -1,0 +1,163 @@
+//! The master of a queue, with the port, name and password by which workers reach it, and the hosts that it avoids.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::sync::Arc;
+
+use muster_proto::limits::{HOST_BYTES_MAX, NAME_BYTES_MAX};
+use muster_proto::wire::{DrainChange, DrainWindow};
+use muster_transport::clock::wall_ms;
+
+use super::keys_of_password;
+use crate::local::local_sites::StopMode;
+use crate::queue::{CallError, MasterSettings, QueueHandle, QueueRequest, catalog_addresses};
+
+/// A change for which the master starts again, on the same port.
+#[derive(Debug)]
+pub enum ListenerChange {
+    /// The name by which workers find it.
+    Name(String),
+    /// The password that workers must have.
+    Password(Vec<u8>),
+    /// Addresses of the catalog, separated by commas.
+    Catalog(String),
+}
+
+/// The master of a queue.
+#[derive(Debug)]
+pub struct Listener {
+    /// The connection to it.
+    pub queue: Arc<QueueHandle>,
+    /// The name that the program has given it.
+    pub name: Option<String>,
+    /// The settings with which it was started.
+    pub settings: MasterSettings,
+    catalog: Option<String>,
+    blocked: BTreeMap<String, DrainWindow>,
+    /// The number of times that a host was blocked.
+    pub(super) block_count: u64,
+}
+
+impl Listener {
+    /// Starts a master. Without ports or a name, those of the environment hold.
+    pub(super) fn start(ports: (u16, u16), name: Option<String>) -> Result<Listener, CallError> {
+        let ports = if ports == (0, 0) {
+            ports_of_environment()?
+        } else {
+            ports
+        };
+        let name = name.or_else(|| variable("WORK_QUEUE_NAME"));
+        let mut settings = MasterSettings::listening("work_queue", ports)?;
+        if let Some(name) = &name {
+            settings.register_as(project_name(name), catalog_addresses(None))?;
+        }
+        let queue = Arc::new(QueueHandle::open(&settings, "work_queue")?);
+        settings.ports = (queue.address().port(), queue.address().port());
+        Ok(Listener {
+            queue,
+            name,
+            settings,
+            catalog: None,
+            blocked: BTreeMap::new(),
+            block_count: 0,
+        })
+    }
+
+    pub(super) fn restart(&mut self, change: ListenerChange) -> Result<(), CallError> {
+        match change {
+            ListenerChange::Name(name) => self.name = Some(name),
+            ListenerChange::Catalog(addresses) => self.catalog = Some(addresses),
+            ListenerChange::Password(password) => {
+                let keys = keys_of_password(&password)
+                    .map_err(|error| CallError::invalid(error.to_string()))?;
+                self.settings.keys = Some(keys);
+            }
+        }
+        if let Some(name) = &self.name {
+            self.settings
+                .register_as(project_name(name), catalog_addresses(self.catalog.clone()))?;
+        }
+        self.queue.close(StopMode::Kill);
+        self.queue = Arc::new(QueueHandle::open(&self.settings, "work_queue")?);
+        self.change_drains(DrainChange::Add, self.blocked.values().cloned().collect())
+    }
+
+    /// Starts no tasks at a host, worker or site for some seconds; below 1: until it is unblocked.
+    pub fn block(&mut self, name: String, seconds: f64) -> Result<(), CallError> {
+        if name.is_empty() || name.len() > HOST_BYTES_MAX || name.contains(char::is_control) {
+            return Err(CallError::invalid(format!("{name:?} is no name of a host")));
+        }
+        let begins_ms = wall_ms();
+        let ends_ms = if seconds >= 1.0 {
+            begins_ms.saturating_add((seconds * 1e3) as u64)
+        } else {
+            u64::MAX
+        };
+        let window = DrainWindow {
+            name: name.clone(),
+            begins_ms,
+            ends_ms,
+        };
+        self.change_drains(DrainChange::Add, vec![window.clone()])?;
+        self.blocked.insert(name, window);
+        self.block_count += 1;
+        Ok(())
+    }
+
+    /// Starts tasks again at a host; without one, at all.
+    pub fn unblock(&mut self, name: Option<&str>) -> Result<(), CallError> {
+        let Some(name) = name else {
+            self.blocked.clear();
+            return self.change_drains(DrainChange::Remove, Vec::new());
+        };
+        let window = self.blocked.remove(name);
+        window.map_or(Ok(()), |window| {
+            self.change_drains(DrainChange::Remove, vec![window])
+        })
+    }
+
+    fn change_drains(
+        &self,
+        change: DrainChange,
+        windows: Vec<DrainWindow>,
+    ) -> Result<(), CallError> {
+        self.queue
+            .request(|reply| QueueRequest::Drain(change, windows, reply))
+            .map(drop)
+    }
+}
+
+/// Returns the project for a name of Work Queue, which may have any letters.
+pub fn project_name(name: &str) -> String {
+    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-".contains(letter);
+    let mut name = name.replace(|letter| !is_allowed(letter), "_");
+    name.truncate(NAME_BYTES_MAX);
+    match name.trim_start_matches(['.', '-']) {
+        "" => "queue".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+fn ports_of_environment() -> Result<(u16, u16), CallError> {
+    let port = |end: &str| {
+        let names = [
+            "WORK_QUEUE_PORT".to_owned(),
+            format!("WORK_QUEUE_{end}_PORT"),
+            format!("TCP_{end}_PORT"),
+        ];
+        let found = names.iter().find_map(|name| Some((name, variable(name)?)));
+        let parsed = found.map(|(name, text)| {
+            text.parse()
+                .map_err(|_| CallError::invalid(format!("{name}: a port is from 0 to 65535")))
+        });
+        parsed.transpose()
+    };
+    Ok(match (port("LOW")?, port("HIGH")?) {
+        (None, None) => (0, 0),
+        (low, high) => (low.unwrap_or(1_024), high.unwrap_or(32_767)),
+    })
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}

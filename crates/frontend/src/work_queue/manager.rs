@@ -1,0 +1,412 @@
+//! Submits tasks, waits for them and cancels them, as a queue of Work Queue does.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use muster_proto::escape::escape_control;
+use muster_proto::task::Template;
+use muster_transport::clock::{Clock, wall_ms};
+
+use super::fixed_inputs::FixedInputs;
+use super::listener::Listener;
+use super::logs::Logs;
+use super::open_inputs::OpenInputs;
+use super::task_table::{Entry, Stage, TaskTable};
+use super::{
+    Amounts, ListenerChange, Settings, Stats, StatsScope, TaskReport, TaskSpec, result_name,
+};
+use crate::local::local_sites::StopMode;
+use crate::queue::{CallError, EndedTask, NewTask, QueueRequest};
+
+/// A [`Manager`] for several threads. One that waits does not hold the lock.
+#[derive(Debug)]
+pub struct SharedManager {
+    manager: Mutex<Manager>,
+    /// The process that created it. In a forked one, the lock may be held for ever.
+    pid: u32,
+}
+
+/// The end of a wait.
+#[derive(Debug)]
+pub enum Waited {
+    /// A task has ended.
+    Ended(Box<TaskReport>),
+    /// None has ended yet.
+    TimedOut,
+    /// There is none to wait for.
+    Empty,
+}
+
+/// A queue of Work Queue, whose master runs in this process.
+#[derive(Debug)]
+pub struct Manager {
+    /// Its master.
+    pub listener: Listener,
+    /// The settings for the next tasks.
+    pub settings: Settings,
+    /// Its log files.
+    pub logs: Logs,
+    pub(super) tasks: TaskTable,
+    pub(super) categories: BTreeMap<String, Category>,
+    pub(super) started_ms: u64,
+    /// The ids of the tasks at the master, by their numbers at the connection.
+    pub(super) ids: BTreeMap<u64, u64>,
+    next_id: u64,
+    open_inputs: OpenInputs,
+    fixed_inputs: FixedInputs,
+    outcomes: (Sender<EndedTask>, Receiver<EndedTask>),
+    received_count: u64,
+}
+
+/// The tasks of a category.
+#[derive(Debug, Default)]
+pub(super) struct Category {
+    pub counters: Stats,
+    /// The most tasks that may be at the master.
+    sent_max: Option<u64>,
+    sent_count: u64,
+    held: BTreeMap<u64, ReadyTask>,
+}
+
+/// A task in the form for the master.
+#[derive(Debug)]
+struct ReadyTask {
+    template: Arc<Template>,
+    task: NewTask,
+    watched: Vec<(String, PathBuf)>,
+}
+
+impl SharedManager {
+    /// Starts a master on the first free port of a range; `(0, 0)` for any.
+    pub fn start(ports: (u16, u16), name: Option<String>) -> Result<SharedManager, CallError> {
+        let manager = Manager {
+            listener: Listener::start(ports, name)?,
+            settings: Settings::default(),
+            logs: Logs::default(),
+            tasks: TaskTable::default(),
+            categories: BTreeMap::new(),
+            started_ms: wall_ms(),
+            ids: BTreeMap::new(),
+            next_id: 1,
+            open_inputs: OpenInputs::default(),
+            fixed_inputs: FixedInputs::default(),
+            outcomes: channel(),
+            received_count: 0,
+        };
+        Ok(SharedManager {
+            manager: Mutex::new(manager),
+            pid: std::process::id(),
+        })
+    }
+
+    /// Returns the manager, with the outcomes that have arrived.
+    pub fn lock(&self) -> Result<MutexGuard<'_, Manager>, CallError> {
+        if std::process::id() != self.pid {
+            return Err(CallError::Forked);
+        }
+        let mut manager = self.manager.lock().unwrap_or_else(PoisonError::into_inner);
+        manager.receive();
+        Ok(manager)
+    }
+
+    /// Waits for a task, of a tag or of all, and removes it.
+    pub fn wait(&self, tag: Option<&str>, timeout: Duration) -> Result<Waited, CallError> {
+        let clock = Clock::start();
+        let begun = clock.now();
+        loop {
+            let mut manager = self.lock()?;
+            for path in manager.open_inputs.take_changed() {
+                let path = escape_control(&path.to_string_lossy());
+                writeln!(io::stderr(), "work_queue: warning: {path} changed after submit; its task has the earlier contents, so close it before").ok();
+            }
+            if manager.logs.is_stats_due() {
+                manager.log_stats();
+            }
+            if let Some(report) = manager.take(tag) {
+                return Ok(Waited::Ended(Box::new(report)));
+            }
+            if manager.first_task(tag).is_none() {
+                return Ok(Waited::Empty);
+            }
+            let (queue, count) = (Arc::clone(&manager.listener.queue), manager.received_count);
+            drop(manager);
+            let left = timeout.saturating_sub(Duration::from_micros(clock.now().since(begun).0));
+            queue
+                .state()
+                .wait_for_redirected(count, left.min(LOOK_INTERVAL))?;
+            if left.is_zero() {
+                return Ok(Waited::TimedOut);
+            }
+        }
+    }
+}
+
+impl Manager {
+    /// Submits a task; returns its id and its resources. A missing input is no error here: it is the result of the task.
+    pub fn submit(&mut self, spec: TaskSpec) -> Result<(u64, Amounts), CallError> {
+        let (id, mut entry) = (self.next_id, self.entry_of(&spec));
+        let template = self
+            .settings
+            .template(wall_ms(), id, &spec, &entry.allocated)?;
+        let template = self.listener.queue.share_template(template)?;
+        self.open_inputs.add(&spec);
+        let placed = spec.translate().and_then(|(mut task, watched)| {
+            let must_wait = self.fixed_inputs.fix(wall_ms(), &mut task.inputs);
+            let ready = ReadyTask {
+                template,
+                task,
+                watched,
+            };
+            match self.category(&entry.category) {
+                category if category.is_full() => drop(category.held.insert(id, ready)),
+                _ => {
+                    entry.stage = Stage::Sent {
+                        number: self.send(id, ready)?,
+                    };
+                    if must_wait {
+                        self.listener.queue.request(QueueRequest::Flush)?;
+                    }
+                }
+            }
+            Ok(())
+        });
+        let missing = match placed {
+            Ok(()) => None,
+            Err(error @ CallError::File(_)) => Some(error),
+            Err(error) => return Err(error),
+        };
+        let allocated = entry.allocated.clone();
+        self.add(entry);
+        if let Some(error) = missing {
+            self.end(id, report_of(&error));
+        }
+        Ok((id, allocated))
+    }
+
+    /// Adds a task that could not be submitted, so that a wait returns it with the reason. Returns its id.
+    pub fn add_refused(&mut self, spec: &TaskSpec, error: &CallError) -> u64 {
+        let id = self.add(self.entry_of(spec));
+        self.end(id, report_of(error));
+        id
+    }
+
+    /// Ends all open tasks of a queue that has lost its master, so that waits return them with the reason.
+    pub fn fail_all(&mut self, error: &CallError) {
+        let open = self
+            .tasks
+            .entries()
+            .iter()
+            .filter(|(_, entry)| !matches!(entry.stage, Stage::Ended { .. }));
+        for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.withdraw(id);
+            self.end(id, report_of(error));
+        }
+    }
+
+    /// Cancels a task, which no wait returns then. Returns whether there was one.
+    pub fn cancel(&mut self, id: u64) -> bool {
+        self.withdraw(id);
+        let Some((entry, _)) = self.tasks.remove(id) else {
+            return false;
+        };
+        self.category(&entry.category)
+            .counters
+            .add("tasks_cancelled", 1);
+        self.logs.write_task(id, format_args!("CANCELED"));
+        self.release(&entry.category);
+        true
+    }
+
+    /// The oldest task that was not taken back, of a tag or of all.
+    pub fn first_task(&self, tag: Option<&str>) -> Option<u64> {
+        self.tasks.first(tag)
+    }
+
+    /// Makes the next id at least `least`; returns it.
+    pub fn raise_next_id(&mut self, least: i64) -> u64 {
+        self.next_id = self.next_id.max(least.try_into().unwrap_or(0));
+        self.next_id
+    }
+
+    /// Limits the tasks of a category that are at the master; below 0: any number.
+    pub fn set_max_concurrent(&mut self, category: &str, most: i64) {
+        self.category(category).sent_max = most.try_into().ok();
+        self.release(category);
+    }
+
+    /// Changes how workers reach the master. Possible until a task is submitted.
+    pub fn restart(&mut self, change: ListenerChange) -> Result<(), CallError> {
+        if self
+            .categories
+            .values()
+            .any(|category| !category.counters.is_empty())
+        {
+            return Err(CallError::invalid(
+                "name, password and catalog come before the first task",
+            ));
+        }
+        self.listener.restart(change)
+    }
+
+    /// Ends the logs, and stops the master with its tasks.
+    pub fn close(&mut self) {
+        if self.logs.has_stats() {
+            self.log_stats();
+        }
+        self.logs.close();
+        self.listener.queue.close(StopMode::Kill);
+    }
+
+    fn entry_of(&self, spec: &TaskSpec) -> Entry {
+        Entry {
+            command: spec.command.clone(),
+            tag: spec.tag.clone(),
+            category: spec.category.clone(),
+            priority: spec.priority,
+            allocated: self.settings.allocate(spec),
+            end_ms: spec.end_ms,
+            stage: Stage::Held,
+        }
+    }
+
+    fn add(&mut self, entry: Entry) -> u64 {
+        let id = self.next_id;
+        self.next_id += 1;
+        self.category(&entry.category)
+            .counters
+            .add("tasks_submitted", 1);
+        self.logs.write_task(
+            id,
+            format_args!("WAITING {}", entry.category.escape_debug()),
+        );
+        self.tasks.insert(id, entry);
+        id
+    }
+
+    /// Hands a task to the master; returns its number at the connection.
+    fn send(&mut self, id: u64, ready: ReadyTask) -> Result<u64, CallError> {
+        let queue = &self.listener.queue;
+        let number = queue.state().reserve_number();
+        queue
+            .state()
+            .redirect(number, Some(self.outcomes.0.clone()));
+        let submitted = queue.submit(number, &ready.template, ready.task);
+        submitted.inspect_err(|_| queue.state().redirect(number, None))?;
+        queue.watch(number, ready.watched)?;
+        self.ids.insert(number, id);
+        self.category(&ready.template.category).sent_count += 1;
+        Ok(number)
+    }
+
+    /// Sends held tasks of a category while it has room.
+    fn release(&mut self, name: &str) {
+        while !self.category(name).is_full()
+            && let Some((id, ready)) = self.category(name).held.pop_first()
+        {
+            match self.send(id, ready) {
+                Ok(number) => self.tasks.mark_sent(id, number),
+                Err(error) => self.end(id, report_of(&error)),
+            }
+        }
+    }
+
+    /// Ends the tasks whose outcomes have arrived, and those whose end time has passed.
+    fn receive(&mut self) {
+        while let Ok(mut ended) = self.outcomes.1.try_recv() {
+            self.received_count += 1;
+            // A cancelled task is not known any more.
+            let Some(id) = self.ids.remove(&ended.record.number) else {
+                continue;
+            };
+            let end_ms = self.tasks.entries().get(&id).and_then(|entry| entry.end_ms);
+            if ended.kind == "time_limit"
+                && end_ms.is_some_and(|end_ms| end_ms <= ended.record.finished_ms)
+            {
+                ended.kind = "end_time";
+            }
+            self.finish(id, TaskReport::of(ended));
+        }
+        while let Some(id) = self.tasks.first_expired(wall_ms()) {
+            self.finish(id, TaskReport::without_outcome("end_time", None));
+        }
+    }
+
+    /// Ends a held or sent task, and gives its place to the next.
+    fn finish(&mut self, id: u64, report: TaskReport) {
+        let category = self.withdraw(id);
+        self.end(id, report);
+        if let Some(category) = category {
+            self.release(&category);
+        }
+    }
+
+    /// Takes a task out of its category, and from the master if it is still there. Returns the category.
+    fn withdraw(&mut self, id: u64) -> Option<String> {
+        let entry = self.tasks.entries().get(&id)?;
+        let category = self.categories.get_mut(&entry.category)?;
+        category.held.remove(&id);
+        if let Stage::Sent { number } = entry.stage {
+            category.sent_count -= 1;
+            if self.ids.remove(&number).is_some() {
+                // A master that has ended runs nothing.
+                self.listener
+                    .queue
+                    .send(|reply| QueueRequest::Cancel(vec![number], reply))
+                    .ok();
+            }
+        }
+        Some(entry.category.clone())
+    }
+
+    fn end(&mut self, id: u64, report: TaskReport) {
+        let result = result_name(report.result).to_string_lossy();
+        self.logs.write_task(id, format_args!("RETRIEVED {result}"));
+        self.tasks.mark_ended(id, report);
+    }
+
+    fn take(&mut self, tag: Option<&str>) -> Option<TaskReport> {
+        let (entry, report) = self.tasks.remove(self.tasks.first_ended(tag)?)?;
+        let report = report?;
+        self.category(&entry.category).counters.add_report(&report);
+        let result = result_name(report.result).to_string_lossy();
+        self.logs.write_task(
+            report.id,
+            format_args!("DONE {result} {}", report.return_status),
+        );
+        Some(report)
+    }
+
+    fn log_stats(&mut self) {
+        if let Ok(stats) = self.stats(StatsScope::Master) {
+            self.logs.write_stats(&stats);
+        }
+    }
+
+    fn category(&mut self, name: &str) -> &mut Category {
+        self.categories.entry(name.to_owned()).or_default()
+    }
+}
+
+impl Category {
+    fn is_full(&self) -> bool {
+        self.sent_max.is_some_and(|most| self.sent_count >= most)
+    }
+}
+
+/// Returns the report of a task that has not reached the master.
+fn report_of(error: &CallError) -> TaskReport {
+    match matches!(error, CallError::File(_)) {
+        true => TaskReport::without_outcome(
+            "input_missing",
+            Some(format!("an input is missing: {error}\n")),
+        ),
+        false => TaskReport::without_outcome("cannot_start", Some(format!("{error}\n"))),
+    }
+}
+
+/// The time after which a wait looks for end times, and for what other threads have changed.
+const LOOK_INTERVAL: Duration = Duration::from_millis(100);

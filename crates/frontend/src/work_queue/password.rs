@@ -1,0 +1,56 @@
+//! Turns a password of Work Queue into the keys of a federation.
+
+use std::path::PathBuf;
+
+use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_transport::identity::{Authority, SECRET_BYTES};
+
+use crate::records::dirs;
+
+/// A password cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[error("the password is empty: write a long random one, as openssl rand -hex 32 makes it")]
+pub struct InvalidPassword;
+
+impl Diagnostic for InvalidPassword {
+    fn code(&self) -> &'static str {
+        "MU0101"
+    }
+}
+
+/// Returns the directory of the authority that belongs to a password. Whoever has the password has the same authority.
+///
+/// The password is not stored. Who sees a certificate can try passwords, at the cost of scrypt for each.
+///
+/// # Errors
+/// The password is empty, or the authority cannot be written.
+pub fn keys_of_password(password: &[u8]) -> Result<PathBuf, CommandError> {
+    let password = password.trim_ascii();
+    if password.is_empty() {
+        return Err(InvalidPassword.into());
+    }
+    let mut derived = [0; DERIVED_BYTES];
+    let cost = scrypt::Params::new(COST_LOG_N, COST_R, COST_P, DERIVED_BYTES);
+    let cost = cost.unwrap_or_else(|_| scrypt::Params::recommended());
+    // Fails only for a length that scrypt does not have.
+    scrypt::scrypt(password, SALT, &cost, &mut derived).map_err(|_| InvalidPassword)?;
+    let (secret, name) = derived.split_at(SECRET_BYTES);
+    let name: String = name[..NAME_BYTES]
+        .iter()
+        .map(|byte| format!("{byte:02x}"))
+        .collect();
+    let dir = dirs::state()?.join("passwords").join(name);
+    let secret = secret.try_into().map_err(|_| InvalidPassword)?;
+    Authority::from_secret(&dir, secret)?;
+    Ok(dir)
+}
+
+/// Tells these keys from others that are made of the same password.
+const SALT: &[u8] = b"muster: password of work_queue";
+/// The secret, and what names the directory.
+const DERIVED_BYTES: usize = 48;
+const NAME_BYTES: usize = 8;
+/// Memory and time to try one password: 64 MiB and a quarter of a second (RFC 7914).
+const COST_LOG_N: u8 = 16;
+const COST_R: u32 = 8;
+const COST_P: u32 = 1;
