@@ -121,7 +121,7 @@ fn u1_wildcards_send_what_they_match_except_outputs() {
         );
     }
     assert_eq!(
-        printed("--output '*.fq' 'cat {}_L*.fq | wc -l' ::: s1"),
+        printed("--output '*.fq' 'cat {}_L*.fq | wc -l; touch {}.new.fq' ::: s1"),
         "2\n"
     );
     assert_eq!(printed("'cat ../up/*.fq | wc -l'"), "2\n");
@@ -138,6 +138,49 @@ fn u1_wildcards_send_what_they_match_except_outputs() {
 }
 
 #[test]
+fn u1_names_that_edits_and_variables_compute_mean_the_files_of_this_host() {
+    let fixture = Fixture::new();
+    for name in [
+        "../tumor/p.bam",
+        "../normal/p.bam",
+        "raw/a_R1.fq",
+        "raw/a_R2.fq",
+    ] {
+        fixture.write(name, format!("{name}\n"));
+    }
+    for line in [
+        "'cat {} {= s/tumor/normal/ =}' ::: ../tumor/p.bam $PWD/../tumor/p.bam",
+        "echo '{= s:.*/(\\w+)/.*:$1: =}' ::: $PWD/../tumor/p.bam",
+        "'for r in R1 R2; do cat raw/{}_*$r.fq; done 2>&1' ::: a",
+        "'s={}; f=(raw/${s}_R*.fq); echo ${#f[@]}' ::: a",
+        "'a={}; b=${a/_R1/_R2}; if [ -f $b ]; then echo paired; fi' ::: raw/a_R1.fq",
+    ] {
+        let run = |options| {
+            quiet(typed(
+                &fixture,
+                &format!("muster run -q -k {options} {line}"),
+            ))
+        };
+
+        assert_eq!(run(""), run("--in-place"), "{line}");
+    }
+    for (line, warned) in [
+        (
+            "'basename {//}' ::: ../tumor/p.bam",
+            "{//} is not its directory",
+        ),
+        ("echo 'raw/{}_*.fq' ::: a", "quote the whole command"),
+        (
+            "'echo | tee raw/{}.json | cat' ::: a",
+            "add --output 'raw/*'",
+        ),
+    ] {
+        let ran = typed(&fixture, &format!("muster run -q {line}")).ended_with(0);
+        assert!(ran.stderr.contains(warned), "{ran:?}");
+    }
+}
+
+#[test]
 fn u1_each_hint_about_files_works_when_it_is_followed() {
     let fixture = Fixture::new();
     for name in [
@@ -148,6 +191,9 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
         "INCAR",
         "data",
         "big/small",
+        "../up/g.fa",
+        "../up/g.fa.bwt",
+        "index.sh.bak",
     ] {
         fixture.write(name, "x\n");
     }
@@ -157,6 +203,7 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
         "index.sh",
         "cat $1.bwt 2> /dev/null; cat $1.txt 2> /dev/null",
     );
+    fixture.write("loud.sh", "cat $1.bwt");
     fixture.write(
         "hidden.sh",
         "echo reading data >&2; cat 'my conf.ini' INCAR",
@@ -180,6 +227,17 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
             "2\n",
         ),
         ("'ls -d * | grep ^IN | wc -l'", "* matches only", "1\n"),
+        ("'find . -name INCAR | wc -l'", ". has only", "1\n"),
+        (
+            "'sh index.sh {1} | wc -l' ::: $PWD/../up/g.fa ::: 1 2",
+            "/up/g.fa.bwt;",
+            "1\n1\n",
+        ),
+        (
+            "'sh loud.sh {} | wc -l' ::: $PWD/../up/g.fa",
+            "/up/g.fa.bwt;",
+            "1\n",
+        ),
     ] {
         let first = typed(&fixture, &format!("muster run -q {line}")).ended_with(0);
         assert!(

@@ -23,7 +23,7 @@ fn the_exit_code_of_run_shows_its_result() {
             "exit code 3",
             "--array 1-3 -- sh -c 'exit $(({} == 2 ? 3 : 0))'",
         ),
-        (1, "not where it ran", "-- no-such-program"),
+        (1, "command not found", "-- no-such-program"),
         (1, "signal 15", "-- sh -c 'kill -TERM $$'"),
         (1, "--time-limit", "--time-limit 1s -- sleep 1000"),
         (

@@ -7,7 +7,7 @@ use muster_frontend::describe::command_files::{
     CommandFiles, Declarations, DeclaredOutputs, LocalEntries, NamedFile, SentFiles,
 };
 use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::receive::notes::{RelatedFiles, RunNotes, Syntax, TaskFacts};
+use muster_frontend::receive::notes::{RelatedFiles, RunNotes, Syntax, TaskFacts, relative_words};
 use muster_proto::os_text;
 use pyo3::prelude::*;
 
@@ -69,13 +69,8 @@ impl MapFiles {
     ) -> Vec<Input> {
         let command = &self.pattern.get().command;
         let number = self.sent.len() as u64 + 1;
-        let (row, sandbox_row) = (
-            Row {
-                number,
-                values: given,
-            },
-            Row { number, values },
-        );
+        let row = Row::new(number, given);
+        let sandbox_row = row.renamed(values);
         let mut paths = Vec::from_iter(
             inputs
                 .iter()
@@ -98,7 +93,8 @@ impl MapFiles {
         );
         self.sent.push(sent);
         if self.sample.len() < SAMPLED_TASKS {
-            paths.extend(command.own_words(&row).into_iter().map(|word| word.text));
+            paths.extend(own.iter().map(|file| file.path.clone()));
+            paths.extend(relative_words(command.own_words(&row)));
             self.sample.push(paths);
         }
         // An input that is given wins over a file of its name.
@@ -115,11 +111,11 @@ impl MapFiles {
     /// Ends the list of tasks, whose option `inputs` names `shared_inputs` for all. Returns the
     /// warnings about files that stay behind.
     fn finish_tasks(&mut self, shared_inputs: Vec<PathBuf>) -> Vec<String> {
-        let words = self.pattern.get().command.shared_words().into_iter();
+        let words = relative_words(self.pattern.get().command.shared_words());
         let given = shared_inputs
             .iter()
             .flat_map(|it| self.files.expand(&text_of(it)));
-        let shared = Vec::from_iter(words.map(|word| word.text).chain(given));
+        let shared = Vec::from_iter(words.chain(given));
         let is_declared = |path: &str| {
             self.directory.is_none()
                 || self.outputs.covers(path)
@@ -176,6 +172,11 @@ impl TaskFacts for MapTask<'_> {
 
     fn directory(&self) -> Option<&str> {
         self.files.directory.as_deref()
+    }
+
+    fn outside_inputs(&self) -> Vec<String> {
+        let own = self.files.sent.get(self.at).into_iter();
+        own.flat_map(SentFiles::outside).collect()
     }
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {

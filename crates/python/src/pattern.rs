@@ -68,9 +68,10 @@ impl Pattern {
         check_notation(&self.command, &Vec::from_iter(texts), &self.sources).map_err(to_exception)
     }
 
-    /// Returns the command with these values, of which each stays one word.
-    fn fill(&self, number: u64, values: Vec<String>) -> CommandText {
-        let mut words = self.command.fill(&Row { number, values });
+    /// Returns the command with these values, of which each stays one word. Files among the
+    /// `given` values may have other names in `values`.
+    fn fill(&self, number: u64, given: Vec<String>, values: Vec<String>) -> CommandText {
+        let mut words = self.command.fill(&Row::new(number, given).renamed(values));
         // The line of a shell in another dialect comes with the variables for its arguments.
         if self.is_line && words[0] != "env" {
             return CommandText::Line(words.pop().unwrap_or_default());
@@ -80,7 +81,7 @@ impl Pattern {
 
     /// Returns another text with these values.
     fn fill_text(&self, text: &str, number: u64, values: Vec<String>) -> String {
-        PlaceholderText::new(text, &self.sources).fill(&Row { number, values })
+        PlaceholderText::new(text, &self.sources).fill(&Row::new(number, values))
     }
 
     /// Returns whether a text has placeholders.

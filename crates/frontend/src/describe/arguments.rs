@@ -14,6 +14,7 @@
 //! The module performs no IO. The caller provides the function that reads files.
 
 mod argument_part;
+mod assigned_words;
 mod braces;
 mod column_separator;
 mod command_pattern;

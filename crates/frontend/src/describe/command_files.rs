@@ -82,8 +82,11 @@ impl CommandFiles {
             if !word.pattern.as_deref().is_some_and(is_bare_star) {
                 search.add_word(word, word);
             } else if !changes_directory {
-                search.warn_of_star();
+                search.warn_of_all_files("* matches");
             }
+        }
+        if self.entries.sends_files() && !changes_directory && searches_here(command, &words) {
+            search.warn_of_all_files(". has");
         }
         search.found
     }
@@ -105,7 +108,20 @@ impl CommandFiles {
             .iter()
             .filter(is_large)
             .for_each(|it| search.warn_of_directory(it));
+        if row != sandbox_row && command.loses_directory(row, sandbox_row) {
+            self.warn(format!(
+                "a file from another directory is in the sandbox itself, so {{//}} is not its \
+                 directory here: use {{= s:/[^/]*$:: =}} or add {}",
+                self.syntax.in_place()
+            ));
+        }
         let words = command.own_words(sandbox_row);
+        if command.has_no_script() {
+            let words = words
+                .iter()
+                .filter(|it| !sandbox_row.values.contains(&it.text));
+            words.for_each(|word| search.warn_of_plain_wildcard(&word.text));
+        }
         let given = (row != sandbox_row).then(|| command.own_words(row));
         let given = given.filter(|given| given.len() == words.len());
         for (given, word) in given.as_ref().unwrap_or(&words).iter().zip(&words) {
@@ -245,13 +261,32 @@ impl Search<'_, '_> {
         }
     }
 
-    fn warn_of_star(&self) {
+    /// Warns of a word that GNU parallel would give to a shell, and that matches files of this host.
+    fn warn_of_plain_wildcard(&self, word: &str) {
+        // In `a.*` and `[0-9]*`, the star belongs to a regular expression.
+        let is_wildcard = word.contains('*') && !word.contains(".*") && !word.contains("]*");
+        if !is_wildcard || word.starts_with('/') || self.files.entries.contains(word) {
+            return;
+        }
+        let mut paths = self.files.listings.matches(word);
+        paths.retain(|path| !(self.declared.outputs)().covers(path));
+        if self.lacks_any(&paths) {
+            self.files.warn(
+                "no shell expands the * in a command of several words, and the files that it matches \
+                 do not go along: quote the whole command as one word, or send them as inputs"
+                    .to_owned(),
+            );
+        }
+    }
+
+    /// Warns of a word that stands for all files. `subject` is the word with its verb.
+    fn warn_of_all_files(&self, subject: &str) {
         let mut paths = self.files.listings.matches("*");
         paths.retain(|path| !(self.declared.outputs)().has_name(path));
         let syntax = self.files.syntax;
         if self.lacks_any(&paths) {
             self.files.warn(format!(
-                "* matches only the files that go along, not all of this directory: add {} or {}",
+                "{subject} only the files that go along, not all of this directory: add {} or {}",
                 syntax.input("*"),
                 syntax.in_place()
             ));
@@ -272,6 +307,23 @@ fn parts_of(word: &str) -> impl Iterator<Item = &str> {
     // A script or a sentence is no list.
     let is_list = last.contains(',') && !last.contains(", ") && !last.contains('\n');
     values.chain(last.split(',').filter(move |_| is_list))
+}
+
+/// Whether a program that reads whole directories gets `.` as one of its first arguments.
+fn searches_here(command: &CommandPattern, words: &[CommandWord]) -> bool {
+    let first = command.first_word();
+    let texts = words.iter().map(|word| word.text.as_str());
+    let texts = Vec::from_iter([first.as_str()].into_iter().chain(texts));
+    (0..texts.len()).any(|at| {
+        let mut arguments = texts[at + 1..].iter().take(4);
+        let is_recursive = |it: &&str| it.starts_with('-') && it.contains(['r', 'R']);
+        let reads_directories = match texts[at] {
+            "find" | "ls" | "du" | "tree" | "rg" => true,
+            "grep" => arguments.clone().any(is_recursive),
+            _ => false,
+        };
+        reads_directories && arguments.any(|it| matches!(*it, "." | "./"))
+    })
 }
 
 fn is_bare_star(pattern: &str) -> bool {

@@ -18,7 +18,7 @@ use muster_proto::shell::single_quote;
 use crate::StreamContents;
 use dropped_files::DroppedFiles;
 pub use missing_program::MissingProgram;
-pub use related_files::RelatedFiles;
+pub use related_files::{RelatedFiles, relative_words};
 use unsent_files::UnsentFiles;
 
 /// What a front end knows of a task that has ended.
@@ -30,6 +30,8 @@ pub trait TaskFacts {
     /// Returns the directory from which its files were sent; `None` if it ran in place, or if its
     /// files are unknown.
     fn directory(&self) -> Option<&str>;
+    /// Returns the paths of its inputs that are outside that directory.
+    fn outside_inputs(&self) -> Vec<String>;
     /// Keeps those paths that are neither among its inputs nor declared as an output.
     fn retain_unsent(&self, paths: &mut Vec<String>);
 }
@@ -56,6 +58,7 @@ pub struct RunNotes {
     without_bash: Occurrences,
     /// The names of processes that were killed when their task ended.
     killed: Occurrences,
+    /// Whether a task has failed for another cause than a missing program.
     has_failure: bool,
 }
 
@@ -86,7 +89,6 @@ impl RunNotes {
         let is_read = ran.stderr.file.is_some() && ran.stderr.bytes <= STDERR_BYTES_MAX;
         let whole = is_read.then(|| stderr.read().ok()).flatten();
         let stderr = os_text::encode(whole.as_ref().unwrap_or(&ran.stderr.tail));
-        self.has_failure |= ran.result.is_err();
         self.related.remove_written(ran);
         self.unsent.add(ran, &stderr, task);
         self.dropped.add(ran);
@@ -97,7 +99,9 @@ impl RunNotes {
         if !ran.killed_processes.is_empty() {
             self.killed.add(ran.killed_processes.iter().cloned());
         }
-        let missing = MissingProgram::find(ran, &stderr, task)?;
+        let missing = MissingProgram::find(ran, &stderr, task);
+        self.has_failure |= ran.result.is_err() && missing.is_none();
+        let missing = missing?;
         let is_known = self.missing_programs.contains_key(&missing.name);
         if !is_known && self.missing_programs.len() >= NAMES_NOTED_MAX {
             return None;
@@ -149,7 +153,7 @@ impl RunNotes {
 
     /// Whether a note names a file that a task did not get.
     pub fn names_unsent_file(&self) -> bool {
-        self.unsent.describe(self.syntax).is_some()
+        !self.unsent.describe(self.syntax).is_empty()
     }
 }
 

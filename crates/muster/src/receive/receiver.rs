@@ -397,6 +397,14 @@ impl TaskFacts for RecordedTask<'_> {
         Some(&self.submit?.files.as_ref()?.0)
     }
 
+    fn outside_inputs(&self) -> Vec<String> {
+        let files = self.submit.and_then(|submit| submit.files.as_ref());
+        files
+            .iter()
+            .flat_map(|(_, files)| files.outside())
+            .collect()
+    }
+
     fn retain_unsent(&self, paths: &mut Vec<String>) {
         let files = self.submit.and_then(|submit| submit.files.as_ref());
         paths.retain(|path| files.is_some_and(|(_, files)| !files.overlaps(path)));

@@ -289,7 +289,7 @@ def _is_used(name: str, names: list[str], command: str | Sequence[str], texts: l
     def fill(present: list[str]) -> list[Any]:
         pattern = Pattern(_text(command), present)
         values = [f"{each}/{each}.{each}" for each in present]
-        return [pattern.fill(1, values), *(pattern.fill_text(text, 1, values) for text in texts)]
+        return [pattern.fill(1, values, values), *(pattern.fill_text(text, 1, values) for text in texts)]
 
     return _is_named(name, [*_texts([command]), *texts]) or fill(names) != fill([each for each in names if each != name])
 
@@ -340,6 +340,10 @@ def _is_list(value: Any) -> bool:
 def _check_names(command: str | Sequence[str], names: list[str], *others: Any) -> None:
     """Raises an error for a parameter without a placeholder whose name resembles a field of tasks."""
     texts = [*_texts(command), *_texts(others)]
+    for name in names:
+        indexed = re.search(rf"(?<!\$)\{{{re.escape(name)}\[[^][{{}}]*\]\}}", "\n".join(texts))
+        if indexed:
+            raise ValueError(f"{indexed[0]} is not filled: give each part of {name} a parameter of its own, and add link=True")
     has_all = any(re.search(r"\{[-+./\d]*\}", text) for text in texts)
     unnamed = [name for name in names if not _is_named(name, texts)]
     for name in () if has_all else unnamed:
@@ -420,7 +424,7 @@ def _task(pattern: Pattern, row: _Row, common: Mapping[str, Any], output_dir: st
         )
     base = row.fill(output_dir).replace("{#}", str(row.number))
     fields.setdefault("tag", row.values)
-    command = pattern.fill(row.number, row.given if fields.get("in_place") else row.inside)
+    command = pattern.fill(row.number, row.given, row.given if fields.get("in_place") else row.inside)
     # A path that is given for an output does not begin at output_dir.
     outputs = {name: os.path.join(os.getcwd(), path) if path and path != _files.AT_SITE else path or None for name, path in outputs.items()}
     task = Task(command, output=outputs, output_dir=base if places else None, **fields)

@@ -50,6 +50,24 @@ impl ArgumentPart {
         found.unwrap_or((text, ArgumentPart::Whole))
     }
 
+    /// Returns this part of an argument that was `given` as a path, and is `value` in the sandbox.
+    ///
+    /// An edit reads the given path. If it only changes the name, the result is beside the
+    /// argument in the sandbox too.
+    pub(super) fn of_renamed(&self, value: &str, given: &str) -> String {
+        let inside = self.of(value);
+        let ArgumentPart::Edited(edit) = self else {
+            return inside;
+        };
+        let as_typed = edit.apply(given);
+        let is_beside = match given.strip_suffix(value) {
+            Some(directory) => as_typed.strip_prefix(directory) == Some(&inside),
+            // The value leads to an absolute path from the current directory.
+            None => as_typed.starts_with('/') && inside.ends_with(&as_typed),
+        };
+        if is_beside { inside } else { as_typed }
+    }
+
     /// Returns this part of `value`.
     pub(super) fn of(&self, value: &str) -> String {
         let (directory, base) = value.rsplit_once('/').unwrap_or(("", value));

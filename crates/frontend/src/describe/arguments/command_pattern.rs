@@ -1,6 +1,7 @@
 //! A command with placeholders: a program with its arguments, or a line for a shell.
 
 use super::argument_part::ArgumentPart;
+use super::assigned_words::assigned_words;
 use super::placeholders::{Piece, Placeholder, PlaceholderText, Position};
 use super::script::{Context, Script, Token, Word, WordPart};
 use super::script_variables::{Dialect, Variables};
@@ -89,6 +90,18 @@ impl CommandPattern {
         self.words.iter().any(|word| word.text.has_slot())
     }
 
+    /// Returns whether no word is a line or a script for a shell.
+    pub fn has_no_script(&self) -> bool {
+        self.words.iter().all(|word| word.script.is_none())
+    }
+
+    /// Returns whether it uses, other than as the start of a path, the directory of an argument
+    /// that has another one in the sandbox.
+    pub fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
+        let mut words = self.words.iter();
+        words.any(|word| word.text.loses_directory(row, sandbox_row))
+    }
+
     /// Returns the command line of `row`.
     pub fn fill(&self, row: &Row) -> Vec<String> {
         let dialect = self.shell.as_ref().map_or(Dialect::Posix, Shell::dialect);
@@ -135,6 +148,7 @@ impl CommandPattern {
             if let Some(script) = &word.script {
                 let shared = script.words.iter().filter(|it| !has_placeholder(it));
                 let shared = shared.flat_map(|it| expand(it, script, &[]));
+                let shared = shared.chain(assigned_words(script, &[]));
                 found.extend(with_inner_scripts(shared.collect(), 1));
             } else if !word.text.has_placeholders() {
                 let text = word.text.fill(&Row::empty());
@@ -213,6 +227,9 @@ impl PatternWord {
             }
             found.extend(expanded);
         }
+        let shared = assigned_words(script, &[]);
+        let assigned = assigned_words(script, &values).into_iter();
+        found.extend(assigned.filter(|word| !shared.contains(word)));
         found
     }
 }

@@ -108,6 +108,15 @@ impl PlaceholderText {
         self.fill_by(|it| it.values(if it.is_directory() { row } else { sandbox_row }))
     }
 
+    /// See [`CommandPattern::loses_directory`](super::CommandPattern::loses_directory).
+    pub(super) fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
+        self.pieces.iter().enumerate().any(|(at, piece)| {
+            let next = self.pieces.get(at + 1);
+            matches!(piece, Piece::Placeholder(it) if it.is_directory() && it.values(row) != it.values(sandbox_row))
+                && !matches!(next, Some(Piece::Text(text)) if text.starts_with('/'))
+        })
+    }
+
     fn fill_by(&self, values: impl Fn(&Placeholder) -> Vec<String>) -> String {
         let fill = |piece: &Piece| match piece {
             Piece::Text(plain) => plain.clone(),
@@ -140,9 +149,17 @@ impl Placeholder {
     /// Returns its values: none for a position that this row lacks, and several for `{}`.
     pub(super) fn values(&self, row: &Row) -> Vec<String> {
         match self {
-            Placeholder::Argument(position, part) => {
-                position.of(row).iter().map(|it| part.of(it)).collect()
+            Placeholder::Argument(position, part) if !row.given.is_empty() => {
+                let values = position.of(&row.values).iter().zip(position.of(&row.given));
+                values
+                    .map(|(it, given)| part.of_renamed(it, given))
+                    .collect()
             }
+            Placeholder::Argument(position, part) => position
+                .of(&row.values)
+                .iter()
+                .map(|it| part.of(it))
+                .collect(),
             Placeholder::Number { digits } => vec![format!("{:01$}", row.number, digits)],
             Placeholder::Total(total) => vec![total.to_string()],
             Placeholder::Slot => vec![SLOT_MARK.to_string()],
@@ -172,14 +189,13 @@ impl Placeholder {
 }
 
 impl Position {
-    fn of(self, row: &Row) -> &[String] {
-        let up_to = |width: usize| width.min(row.values.len());
+    fn of(self, values: &[String]) -> &[String] {
+        let up_to = |width: usize| width.min(values.len());
         let at = match self {
-            Position::All(width) => return &row.values[..up_to(width)],
+            Position::All(width) => return &values[..up_to(width)],
             Position::At(at) => Some(at),
             Position::FromEnd(width, count) => up_to(width).checked_sub(count),
         };
-        at.and_then(|at| row.values.get(at..=at))
-            .unwrap_or_default()
+        at.and_then(|at| values.get(at..=at)).unwrap_or_default()
     }
 }

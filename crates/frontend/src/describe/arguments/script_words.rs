@@ -2,6 +2,7 @@
 
 use muster_proto::os_text;
 
+use super::assigned_words::assigned_words;
 use super::script::{Context, Script, Token, Word, WordPart};
 use super::shell_line::script_positions;
 
@@ -32,7 +33,7 @@ pub(super) fn words_of_text(text: &str, depth: u32) -> Vec<CommandWord> {
     let script = Script::read(&Vec::from_iter(text.chars().map(Token::Character)));
     let words = script.words.iter();
     let words = words.flat_map(|word| expand(word, &script, &[]));
-    with_inner_scripts(words.collect(), depth)
+    with_inner_scripts(words.chain(assigned_words(&script, &[])).collect(), depth)
 }
 
 /// Adds the words of the scripts that a script passes to a shell, as in `timeout 5 sh -c '...'`.
@@ -100,7 +101,7 @@ fn to_command_word(parts: &[WordPart], word: &Word) -> CommandWord {
     }
 }
 
-fn text_of(parts: &[WordPart]) -> String {
+pub(super) fn text_of(parts: &[WordPart]) -> String {
     let character = |part: &WordPart| match part {
         WordPart::Bare(character) | WordPart::Quoted(character) => Some(*character),
         WordPart::Placeholder(_) => None,

@@ -79,6 +79,8 @@ pub struct Row {
     pub number: u64,
     /// One value of each column that has one in this row.
     pub values: Vec<String>,
+    /// The values as the user gave them, if some have other names in a sandbox.
+    pub(super) given: Vec<String>,
 }
 
 impl Column {
@@ -260,9 +262,26 @@ impl From<Column> for Group {
 impl Row {
     /// A row without arguments.
     pub fn empty() -> Row {
+        Row::new(0, Vec::new())
+    }
+
+    /// Creates the row with this number, counted from 1.
+    pub fn new(number: u64, values: Vec<String>) -> Row {
+        let given = Vec::new();
         Row {
-            number: 0,
-            values: Vec::new(),
+            number,
+            values,
+            given,
+        }
+    }
+
+    /// Returns the row whose arguments are `values` in a sandbox.
+    #[must_use]
+    pub fn renamed(&self, values: Vec<String>) -> Row {
+        let given = (values != self.values).then(|| self.values.clone());
+        Row {
+            given: given.unwrap_or_default(),
+            ..Row::new(self.number, values)
         }
     }
 }
@@ -425,7 +444,7 @@ impl ArgumentSources {
             }
         }
         values.reverse();
-        Some(Row { number, values })
+        Some(Row::new(number, values))
     }
 
     /// Returns the name of the column at `at`, counted from 0, if it has one.

@@ -37,7 +37,7 @@ impl Listings {
     /// Returns what is known of the file at `path`, if the listing has its first component.
     pub(crate) fn metadata(&self, path: &str) -> Option<fs::Metadata> {
         let first = path.trim_start_matches("./").split('/').next()?;
-        let is_listed = first == ".."
+        let is_listed = matches!(first, ".." | "")
             || self
                 .names("")
                 .binary_search_by(|it| it.as_str().cmp(first))

@@ -24,6 +24,14 @@ impl SentFiles {
         self.covers(path) || from_below.next().is_some_and(|it| it.starts_with(&below))
     }
 
+    /// Iterates over the paths that are outside the current directory.
+    pub fn outside(&self) -> impl Iterator<Item = String> {
+        let paths = self.0.iter();
+        paths
+            .filter(|it| it.starts_with('/') || it.starts_with("../"))
+            .cloned()
+    }
+
     /// Returns the number of paths.
     pub fn count(&self) -> usize {
         self.0.len()

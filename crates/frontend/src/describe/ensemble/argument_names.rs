@@ -60,8 +60,7 @@ pub(super) fn name_arguments(
             name,
         }));
     }
-    let number = row.number;
-    Ok((Row { number, values }, files))
+    Ok((row.renamed(values), files))
 }
 
 /// Returns the name by which an absolute path is reached from the current directory.

@@ -6,7 +6,7 @@ use std::sync::PoisonError;
 use super::{Ensemble, escape_pattern, name_arguments};
 use crate::describe::arguments::{CommandPattern, Row};
 use crate::describe::command_files::{Declarations, DeclaredOutputs, NamedFile, SentFiles};
-use crate::receive::notes::{RelatedFiles, TaskFacts};
+use crate::receive::notes::{RelatedFiles, TaskFacts, relative_words};
 
 /// An input as a user would describe it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,9 +65,9 @@ impl Ensemble {
             return RelatedFiles::default();
         }
         let paths_of = |row: Row| {
-            let words = self.command_pattern.own_words(&row).into_iter();
+            let words = self.command_pattern.own_words(&row);
             let inputs = self.own_plan(&row).into_iter().map(|input| input.source);
-            Vec::from_iter(inputs.chain(words.map(|word| word.text)))
+            Vec::from_iter(inputs.chain(relative_words(words)))
         };
         let count = self.sources.unselected_len();
         let numbers = (1..count.min(SAMPLED_ROWS)).chain([count]);
@@ -76,9 +76,9 @@ impl Ensemble {
                 .filter_map(|it| self.sources.row_of(it))
                 .map(paths_of),
         );
-        let words = self.command_pattern.shared_words().into_iter();
+        let words = self.command_pattern.shared_words();
         let inputs = self.shared_plan().into_iter().map(|input| input.source);
-        let shared = Vec::from_iter(inputs.chain(words.map(|word| word.text)));
+        let shared = Vec::from_iter(inputs.chain(relative_words(words)));
         let all = OnceCell::new();
         let is_declared = |path: &str| {
             self.declared_outputs().covers(path)
@@ -107,7 +107,7 @@ impl Ensemble {
             .own(&self.command_pattern, (row, sandbox_row), &declared)
     }
 
-    fn shared_plan(&self) -> Vec<PlannedInput> {
+    pub(super) fn shared_plan(&self) -> Vec<PlannedInput> {
         let options = self.inputs.iter().filter(|input| !input.has_placeholders());
         let options = options.flat_map(|input| input.plan(&Row::empty(), &Row::empty()));
         let made = self.dependencies_of(0).filter_map(|dependency| {
@@ -121,7 +121,7 @@ impl Ensemble {
         made.chain(options).chain(named).collect()
     }
 
-    fn own_plan(&self, row: &Row) -> Vec<PlannedInput> {
+    pub(super) fn own_plan(&self, row: &Row) -> Vec<PlannedInput> {
         let Ok((sandbox_row, mut named)) = name_arguments(row, self.files.entries()) else {
             return Vec::new();
         };
@@ -146,7 +146,7 @@ impl Ensemble {
             .collect()
     }
 
-    fn declared_outputs(&self) -> &DeclaredOutputs {
+    pub(super) fn declared_outputs(&self) -> &DeclaredOutputs {
         self.declared_outputs.get_or_init(|| {
             let mut declared = DeclaredOutputs::default();
             let differ = self.outputs.iter().any(|it| it.name.has_placeholders());
@@ -162,7 +162,7 @@ impl Ensemble {
         })
     }
 
-    fn output_names(&self, row: &Row) -> Vec<String> {
+    pub(super) fn output_names(&self, row: &Row) -> Vec<String> {
         let named = name_arguments(row, self.files.entries());
         let row = named.as_ref().map_or(row, |(row, _)| row);
         Vec::from_iter(
@@ -202,6 +202,13 @@ impl TaskFacts for EnsembleTask<'_> {
 
     fn directory(&self) -> Option<&str> {
         self.ensemble.in_place().is_none().then_some(".")
+    }
+
+    fn outside_inputs(&self) -> Vec<String> {
+        let inputs = self.ensemble.planned_inputs(self.at).into_iter();
+        SentFiles::from_iter(inputs.map(|it| it.source))
+            .outside()
+            .collect()
     }
 
     fn retain_unsent(&self, paths: &mut Vec<String>) {

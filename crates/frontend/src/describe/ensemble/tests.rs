@@ -357,7 +357,8 @@ fn files_that_a_script_or_an_option_names_go_along_once() {
         .expect("its files")
         .value;
     let names = |inputs: &[InputFile]| -> Vec<String> {
-        inputs.iter().map(|input| input.name.to_string()).collect()
+        let name = |input: &InputFile| os_text::display(input.name.as_str()).into_owned();
+        inputs.iter().map(name).collect()
     };
     assert_eq!(names(&template.inputs), [a, spaced, reference]);
     let prepared = ensemble.tasks(&mut input_files, 0..2).expect("two tasks");

@@ -62,6 +62,9 @@ fn name_in_message(line: &str, has_code: bool) -> Option<&str> {
 
 /// Returns a sentence that begins with a blank and says what may help; nothing if that is unknown.
 pub(super) fn advice(name: &str) -> String {
+    if name.contains([' ', '=']) && !local_path(name).exists() {
+        return " A shell reads only a command that is quoted as one word.".to_owned();
+    }
     let is_program = |path: &str| {
         let found = local_path(path).metadata();
         found.is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use muster_proto::outcome::RunResult;
 
 use super::{Syntax, list};
+use crate::describe::arguments::CommandWord;
 use crate::describe::command_files::Listings;
 
 /// Files beside the inputs of an ensemble that do not go along, by the pattern that sends them.
@@ -33,8 +34,13 @@ impl RelatedFiles {
         let is_common = |path| sample.len() > 1 && sample.iter().all(|it| it.contains(path));
         let shared = shared.iter().map(|word| (word, true));
         let words = shared.chain(others.map(|word| (word, is_common(word))));
+        // Some programs take the common start of several files, as `plink --bfile` does.
+        let is_prefix = |word: &str| {
+            word.contains(char::is_alphabetic)
+                && listings.starting_with(&format!("{word}.")).len() > 1
+        };
         let mut seen = BTreeSet::new();
-        for (word, is_shared) in words.filter(|(word, _)| !word.starts_with('/')) {
+        for (word, is_shared) in words {
             let word = word.trim_start_matches("./");
             let found = listings.metadata(word);
             if word.is_empty() || found.as_ref().is_some_and(|it| it.is_dir()) {
@@ -56,8 +62,9 @@ impl RelatedFiles {
                 let ending = path.rsplit('.').next().unwrap_or_default();
                 let (is_index, adds_extension) = (INDEX_ENDINGS.contains(&ending), start == word);
                 let is_likely = is_index || adds_extension && found.is_some() && is_shared;
-                let is_wanted = is_likely || adds_extension && found.is_none();
-                let is_source = is_program && SOURCE_ENDINGS.contains(&ending);
+                let is_wanted = is_likely || adds_extension && found.is_none() && is_prefix(word);
+                let is_source =
+                    is_program && SOURCE_ENDINGS.contains(&ending) || is_leftover(ending);
                 if is_wanted && !is_source && !is_declared(&path) && seen.insert(path.clone()) {
                     let files = if is_likely && is_shared {
                         &mut related.of_shared
@@ -102,6 +109,22 @@ impl RelatedFiles {
         };
         shared.chain(other).map(describe).collect()
     }
+}
+
+/// Returns the texts of words, except absolute paths: these mean the same at the worker.
+pub fn relative_words(words: Vec<CommandWord>) -> impl Iterator<Item = String> {
+    words
+        .into_iter()
+        .map(|word| word.text)
+        .filter(|text| !text.starts_with('/'))
+}
+
+/// Whether an extension is that of a backup, or of the log of a batch job, such as `o1234`.
+fn is_leftover(ending: &str) -> bool {
+    let job = ending.strip_prefix(['o', 'e']).map(str::parse::<u64>);
+    matches!(ending, "bak" | "orig" | "old" | "save")
+        || ending.ends_with('~')
+        || matches!(job, Some(Ok(_)))
 }
 
 /// Paths of one task beside which files are looked for.

@@ -14,6 +14,8 @@ pub(super) struct UnsentFiles {
     /// By the directory from which tasks were submitted.
     listings: BTreeMap<String, Listings>,
     files: Occurrences,
+    /// Directories of this host in which tasks have failed to open a file that is not there either.
+    directories: Occurrences,
 }
 
 impl UnsentFiles {
@@ -26,6 +28,18 @@ impl UnsentFiles {
         let mentions: BTreeSet<Mention<'_>> = stderr.lines().flat_map(mentions).collect();
         let found = mentions.iter().flat_map(|it| it.local_paths(listings));
         let mut paths = Vec::from_iter(found.collect::<BTreeSet<String>>());
+        let absent = mentions
+            .iter()
+            .filter(|it| it.is_set_off && it.text.contains(['.', '/']));
+        let absent = absent.filter(|it| listings.metadata(it.text).is_none());
+        let absent = Vec::from_iter(absent.map(|it| it.text.trim_start_matches("./")));
+        if !absent.is_empty() {
+            paths.extend(find_beside(&task.outside_inputs(), &absent, listings));
+        }
+        let parents = absent.iter().filter_map(|it| Some(it.rsplit_once('/')?.0));
+        let parents = parents.filter(|it| !it.starts_with(['/', '.']) && !it.is_empty());
+        let parents = parents.filter(|it| listings.metadata(it).is_some_and(|it| it.is_dir()));
+        let mut parents = Vec::from_iter(parents.map(str::to_owned).filter(|_| paths.is_empty()));
         // A file that the task has written was not missing.
         let is_written = |path: &str| {
             let mut names = ran.outputs.iter().map(|output| output.name.as_str());
@@ -34,16 +48,42 @@ impl UnsentFiles {
                     .is_some_and(|it| it.is_empty() || it.starts_with('/'))
             })
         };
-        paths.retain(|path| !is_written(path));
-        if !paths.is_empty() {
-            task.retain_unsent(&mut paths);
-        }
-        if !paths.is_empty() {
-            self.files.add(paths);
+        for (noted, paths) in [
+            (&mut self.files, &mut paths),
+            (&mut self.directories, &mut parents),
+        ] {
+            paths.retain(|path| !is_written(path));
+            if !paths.is_empty() {
+                task.retain_unsent(paths);
+            }
+            if !paths.is_empty() {
+                noted.add(std::mem::take(paths));
+            }
         }
     }
 
-    pub(super) fn describe(&self, syntax: Syntax) -> Option<String> {
+    pub(super) fn describe(&self, syntax: Syntax) -> Vec<String> {
+        let patterns = self
+            .directories
+            .names
+            .iter()
+            .map(|name| format!("{name}/*"));
+        let directories = (self.directories.tasks > 0).then(|| {
+            format!(
+                "the sandbox of {} has no directory {}; if the task writes there, add {} or {}",
+                self.directories.tasks(),
+                self.directories.names(),
+                syntax.option("output", &Vec::from_iter(patterns)),
+                syntax.in_place()
+            )
+        });
+        self.describe_files(syntax)
+            .into_iter()
+            .chain(directories)
+            .collect()
+    }
+
+    fn describe_files(&self, syntax: Syntax) -> Option<String> {
         let names = Vec::from_iter(self.files.names.iter().cloned());
         let inputs = if names.len() > super::NAMES_SHOWN_MAX {
             widen(&names)
@@ -60,6 +100,17 @@ impl UnsentFiles {
             )
         })
     }
+}
+
+/// Returns the files of these names beside inputs from other directories, which have only their
+/// base names in a sandbox.
+fn find_beside(inputs: &[String], names: &[&str], listings: &Listings) -> BTreeSet<String> {
+    let directories = inputs.iter().filter_map(|it| Some(it.rsplit_once('/')?.0));
+    let directories = BTreeSet::from_iter(directories).into_iter();
+    let paths = directories.flat_map(|it| names.iter().map(move |name| format!("{it}/{name}")));
+    paths
+        .filter(|path| listings.metadata(path).is_some_and(|it| it.is_file()))
+        .collect()
 }
 
 /// Returns a pattern for each directory and extension among the names, which are only a sample.

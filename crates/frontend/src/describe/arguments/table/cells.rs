@@ -123,7 +123,7 @@ pub(super) fn convert_decimal_commas(
     Ok(doubt)
 }
 
-/// Finds a first row that has units, or a last one that is labelled as a total and has the sums.
+/// Finds the heading of a section, a first row that has units, or a last one that is labelled as a total and has the sums.
 pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
     const REMEDY: &str =
         "it runs as a task unless you remove it; --verbatim confirms that it is data";
@@ -140,6 +140,14 @@ pub(super) fn find_row_without_data(layout: &Layout) -> Option<TableDoubt> {
         let columns = (0..layout.width).filter(|at| column_kind(rows, *at) == ValueKind::Number);
         Vec::from_iter(columns.filter(|_| rows.len() > 1))
     };
+    let is_heading = |row: &&Record| {
+        let text = row.text(0);
+        layout.width > 2 && row.filled_count() == 1 && text.starts_with('[') && text.ends_with(']')
+    };
+    if let Some(row) = layout.rows.iter().find(is_heading) {
+        let cause = "this row seems to begin another section of the file";
+        return Some(TableDoubt::new(row.line, cause, REMEDY));
+    }
     let (first, below) = layout.rows.split_first()?;
     let numeric = numeric_columns(below);
     let is_unit = |at: usize| {

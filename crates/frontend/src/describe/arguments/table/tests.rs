@@ -63,6 +63,13 @@ type Doubt = (
 );
 
 const DOUBTS: &[Doubt] = &[
+    (
+        "a,b,c\nx,y,z\n[More],,\n",
+        "a",
+        Some("x y z|[More]  "),
+        "--verbatim",
+        "x y z|[More]  ",
+    ),
     ("a\tb\n0,1\tx\n", "a", Some("0.1 x"), "--verbatim", "0,1 x"),
     (
         "a\tb\n0,1\tx\n",

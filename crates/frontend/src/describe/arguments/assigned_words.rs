@@ -1,0 +1,228 @@
+//! Finds the words of a script that use its own variables, as in `s={}; cat $s.fq`.
+//!
+//! A variable is known if an assignment or a `for` loop gives it words that are known. The result
+//! only decides which files go along, so branches are ignored.
+
+use std::collections::HashMap;
+
+use super::script::{Script, Word, WordPart};
+use super::script_words::{CommandWord, expand, text_of};
+
+/// The parts of a word, without placeholders and variables.
+type Value = Vec<WordPart>;
+
+/// Returns what the words with known variables become. `values` has those of each placeholder.
+pub(super) fn assigned_words(script: &Script, values: &[Vec<String>]) -> Vec<CommandWord> {
+    if !script.words.iter().any(|word| word.is_computed) {
+        return Vec::new();
+    }
+    let mut variables = KnownVariables {
+        values,
+        known: HashMap::new(),
+    };
+    let (mut found, mut loop_variable) = (Vec::new(), None);
+    let literal = |at: Option<usize>| script.words.get(at?)?.literal();
+    for (at, word) in script.words.iter().enumerate() {
+        let filled = variables.fill(word);
+        if word.is_computed {
+            let to_word = |parts: &Value| Word {
+                parts: parts.clone(),
+                is_computed: false,
+                ..*word
+            };
+            found.extend(
+                filled
+                    .iter()
+                    .flat_map(|it| expand(&to_word(it), script, &[])),
+            );
+        }
+        match (word.literal().as_deref(), &loop_variable) {
+            (Some("in"), None) if literal(at.checked_sub(2)).as_deref() == Some("for") => {
+                loop_variable = literal(at.checked_sub(1));
+                variables
+                    .known
+                    .extend(loop_variable.clone().zip(Some(Vec::new())));
+            }
+            (Some("do"), _) => loop_variable = None,
+            (_, Some(name)) => variables
+                .known
+                .entry(name.clone())
+                .or_default()
+                .extend(filled),
+            (_, None) => variables.assign(word, filled),
+        }
+    }
+    found
+}
+
+struct KnownVariables<'a> {
+    values: &'a [Vec<String>],
+    /// The values that each variable takes.
+    known: HashMap<String, Vec<Value>>,
+}
+
+impl KnownVariables<'_> {
+    /// Notes the values of a variable, if `word` assigns one.
+    fn assign(&mut self, word: &Word, filled: Vec<Value>) {
+        let length = name_length(&word.parts);
+        if length > 0 && word.parts.get(length) == Some(&WordPart::Bare('=')) {
+            let values = filled.into_iter().map(|parts| parts[length + 1..].to_vec());
+            self.known
+                .insert(text_of(&word.parts[..length]), values.collect());
+        }
+    }
+
+    /// Returns the values that a word takes; none if a part of it is unknown.
+    fn fill(&self, word: &Word) -> Vec<Value> {
+        const DOLLAR: WordPart = WordPart::Quoted('$');
+        if word.is_computed && !word.parts.contains(&DOLLAR) {
+            // A command's output is a part of it.
+            return Vec::new();
+        }
+        let (mut filled, mut rest) = (vec![Value::new()], &word.parts[..]);
+        while let Some((first, after)) = rest.split_first() {
+            rest = after;
+            let choices = match *first {
+                DOLLAR if word.is_computed => self.read_variable(&mut rest),
+                WordPart::Placeholder(index) => {
+                    let values = self.values.get(index).into_iter().flatten();
+                    values.map(|value| quoted(value)).collect()
+                }
+                WordPart::Bare(_) | WordPart::Quoted(_) => {
+                    filled.iter_mut().for_each(|parts| parts.push(*first));
+                    continue;
+                }
+            };
+            let joined = filled
+                .iter()
+                .flat_map(|start| choices.iter().map(move |it| [&start[..], it].concat()));
+            filled = joined
+                .filter(|it| it.len() <= PARTS_MAX)
+                .take(VALUES_MAX)
+                .collect();
+        }
+        filled
+    }
+
+    /// Reads `name` or `{name...}` behind a `$`, and returns its values.
+    fn read_variable(&self, rest: &mut &[WordPart]) -> Vec<Value> {
+        let is = |part: &WordPart, text| text_of(&[*part]) == text;
+        let close = rest.iter().position(|part| is(part, "}"));
+        let inside;
+        (inside, *rest) = match close.filter(|_| is(&rest[0], "{")) {
+            Some(close) => (&rest[1..close], &rest[close + 1..]),
+            None => rest.split_at(name_length(rest)),
+        };
+        let (name, operation) = inside.split_at(name_length(inside));
+        let values = self.known.get(&text_of(name)).into_iter().flatten();
+        values
+            .filter_map(|it| apply(&text_of(operation), it))
+            .collect()
+    }
+}
+
+/// Applies `/a/b`, `%suffix`, `#prefix` or their doubled forms. Of wildcards, a star at the inner
+/// end of a suffix or prefix is understood, as in `%.*` and `##*/`.
+fn apply(operation: &str, value: &Value) -> Option<Value> {
+    let Some(operator) = operation.chars().next() else {
+        return Some(value.clone());
+    };
+    let (text, operand) = (text_of(value), &operation[operator.len_utf8()..]);
+    let (is_doubled, operand) = match operand.strip_prefix(operator) {
+        Some(operand) => (true, operand),
+        None => (false, operand),
+    };
+    let split = |at: &str, is_last: bool| match is_last {
+        true => text.rsplit_once(at),
+        false => text.split_once(at),
+    };
+    let result = match (
+        operator,
+        operand.strip_suffix('*'),
+        operand.strip_prefix('*'),
+    ) {
+        ('/', _, _) => {
+            let (old, new) = operand.split_once('/').unwrap_or((operand, ""));
+            &text.replacen(old, new, if is_doubled { usize::MAX } else { 1 })
+        }
+        ('%', Some(start), _) => split(start, !is_doubled).map_or(&*text, |it| it.0),
+        ('%', None, _) => text.strip_suffix(operand).unwrap_or(&text),
+        ('#', _, Some(end)) => split(end, is_doubled).map_or(&*text, |it| it.1),
+        ('#', _, None) => text.strip_prefix(operand).unwrap_or(&text),
+        _ => return None,
+    };
+    // The values of a loop over a wildcard stay wildcards.
+    Some(match value.contains(&WordPart::Bare('*')) {
+        true => result.chars().map(WordPart::Bare).collect(),
+        false => quoted(result),
+    })
+}
+
+fn quoted(text: &str) -> Value {
+    text.chars().map(WordPart::Quoted).collect()
+}
+
+/// Returns the length of the name of a variable at the start of `parts`.
+fn name_length(parts: &[WordPart]) -> usize {
+    let is_of_name = |part: &&WordPart| match part {
+        WordPart::Bare(it) | WordPart::Quoted(it) => it.is_ascii_alphanumeric() || *it == '_',
+        WordPart::Placeholder(_) => false,
+    };
+    parts.iter().take_while(is_of_name).count()
+}
+
+/// Values of one word. Files that later ones name do not go along.
+const VALUES_MAX: usize = 1_000;
+/// Characters of a value. A longer one is no path.
+const PARTS_MAX: usize = 4_096;
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::super::script::Token;
+    use super::*;
+
+    #[test]
+    fn words_with_known_variables_are_those_of_bash() {
+        for start in [
+            "v=d/s.1_R1.fq",
+            "w=d/s.1; v=${w}_R1.fq",
+            "for v in a_R1_R1.fq 'b c.fq'",
+        ] {
+            for word in [
+                "$v.bai",
+                "x/${v}_L",
+                "${v/_R1/_R2}",
+                "${v//_R1}",
+                "${v%.fq}",
+                "${v%.*}",
+                "${v%%.*}",
+                "${v#d/}",
+                "${v##*/}",
+                "${v#*.}",
+            ] {
+                let print = format!("printf '%s\\n' \"{word}\"");
+                let line = match start.starts_with("for") {
+                    true => format!("{start}; do {print}; done"),
+                    false => format!("{start}; {print}"),
+                };
+                let printed = Command::new("bash").args(["-c", &line]).output().unwrap();
+                let script = Script::read(&Vec::from_iter(line.chars().map(Token::Character)));
+
+                let found = assigned_words(&script, &[]).into_iter().map(|it| it.text);
+
+                let found = Vec::from_iter(found.filter(|it| !it.starts_with("v=")));
+                let wanted = String::from_utf8(printed.stdout).unwrap();
+                assert_eq!(found, Vec::from_iter(wanted.lines()), "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_variable_of_unknown_value_gives_no_word() {
+        let line = "a=x; a=$(date); cat $a.txt $HOME/x ${a:-y} $1 $";
+        let script = Script::read(&Vec::from_iter(line.chars().map(Token::Character)));
+        assert_eq!(assigned_words(&script, &[]), []);
+    }
+}
