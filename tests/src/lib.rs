@@ -95,6 +95,8 @@ mod restores;
 #[cfg(test)]
 mod result_files;
 #[cfg(test)]
+mod resume_model;
+#[cfg(test)]
 mod retries;
 #[cfg(test)]
 mod rng;

@@ -46,8 +46,8 @@ fn a_shell_opens_in_the_directory_of_a_running_and_of_a_failed_task() {
         $MUSTER run -q 'touch here; until test -e end; do sleep 0.02; done' &
         until $MUSTER shell 1 test -e here 2> /dev/null; do sleep 0.05; done
         $MUSTER shell 1 ls; $MUSTER shell 1 touch end; wait
-        $MUSTER run -q --keep-failed 1h 'echo partial > result; exit 3' 2> /dev/null
-        $MUSTER shell 1 cat result; $MUSTER shell 1 -- sh -c 'exit 7'; echo $?
+        $MUSTER run -q --keep-failed 1h --env CODE=7 'echo partial > result; exit 3' 2> /dev/null
+        $MUSTER shell 1 cat result; $MUSTER shell 1 -- sh -c 'exit $CODE'; echo $?
         $MUSTER shell 2; echo $?";
     let ran = finished(script(&fixture, text), SOON);
     assert!(ran.stdout.starts_with("here\n"), "{ran:?}");

@@ -303,3 +303,36 @@ fn start(fixture: &Fixture) -> (Daemon<'_>, Daemon<'_>) {
 fn run(fixture: &Fixture, line: &str, code: i32) -> Ran {
     fixture.run(line, LONG).ended_with(code)
 }
+
+#[test]
+fn a_wait_ends_with_its_failures_and_a_stopped_project_is_named() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "lab");
+    let _worker = Daemon::worker(&fixture, "w1", &master.address(), 1);
+    run(
+        &fixture,
+        "submit --on lab --array 1-9 'echo line >&2; test {} != 2'",
+        0,
+    );
+
+    let said = run(&fixture, "wait --on lab", 1).stderr;
+
+    let last = Vec::from_iter(said.lines().rev().take(3));
+    assert!(
+        last[0].starts_with(" 8 ok, 1 failed") && last[2].contains("test 2 != 2"),
+        "{said}"
+    );
+    fixture.write("lab/notes", "");
+    run(&fixture, "report lab", 0);
+
+    let fixture = Fixture::new();
+    let text = "export MUSTER_STATE=$PWD/state
+        $MUSTER master --project lab --listen 127.0.0.1:0 2> /dev/null &
+        until $MUSTER status > /dev/null 2>&1; do sleep 0.05; done
+        kill $!; wait; $MUSTER status";
+    let ran = crate::fixture::finished(crate::exec::script(&fixture, text), SOON);
+    assert!(
+        ran.stderr.contains("muster master --project lab starts it"),
+        "{ran:?}"
+    );
+}

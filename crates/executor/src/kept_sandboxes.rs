@@ -1,11 +1,12 @@
 //! Keeps copies of the sandboxes of failed tasks for some time, so that people can look at them.
 
-use std::fs::{self, DirBuilder};
-use std::io;
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::{self, Write as _};
 use std::os::fd::{AsRawFd, BorrowedFd};
-use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use muster_proto::os_text;
 use muster_transport::clock::wall_ms;
 
 use super::message::RunSpec;
@@ -22,9 +23,28 @@ pub(super) fn keep_sandbox(dir: &str, run: &RunSpec, work: BorrowedFd<'_>) {
     remove_expired(dir);
     let copy = dir.join(format!("{task}-{expires_ms}"));
     let source = PathBuf::from(format!("/proc/self/fd/{}", work.as_raw_fd()));
-    if let Err(error) = copy_tree(&source, &copy) {
+    if let Err(error) = copy_tree(&source, &copy).and_then(|()| keep_variables(run, &copy)) {
         tracing::warn!(%error, path = %copy.display(), "the sandbox of a failed task cannot be kept");
     }
+}
+
+/// Writes the variables that the user has given to a run beside the copy of its sandbox.
+fn keep_variables(run: &RunSpec, copy: &Path) -> io::Result<()> {
+    let entry = |(name, value): &(String, String)| {
+        os_text::decode(&format!("{name}={value}\0")).into_owned()
+    };
+    let mut options = OpenOptions::new();
+    let mut file = options
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(kept_variables(copy))?;
+    file.write_all(&Vec::from_iter(run.user_variables().flat_map(entry)))
+}
+
+/// Returns the file with the variables of a kept sandbox, in the format of `/proc/PID/environ`.
+pub fn kept_variables(sandbox: &Path) -> PathBuf {
+    sandbox.with_extension("environ")
 }
 
 /// Returns the sandbox of a task that has failed last, if one is kept below `dir`.
@@ -40,6 +60,7 @@ pub fn remove_expired(dir: &Path) {
     for (_, expires_ms, path) in kept_sandboxes(dir) {
         if expires_ms <= now_ms {
             // Another worker may remove it at the same time.
+            drop(fs::remove_file(kept_variables(&path)));
             drop(fs::remove_dir_all(path));
         }
     }

@@ -28,6 +28,7 @@ pub mod projects;
 pub mod report;
 pub mod retry;
 pub mod run;
+pub mod runs;
 pub mod sand;
 pub mod service;
 pub mod shell;

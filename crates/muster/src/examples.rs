@@ -96,6 +96,9 @@ undrain
     muster undrain node7
     muster undrain node7 node8
     muster undrain campus --project first
+runs
+    muster runs
+    muster runs last
 logs
     muster logs 17
     muster logs 17 --follow --stderr

@@ -88,6 +88,10 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
                 "run",
                 "Run a program for many inputs, and wait for the results",
             ),
+            (
+                "runs",
+                "List earlier runs, with their command lines and tasks",
+            ),
             ("exec", "Run one command as if it ran here"),
             ("demo", "Run an example project on this computer"),
         ],

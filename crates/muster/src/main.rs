@@ -67,6 +67,7 @@ enum Command {
     Cancel(cancel::CancelArgs),
     Explain(explain::ExplainArgs),
     Logs(logs::LogsArgs),
+    Runs(commands::runs::RunsArgs),
     Retry(retry::RetryArgs),
     Shell(shell::ShellArgs),
     Drain(drain::DrainArgs),
@@ -142,6 +143,7 @@ impl Command {
             Command::Cancel(args) => cancel::cancel(args),
             Command::Explain(args) => explain::explain(args),
             Command::Logs(args) => logs::logs(args),
+            Command::Runs(args) => commands::runs::runs(args),
             Command::Retry(args) => retry::retry(args),
             // Its exit codes are those of any program.
             Command::Shell(args) => shell::shell(args).map(|code| std::process::exit(code)),
@@ -204,6 +206,7 @@ impl Command {
             | Command::Cancel(_)
             | Command::Explain(_)
             | Command::Logs(_)
+            | Command::Runs(_)
             | Command::Retry(_)
             | Command::Shell(_)
             | Command::Drain(_)

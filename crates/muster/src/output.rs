@@ -10,6 +10,7 @@ mod print;
 mod report_page;
 mod result_notes;
 mod run_notes;
+mod tally;
 mod terminal_reporter;
 mod unmatched_patterns;
 
@@ -24,5 +25,6 @@ pub use print::{print, print_error, stdout_error};
 pub use report_page::write_page;
 pub use result_notes::{describe_notes, describe_unplaced};
 pub use run_notes::{UnreadPipe, hint_at_expanded_input, print_warnings};
+pub use tally::Tally;
 pub use terminal_reporter::TerminalReporter;
 pub use unmatched_patterns::UnmatchedPatterns;

@@ -5,10 +5,10 @@ use std::env;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{self, Path};
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
+use muster_frontend::connect::find_master::RECONNECT_TIMEOUT;
 use muster_frontend::describe::arguments::plain_text;
 use muster_frontend::describe::in_place::{DirectoryMarker, MarkerLifetime};
 use muster_frontend::{Client, OutcomeWatch, TaskRange};
@@ -367,5 +367,3 @@ fn options_of_environment() -> Vec<String> {
 const SCRIPT_BYTES_MAX: u64 = 4 << 20;
 /// Letters of `--dependency` that lists show.
 const DEPENDENCY_SHOWN_MAX: usize = 200;
-/// The time for which `--wait` bears with a master whose host restarts.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(900);

@@ -78,6 +78,11 @@ impl LockHolder {
     pub(crate) fn describe(holder: Option<&LockHolder>) -> String {
         match holder {
             None => "another process".to_owned(),
+            Some(LockHolder { pid, host: None }) if *pid == std::process::id() => {
+                format!(
+                    "process {pid}, which is this program: close the queue that it has opened there"
+                )
+            }
             Some(LockHolder { pid, host: None }) => format!("process {pid}"),
             Some(LockHolder {
                 pid,

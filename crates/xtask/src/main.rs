@@ -38,6 +38,7 @@ const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask soak [--seeds N] [--rounds N]
        cargo xtask soak year       a federation in which 400 days pass
        cargo xtask soak parallel   2 000 generated commands beside GNU parallel
+       cargo xtask soak resume     500 sequences of runs, interruptions and edits
        cargo xtask soak folding    Folding@Work on Slurm and HTCondor, with faults; as root
        cargo xtask compare [--tasks N] [--workers N]
        cargo xtask compare --python [--tasks N] [--calls N] [--rounds N]
@@ -58,6 +59,11 @@ fn main() -> ExitCode {
         ["soak", "parallel"] => {
             soak::run_test("parallel", "like_parallel::", "no difference is silent")
         }
+        ["soak", "resume"] => soak::run_test(
+            "resume",
+            "resume_model::",
+            "500 sequences agree with the model",
+        ),
         ["soak", "folding"] => soak::run_folding(),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),

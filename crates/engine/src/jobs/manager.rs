@@ -11,6 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use muster_frontend::FileError;
+use muster_frontend::connect::find_master::RECONNECT_TIMEOUT;
 use muster_frontend::describe::sandbox_path::parse_sandbox_path;
 use muster_frontend::describe::task_options::{PassedVariables, select_variables};
 use muster_frontend::local::local_sites::StopMode;
@@ -310,6 +311,7 @@ fn open_queue(place: &ManagerPlace, keys: PathBuf) -> Result<QueueHandle, CallEr
             let remote = RemoteMaster {
                 keys,
                 catalog: Some(catalog.clone()),
+                reconnect_timeout: Some(RECONNECT_TIMEOUT),
                 ..RemoteMaster::default()
             };
             QueueHandle::connect(name, remote, PROGRAM)

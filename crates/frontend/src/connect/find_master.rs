@@ -21,6 +21,9 @@ use crate::records::dirs;
 use crate::records::running_runs::{RunningRun, running_runs};
 use crate::{Client, ClientOptions, FileError, Relocation, ShareDir, user_credentials};
 
+/// Time to reconnect to a master that was lost: its host may have to restart.
+pub const RECONNECT_TIMEOUT: Duration = Duration::from_secs(900);
+
 /// The ways in which a user names a master.
 #[derive(Clone, Debug, Default)]
 pub struct MasterLocation {
@@ -346,9 +349,32 @@ impl Diagnostic for NoMaster {
 
 fn known_projects(known: &[String]) -> String {
     match known {
-        [] => "; no master of yours runs on this host".to_owned(),
+        [] => format!(
+            "; no master of yours runs on this host{}",
+            stopped_projects()
+        ),
         known => format!("; there are {}", known.join(", ")),
     }
+}
+
+/// Names the projects whose state is on this host, and the command that starts one.
+fn stopped_projects() -> String {
+    let entries = dirs::state()
+        .ok()
+        .and_then(|state| fs::read_dir(state.join("masters")).ok());
+    let names = entries.into_iter().flatten().flatten();
+    let names = names.filter_map(|entry| entry.file_name().into_string().ok());
+    let mut names = Vec::from_iter(names.filter(|name| is_name(name)));
+    names.sort();
+    let name = match &names[..] {
+        [] => return String::new(),
+        [name] => name,
+        _ => "NAME",
+    };
+    format!(
+        ". Stopped: {}; muster master --project {name} starts it with the tasks that it had",
+        names.join(", ")
+    )
 }
 
 /// Returns the addresses at which other hosts reach the masters of this one.

@@ -18,6 +18,8 @@ mod options;
 mod planned_files;
 mod sandbox_files;
 mod spec;
+mod task_identities;
+mod task_versions;
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
@@ -48,6 +50,9 @@ pub use input_files::InputFiles;
 pub use made_inputs::TaskDependency;
 pub use planned_files::{EnsembleTask, PlannedInput};
 pub use spec::{ArgumentOptions, EnsembleSpec};
+pub use task_identities::TaskIdentities;
+pub(crate) use task_identities::short_digest;
+pub use task_versions::TaskVersions;
 
 use argument_names::name_arguments;
 use argument_sources::parse_arguments;

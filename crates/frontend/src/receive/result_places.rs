@@ -154,7 +154,10 @@ impl ResultPlaces {
 }
 
 /// Returns the present time as the file system of `dir` sees it, from a file without a name.
-pub(crate) fn file_system_time(dir: &Path) -> io::Result<FileTime> {
+///
+/// # Errors
+/// Such a file cannot be created there.
+pub fn file_system_time(dir: &Path) -> io::Result<FileTime> {
     let existing = dir.ancestors().find(|dir| dir.is_dir());
     let existing = existing.filter(|dir| !dir.as_os_str().is_empty());
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;

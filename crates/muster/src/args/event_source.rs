@@ -55,7 +55,8 @@ impl EventSource {
         let mut master = self.master.clone();
         let name = match self.of.as_deref() {
             Some("last") => return Ok(last()),
-            Some(path) if Path::new(path).exists() => {
+            // A directory without a log may only have the name of a project.
+            Some(path) if Path::new(path).exists() && !log_in(Path::new(path)).is_dir() => {
                 return Ok((path.to_owned(), LogPlace::File(log_in(Path::new(path)))));
             }
             Some(project) => master.project.insert(project.to_owned()).clone(),

@@ -17,7 +17,12 @@ use crate::runtime::runtime;
 #[derive(Args, Clone, Debug)]
 pub struct MasterAddressArgs {
     /// Project of the master [default: the only one of yours on this host]
-    #[arg(long, value_name = "NAME", env = "MUSTER_PROJECT")]
+    #[arg(
+        long,
+        visible_alias = "on",
+        value_name = "NAME",
+        env = "MUSTER_PROJECT"
+    )]
     pub project: Option<String>,
     #[command(flatten)]
     pub catalog: CatalogAddressArgs,
@@ -114,6 +119,3 @@ impl MasterAddressArgs {
         })
     }
 }
-
-/// Time to reconnect to a master that was lost: its host may have to restart.
-pub const RECONNECT_TIMEOUT: Duration = Duration::from_secs(900);

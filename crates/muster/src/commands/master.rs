@@ -31,7 +31,7 @@ pub struct MasterArgs {
     #[command(subcommand)]
     command: Option<MasterCommand>,
     /// Name of the project
-    #[arg(long, value_name = "NAME", value_parser = parse_name, required = true)]
+    #[arg(long, alias = "on", value_name = "NAME", value_parser = parse_name, required = true)]
     project: Option<String>,
     /// Mirror the project's master from another host, and take over when it is lost; needs the catalog
     #[arg(long, conflicts_with = "take_over")]

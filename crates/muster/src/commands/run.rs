@@ -4,33 +4,37 @@ mod dry_run;
 mod execution;
 mod failure_limit;
 mod job_log;
+mod plan;
 mod progress;
+mod recorder;
 mod result_files;
 mod resume;
 mod resume_file;
 mod spilled_streams;
 mod streams;
-mod tally;
 mod window;
 
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use clap::Args;
-use muster_frontend::describe::ensemble::{Ensemble, TaskDependency};
+use muster_frontend::describe::ensemble::{
+    Ensemble, EnsembleSpec, TaskDependency, TaskIdentities, TaskVersions,
+};
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::embedded::{Federation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::download::{KeptResults, keep_unplaced};
 use muster_frontend::receive::notes::{RunNotes, Syntax};
-use muster_frontend::receive::result_places::{ResultNotes, ResultPlaces};
+use muster_frontend::receive::result_places::{FileTime, ResultNotes, ResultPlaces};
 use muster_frontend::records::dirs;
 use muster_frontend::records::left_results::{LeftResults, note_job_log};
 use muster_frontend::{Client, MasterUse};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::task::InPlace;
 use muster_proto::{Span, TaskId};
 use muster_report::amounts::counted;
 use muster_transport::clock::Clock;
@@ -49,19 +53,24 @@ use crate::output::{
 };
 use crate::runtime::{Interrupt, runtime};
 
+use crate::output::Tally;
 use crate::submitted::TaskRows;
 use dry_run::dry_run;
 use execution::{Completion, Execution, StreamFormat, WaitingHint};
 use failure_limit::{FailureLimit, HaltCondition, RunningTasks, parse_failure_limit, parse_halt};
-use job_log::{JobLog, Resumed};
+use job_log::{JobLog, JobLogPath};
 use muster_frontend::OutcomeWatch;
+use muster_frontend::records::comparison::Resumed;
+use muster_frontend::records::earlier_runs::EarlierRuns;
+use muster_frontend::records::run_record::RunStart;
 use muster_frontend::records::signer::Signer;
+use plan::{KeptTasks, Plan};
 use progress::Progress;
+use recorder::{Recorder, describe_start};
 use result_files::ResultFiles;
 use resume::Resumption;
 use std::env;
 use streams::Streams;
-use tally::Tally;
 use window::Window;
 
 /// Run a program for many inputs: options, then -- and the command, then ::: and its arguments
@@ -78,15 +87,18 @@ pub struct RunArgs {
     /// Stop when more than this number or percentage of tasks has failed
     #[arg(long, value_name = "N|P%", value_parser = parse_failure_limit)]
     max_fails: Option<FailureLimit>,
-    /// Write a line for each ended task to this file, in the columns of GNU parallel [default: a file in the state directory]
+    /// Write a line for each ended task to this file, in the columns of GNU parallel
     #[arg(long, value_name = "FILE")]
     joblog: Option<PathBuf>,
-    /// Run only tasks that have not succeeded, by the job log
-    #[arg(long, conflicts_with = "dry_run")]
+    /// Run only tasks that have not succeeded
+    #[arg(long)]
     resume_failed: bool,
-    /// Run only tasks that have not ended, by the job log
-    #[arg(long, conflicts_with = "dry_run")]
+    /// Run only tasks that have not ended
+    #[arg(long)]
     resume: bool,
+    /// Like --resume-failed, and run tasks again whose inputs have changed or whose outputs are gone
+    #[arg(long)]
+    resume_changed: bool,
     /// Stop when so many tasks have failed: now,fail=1, now,fail=10%, or soon,fail=1, which lets running tasks end
     #[arg(long, value_name = "WHEN", value_parser = parse_halt, conflicts_with = "max_fails")]
     halt: Option<HaltCondition>,
@@ -158,22 +170,9 @@ enum Backend {
 
 /// Runs the ensemble.
 pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
-    let hosts = match args.on.is_some() || args.master.is_some() {
-        true => TaskHosts::Others,
-        false => TaskHosts::Own,
-    };
     let in_place = args.tasks.mark_directory(MarkerLifetime::Command)?;
     let (_marker, in_place) = in_place.unzip();
-    let mut spec = args.tasks.spec(hosts, in_place);
-    spec.settings.policy.wall_max = args.timeout.or(spec.settings.policy.wall_max);
-    if hosts == TaskHosts::Own && args.lets_running_tasks_end() {
-        // Otherwise workers would hold tasks that start after the last failure.
-        let capacity = HostCapacity::of_this_host();
-        let plan = capacity.plan(&spec.settings.resources, args.sites, args.workers)?;
-        spec.settings.running_max = args.tasks.jobs.or(Some(plan.workers));
-    }
-    spec.filled_texts =
-        Vec::from_iter([&args.output_dir].into_iter().chain(&args.results).cloned());
+    let spec = args.spec(in_place)?;
     let mut ensemble = Ensemble::new(&spec)?;
     print_warnings(ensemble.take_warnings());
     let mut pipe = UnreadPipe::default();
@@ -181,67 +180,69 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let output_dir = ensemble.parse_placeholders(&args.output_dir);
     ensemble.check_outputs(&output_dir)?;
     ensemble.check_places(&output_dir)?;
-    if args.dry_run {
-        return dry_run(&ensemble, args.files.then_some((&spec, &output_dir)));
-    }
-    if ensemble.task_count() == 0 {
+    if ensemble.task_count() == 0 && !args.dry_run {
         if !args.quiet {
             eprintln!(" no arguments, so nothing to do");
         }
         return Ok(ExitCode::Success);
     }
-    let job_log = JobLog::open(
-        args.joblog.as_deref(),
-        &spec.command,
-        &mut ensemble,
-        args.resumed(),
-    )?;
-    let skipped_failures = job_log.skipped_failures;
+    if args.dry_run && args.resumed() == Resumed::Nothing {
+        return dry_run(&ensemble, args.files.then_some((&spec, &output_dir)));
+    }
+    let job_log = JobLogPath::new(args.joblog.as_deref(), &spec.command)?;
+    let start = describe_start(&job_log.path);
+    let (plan, left_since) = args.plan(&spec, &mut ensemble, (&start, &job_log))?;
+    let kept = plan.kept;
+    if args.dry_run {
+        kept.report(ExitCode::Success);
+        return dry_run(&ensemble, args.files.then_some((&spec, &output_dir)));
+    }
     if ensemble.task_count() == 0 {
-        if !args.quiet && skipped_failures == 0 {
+        if !args.quiet && kept.are_done() {
             eprintln!(" all tasks are done");
         }
-        return Ok(with_skipped_failures(ExitCode::Success, skipped_failures));
+        return Ok(kept.report(ExitCode::Success));
     }
     ensemble.wait_for(args.dependencies()?)?;
+    let recorder = Recorder::begin(start, (&ensemble, args.resumed()), plan)?;
+    let job_log = job_log.open(args.resumed())?;
+    let recorder = Arc::new(Mutex::new(recorder));
     if args.shuf {
         ensemble.shuffle();
     }
     let runtime = runtime()?;
     let patterns = UnmatchedPatterns::of_spec(&spec);
     let hint = hint_at_expanded_input(&spec, &ensemble);
-    let exit = runtime.block_on(execute(args, ensemble, job_log, patterns));
+    let exit = runtime.block_on(execute(
+        args,
+        ensemble,
+        (job_log, &recorder, left_since),
+        patterns,
+    ));
     print_warnings(hint.filter(|_| matches!(exit, Ok(ExitCode::Failed))));
     pipe.check();
     // Does not wait for a file that is still being hashed.
     runtime.shutdown_background();
-    let exit = with_skipped_failures(exit?, skipped_failures);
+    let exit = kept.report(exit?);
+    recorder
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .end(exit)?;
+    // The next command may resume this run.
+    drop(recorder);
     run_on_done(args.on_done.as_deref(), exit);
     Ok(exit)
-}
-
-/// Reports the tasks that have failed in the resumed run, and returns the exit code for both runs.
-fn with_skipped_failures(exit: ExitCode, count: usize) -> ExitCode {
-    if count == 0 {
-        return exit;
-    }
-    eprintln!(" {count} task(s) have failed before; --resume-failed runs them again");
-    if exit == ExitCode::Success {
-        ExitCode::Failed
-    } else {
-        exit
-    }
 }
 
 async fn execute(
     args: &RunArgs,
     ensemble: Ensemble,
-    job_log: JobLog,
+    (job_log, recorder, left_since): (JobLog, &Arc<Mutex<Recorder>>, Option<FileTime>),
     patterns: UnmatchedPatterns,
 ) -> Result<ExitCode, CommandError> {
     let clock = Clock::start();
     let mut interrupt = Interrupt::listen()?;
-    let left = args.find_left_results(&job_log);
+    let left = left_since.map(|_| LeftResults::find(job_log.path()));
     let scratch = command_scratch(args.cleanup())?;
     note_job_log(&scratch, job_log.path());
     let backend = tokio::select! {
@@ -254,7 +255,7 @@ async fn execute(
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
     let rows: TaskRows = resumption.taken_up.into_iter().collect();
-    let left = left.match_tasks(&mut ensemble);
+    let left = left.unwrap_or_default().match_tasks(&mut ensemble);
     let ensemble = Arc::new(ensemble);
     let total = ensemble.task_count();
     let mut execution = Execution {
@@ -270,6 +271,7 @@ async fn execute(
         halt: args.halt_condition(),
         failures_max: args.halt_condition().map(|halt| halt.limit.of(total)),
         job_log,
+        recorder: Arc::clone(recorder),
         resume_file: resumption.file,
         watch: OutcomeWatch::new(client, master_use),
         format: args.format(),
@@ -282,13 +284,11 @@ async fn execute(
         waiting_hint: args.waiting_hint(),
     };
     execution.watch.add(execution.rows.ranges());
-    let end = match execution.deliver_left(left).await {
+    let end = match execution.deliver_left(left, left_since).await {
         Ok(()) => execution.run(&mut interrupt).await,
         Err(error) => Err(error),
     };
-    if execution.tally.retried > 0 && master_use == MasterUse::Exclusive {
-        execution.update_status().await;
-    }
+    execution.find_losses().await;
     let kept = keep_unplaced(client, &execution.places).await?;
     let events = args.keep_events(client, master_use, &scratch).await;
     execution.patterns.warn();
@@ -357,6 +357,24 @@ fn exit_code(end: Completion, tally: &Tally, kept: &KeptResults) -> ExitCode {
 }
 
 impl RunArgs {
+    fn spec(&self, in_place: Option<InPlace>) -> Result<EnsembleSpec, CommandError> {
+        let hosts = match self.on.is_some() || self.master.is_some() {
+            true => TaskHosts::Others,
+            false => TaskHosts::Own,
+        };
+        let mut spec = self.tasks.spec(hosts, in_place);
+        spec.settings.policy.wall_max = self.timeout.or(spec.settings.policy.wall_max);
+        if hosts == TaskHosts::Own && self.lets_running_tasks_end() {
+            // Otherwise workers would hold tasks that start after the last failure.
+            let capacity = HostCapacity::of_this_host();
+            let plan = capacity.plan(&spec.settings.resources, self.sites, self.workers)?;
+            spec.settings.running_max = self.tasks.jobs.or(Some(plan.workers));
+        }
+        spec.filled_texts =
+            Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
+        Ok(spec)
+    }
+
     fn cleanup(&self) -> Cleanup {
         if self.keep {
             Cleanup::Keep
@@ -373,13 +391,36 @@ impl RunArgs {
         max_fails.or(self.halt)
     }
 
-    /// Finds results that a killed run has left, if this one resumes it.
-    fn find_left_results(&self, job_log: &JobLog) -> LeftResults {
-        let is_embedded = self.on.is_none() && self.master.is_none();
-        match self.resumed() {
-            Resumed::Ended | Resumed::Succeeded if is_embedded => LeftResults::find(job_log.path()),
-            Resumed::Nothing | Resumed::Ended | Resumed::Succeeded => LeftResults::default(),
+    /// Removes from the ensemble the tasks whose earlier outcomes count. Also returns when the last
+    /// run began, if results that it has left at its embedded workers may be taken.
+    fn plan(
+        &self,
+        spec: &EnsembleSpec,
+        ensemble: &mut Ensemble,
+        (start, job_log): (&RunStart, &JobLogPath),
+    ) -> Result<(Plan, Option<FileTime>), CommandError> {
+        let mut plan = Plan {
+            identities: TaskIdentities::new(spec, ensemble),
+            versions: TaskVersions::new(),
+            kept: KeptTasks::default(),
+        };
+        if self.resumed() == Resumed::Nothing {
+            return Ok((plan, None));
         }
+        let earlier = EarlierRuns::read(&dirs::state()?, &start.directory)?;
+        plan.leave_out_kept(ensemble, (&earlier, job_log), self.resumed())?;
+        // Such results are recognised by their commands alone, so the options must be the same.
+        let options = |start: &RunStart| {
+            let words = start
+                .words
+                .iter()
+                .filter(|word| !word.starts_with("--resume"));
+            Vec::from_iter(words.take_while(|word| !word.starts_with(":::")).cloned())
+        };
+        let last = earlier.last_with(&start.job_log).unwrap_or(start);
+        let is_embedded = self.on.is_none() && self.master.is_none();
+        let takes_left = is_embedded && !self.resume_changed && options(last) == options(start);
+        Ok((plan, takes_left.then_some(last.file_time)))
     }
 
     /// Keeps the events of an embedded master for `muster report last`. Returns their file.
@@ -466,6 +507,7 @@ impl RunArgs {
 
     fn resumed(&self) -> Resumed {
         match (self.resume_failed, self.resume) {
+            _ if self.resume_changed => Resumed::Unchanged,
             (true, _) => Resumed::Succeeded,
             (false, true) => Resumed::Ended,
             (false, false) => Resumed::Nothing,

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Args;
-use muster_executor::{find_kept_sandbox, remove_expired};
+use muster_executor::{find_kept_sandbox, kept_variables, remove_expired};
 use muster_frontend::records::dirs;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::{MasterId, TaskId};
@@ -89,7 +89,7 @@ fn find_running(master: MasterId, task: TaskId) -> Option<TaskPlace> {
     numbers.sort_unstable();
     numbers.into_iter().find_map(|number| {
         let process = Path::new("/proc").join(number.to_string());
-        let variables = read_environment(&process)?;
+        let variables = read_environment(&process.join("environ"))?;
         let value = |wanted: &str| {
             let found = variables.iter().find(|(name, _)| name == wanted);
             found.map(|(_, value)| value.as_os_str())
@@ -104,9 +104,9 @@ fn find_running(master: MasterId, task: TaskId) -> Option<TaskPlace> {
     })
 }
 
-/// Reads the environment of a process of this user.
-fn read_environment(process: &Path) -> Option<Vec<(OsString, OsString)>> {
-    let bytes = fs::read(process.join("environ")).ok()?;
+/// Reads variables in the format of `/proc/PID/environ`.
+fn read_environment(file: &Path) -> Option<Vec<(OsString, OsString)>> {
+    let bytes = fs::read(file).ok()?;
     let variables = bytes.split(|byte| *byte == 0).filter_map(|entry| {
         let at = entry.iter().position(|byte| *byte == b'=')?;
         let text = |bytes: &[u8]| OsString::from_vec(bytes.to_vec());
@@ -120,8 +120,8 @@ fn find_kept(task: TaskId) -> Result<Option<TaskPlace>, CommandError> {
     remove_expired(&dir);
     let found = find_kept_sandbox(&dir, task.0);
     Ok(found.map(|directory| TaskPlace {
+        variables: read_environment(&kept_variables(&directory)).unwrap_or_default(),
         directory,
-        variables: Vec::new(),
     }))
 }
 

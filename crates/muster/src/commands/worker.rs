@@ -62,7 +62,7 @@ pub struct WorkerArgs {
     catalog: CatalogAddressArgs,
     /// Without a foreman at its site, work for a project whose whole name matches this regular expression [default:
     /// any]
-    #[arg(long, value_name = "REGEX", conflicts_with = "parent")]
+    #[arg(long, alias = "on", value_name = "REGEX", conflicts_with = "parent")]
     project: Option<NamePattern>,
     /// Name of the worker's site
     #[arg(long, value_name = "NAME", default_value = "home", value_parser = parse_name)]

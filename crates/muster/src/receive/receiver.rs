@@ -1,7 +1,7 @@
 //! Receives outcomes: brings their outputs, prints them, and tells the master.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +18,10 @@ use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::submit::OutputDir;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
-use muster_proto::{MasterId, TaskId, os_text};
+use muster_proto::{MasterId, TaskId, Time, os_text};
 use muster_report::escape::escape_control;
 use muster_report::outcome::describe_outcome;
+use muster_transport::clock::Clock;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::selection::note_left_results;
@@ -28,7 +29,8 @@ use super::{People, Selection, other_tasks, worse};
 use crate::args::{ReceiveArgs, describe_tasks};
 use crate::output::outcome_json;
 use crate::output::{
-    UnmatchedPatterns, describe_notes, describe_unplaced, print_warnings, shell_quote, stdout_error,
+    Tally, UnmatchedPatterns, describe_notes, describe_unplaced, print_warnings, shell_quote,
+    stdout_error,
 };
 use crate::submitted::LastWait;
 use crate::task_list::TaskFilter;
@@ -50,6 +52,9 @@ pub struct Receiver<'a> {
     /// The output patterns of each submit, by its first task.
     patterns: BTreeMap<TaskId, UnmatchedPatterns>,
     notes: RunNotes,
+    tally: Tally,
+    clock: Clock,
+    started: Time,
     received: TaskSet,
     /// The exit code for the received outcomes.
     exit: ExitCode,
@@ -62,6 +67,7 @@ impl<'a> Receiver<'a> {
         selection: &Selection,
         places: ResultPlaces,
     ) -> Result<Receiver<'a>, CommandError> {
+        let clock = Clock::start();
         Ok(Receiver {
             args,
             client,
@@ -74,6 +80,9 @@ impl<'a> Receiver<'a> {
             all_of: selection.all_of.is_some().then_some(selection.master),
             patterns: BTreeMap::new(),
             notes: RunNotes::default(),
+            tally: Tally::new(0),
+            started: clock.now(),
+            clock,
             received: TaskSet::default(),
             exit: ExitCode::Success,
         })
@@ -138,6 +147,11 @@ impl<'a> Receiver<'a> {
 
     /// Prints the notes about the results, and remembers that the user has them.
     pub fn finish(self) {
+        let (tally, is_for_people) = (&self.tally, !self.args.json);
+        // The line of a single task has not scrolled away.
+        if is_for_people && tally.done() > 1 {
+            eprint!("{}", tally.failures());
+        }
         print_warnings(self.notes.warnings());
         self.notes
             .summary()
@@ -145,6 +159,9 @@ impl<'a> Receiver<'a> {
             .for_each(|note| eprintln!(" {note}"));
         eprint!("{}", describe_notes(&self.places.notes()));
         self.patterns.values().for_each(UnmatchedPatterns::warn);
+        if is_for_people && tally.done() > 0 && (tally.failed > 0 || io::stderr().is_terminal()) {
+            eprintln!("{}", tally.summary(self.clock.now().since(self.started)));
+        }
         self.submitted.note_received(self.client, &self.received);
     }
 
@@ -192,7 +209,10 @@ impl<'a> Receiver<'a> {
                 self.note_exit(ExitCode::Failed);
             }
             let command = commands.get(&outcome.task).map(Vec::as_slice);
-            if self.add_notes(outcome, &written, command) && !self.args.json {
+            let lacks_program = self.add_notes(outcome, &written, command);
+            let words = || command.unwrap_or_default().to_vec();
+            self.tally.count(outcome, (!lacks_program).then_some(words));
+            if lacks_program && !self.args.json {
                 // A warning says it once for all tasks.
                 written
                     .stdout

@@ -114,7 +114,7 @@ impl FileTransfers {
                 let (link, local_store) = self.connect().await?;
                 match send_missing(&link, local_store, files, &self.sent_bytes).await {
                     Ok(()) => break,
-                    Err(failure) => tries = count_failure(failure, tries)?,
+                    Err(failure) => tries = count_failure(failure, tries).await?,
                 }
             }
         }
@@ -139,7 +139,7 @@ impl FileTransfers {
                 match sent.await {
                     // The URL is a hint. An older master refuses the request.
                     Ok(()) | Err(TransferError::Refused(_)) => break,
-                    Err(stop) => tries = count_failure(stop.into(), tries)?,
+                    Err(stop) => tries = count_failure(stop.into(), tries).await?,
                 }
             }
         }
@@ -202,7 +202,7 @@ impl FileTransfers {
             let before = download.remaining();
             let (link, local_store) = self.connect().await?;
             if let Err(failure) = download.receive_some(&link, local_store).await {
-                tries = count_failure(failure, tries)?;
+                tries = count_failure(failure, tries).await?;
             }
             if download.remaining() < before {
                 tries = TRIES_MAX;
@@ -288,14 +288,15 @@ impl From<ClientError> for TransferFailure {
     }
 }
 
-/// Returns the remaining tries after a failure.
+/// Returns the remaining tries after a failure, and after a pause that doubles with each.
 ///
 /// # Errors
 /// The failure is permanent, or it was the last try.
-fn count_failure(failure: TransferFailure, tries: u32) -> Result<u32, ClientError> {
+async fn count_failure(failure: TransferFailure, tries: u32) -> Result<u32, ClientError> {
     match failure {
         TransferFailure::Connection(stop) if tries > 1 => {
             tracing::debug!(why = %stop, "a transfer was interrupted; trying again");
+            sleep(FIRST_PAUSE * (1 << (TRIES_MAX - tries))).await;
             Ok(tries - 1)
         }
         TransferFailure::Connection(stop) => Err(stop.into()),
@@ -314,4 +315,6 @@ pub(super) fn file_error(path: &Path) -> impl FnOnce(io::Error) -> ClientError {
 
 /// Tries of one transfer on connections that open but fail. Connections that do not open are limited by the reconnect
 /// timeout.
-const TRIES_MAX: u32 = 8;
+const TRIES_MAX: u32 = 12;
+/// The pause before the second try. All pauses together outlast the take-over by a standby.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);

@@ -102,6 +102,19 @@ impl InputOption {
             .add_to(sandbox_files, input_files, row, sandbox_row)
     }
 
+    /// Returns the names of its files in the sandbox. A pattern stands for its matches, which may
+    /// become more.
+    pub(super) fn names(&self, row: &Row, sandbox_row: &Row) -> Vec<String> {
+        let whole = self.splits[0].path.fill_with(row, escape_pattern);
+        if is_input_pattern(&whole) {
+            return vec![whole];
+        }
+        self.plan(row, sandbox_row)
+            .into_iter()
+            .map(|it| it.name)
+            .collect()
+    }
+
     /// Returns the files that it names, without reading them.
     pub(super) fn plan(&self, row: &Row, sandbox_row: &Row) -> Vec<PlannedInput> {
         let found = self.splits.iter().find_map(|split| {

@@ -31,7 +31,7 @@ pub struct RestoreArgs {
     /// The backup
     file: PathBuf,
     /// Refuse the backup of any other project
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, alias = "on", value_name = "NAME")]
     project: Option<String>,
     /// Directory for the state; it must be missing or empty [default: that of the backup's project]
     #[arg(long, value_name = "DIR")]

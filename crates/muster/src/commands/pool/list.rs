@@ -38,9 +38,13 @@ pub struct ShowArgs {
 pub fn list(args: &ListArgs) -> Result<ExitCode, CommandError> {
     let mut rows = Vec::new();
     for site in args.site.sites()? {
+        let before = rows.len();
         for dir in PoolDir::all(&site.pools()) {
             let (definition, pool) = read(&dir)?;
             rows.push(summary(&site.name, &definition, &pool));
+        }
+        if !args.json && rows[before..].iter().any(|row| row["state"] == "runs") {
+            super::note_missing_foreman(&site);
         }
     }
     if args.json {

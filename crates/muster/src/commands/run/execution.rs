@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_frontend::describe::arguments::PlaceholderText;
@@ -10,7 +10,7 @@ use muster_frontend::describe::ensemble::{Ensemble, EnsembleTask};
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::receive::download::{TaskStreams, download};
 use muster_frontend::receive::notes::RunNotes;
-use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::receive::result_places::{FileTime, ResultPlaces};
 use muster_frontend::records::left_results::RecoveredResults;
 use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_windowed,
@@ -24,18 +24,19 @@ use muster_proto::{Span, TaskId};
 use muster_report::escape::escape_control;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
+use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::failure_limit::{HaltCondition, RunningTasks};
 use super::job_log::{JobLog, LoggedTask};
 use super::progress::Progress;
+use super::recorder::{DeliveredTask, Recorder};
 use super::result_files::ResultFiles;
 use super::resume_file::ResumeFile;
 use super::streams::{Streams, TaggedStreams};
-use super::tally::Tally;
 use super::window::Window;
 use crate::output::outcome_json;
-use crate::output::{UnmatchedPatterns, print_warnings, shell_quote, stdout_error};
+use crate::output::{Tally, UnmatchedPatterns, print_warnings, shell_quote, stdout_error};
 use crate::runtime::Interrupt;
 use crate::submitted::TaskRows;
 
@@ -64,6 +65,8 @@ pub struct Execution<'a> {
     pub halt: Option<HaltCondition>,
     /// Has a line for each ended task.
     pub job_log: JobLog,
+    /// Writes the record of the run.
+    pub recorder: Arc<Mutex<Recorder>>,
     /// Remembers the tasks at a running master that keeps no submits.
     pub resume_file: Option<ResumeFile>,
     /// Waits for the submitted tasks.
@@ -229,11 +232,15 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Delivers the results that a killed run has left.
+    /// Delivers the results that a killed run has left, which began at `since`.
     ///
     /// # Errors
     /// See [`Execution::run`].
-    pub async fn deliver_left(&mut self, left: RecoveredResults) -> Result<(), CommandError> {
+    pub async fn deliver_left(
+        &mut self,
+        left: RecoveredResults,
+        since: Option<FileTime>,
+    ) -> Result<(), CommandError> {
         let RecoveredResults {
             at,
             outcomes,
@@ -248,7 +255,18 @@ impl Execution<'_> {
             ..SubmittedPart::default()
         });
         self.client.put_files(&files).await?;
-        self.receive(outcomes).await
+        let own_start =
+            std::mem::replace(&mut lock(&self.recorder).since, since.unwrap_or_default());
+        let received = self.receive(outcomes).await;
+        lock(&self.recorder).since = own_start;
+        received
+    }
+
+    /// Asks an embedded master why attempts were lost, if some were.
+    pub async fn find_losses(&mut self) {
+        if self.tally.retried > 0 && self.master_use == MasterUse::Exclusive {
+            self.update_status().await;
+        }
     }
 
     /// Cancels the tasks without an outcome, and receives all outcomes.
@@ -340,18 +358,7 @@ impl Execution<'_> {
         };
         let places = &self.places;
         let written = download(self.client, &self.scratch, places, &outcomes, place).await?;
-        let mut unplaced = BTreeSet::new();
-        places.note(|notes| unplaced.extend(notes.unplaced.iter().map(|result| result.task)));
-        let logged = outcomes.iter().map(|outcome| {
-            let row = self.rows.row(outcome.task).unwrap_or_default();
-            LoggedTask {
-                number: self.ensemble.number_of(row),
-                command: self.ensemble.given_command_of(row),
-                outcome,
-                lacks_output: unplaced.contains(&outcome.task),
-            }
-        });
-        self.job_log.add(logged)?;
+        self.record(&outcomes, &written).await?;
         let mut last_printed = None;
         for (outcome, mut written) in outcomes.iter().zip(written) {
             let row = self.rows.row(outcome.task).unwrap_or_default();
@@ -386,6 +393,41 @@ impl Execution<'_> {
         }
         self.client.mark_delivered(&tasks).await?;
         Ok(())
+    }
+
+    /// Adds outcomes whose outputs are written to the record and the job log.
+    async fn record(
+        &mut self,
+        outcomes: &[Outcome],
+        written: &[TaskStreams],
+    ) -> Result<(), CommandError> {
+        let mut unplaced = BTreeSet::new();
+        self.places
+            .note(|notes| unplaced.extend(notes.unplaced.iter().map(|result| result.task)));
+        let row_of = |outcome: &Outcome| self.rows.row(outcome.task).unwrap_or_default();
+        let ended = outcomes
+            .iter()
+            .zip(written)
+            .filter(|(outcome, _)| !outcome.is_cancelled());
+        let tasks = ended.map(|it| {
+            DeliveredTask::new(
+                (&self.ensemble, row_of(it.0)),
+                it,
+                &self.output_dir,
+                &unplaced,
+            )
+        });
+        let tasks = Vec::from_iter(tasks);
+        let (recorder, ensemble) = (Arc::clone(&self.recorder), Arc::clone(&self.ensemble));
+        let added = spawn_blocking(move || lock(&recorder).add(&ensemble, tasks)).await;
+        added.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+        let logged = outcomes.iter().map(|outcome| LoggedTask {
+            number: self.ensemble.number_of(row_of(outcome)),
+            command: self.ensemble.given_command_of(row_of(outcome)),
+            outcome,
+            lacks_output: unplaced.contains(&outcome.task),
+        });
+        Ok(self.job_log.add(logged)?)
     }
 
     /// Adds an outcome to the notes. Returns whether a missing program is its whole failure.
@@ -468,12 +510,16 @@ impl Execution<'_> {
     }
 
     /// Asks the master for its status. A master that does not answer soon is skipped.
-    pub async fn update_status(&mut self) {
+    async fn update_status(&mut self) {
         if let Ok(Ok(status)) = timeout(STATUS_TIMEOUT, self.client.status()).await {
             self.window.update_slots(&status);
             self.tally.update_status(status);
         }
     }
+}
+
+fn lock(recorder: &Mutex<Recorder>) -> MutexGuard<'_, Recorder> {
+    recorder.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Says after a moment that running tasks are waited for. Never completes.

@@ -1,7 +1,9 @@
-//! The job log of `muster run`: a line for each task that has ended, in the columns of GNU parallel. By it a later run knows what is
-//! done.
+//! The job log of `muster run`: a line for each task that has ended, in the columns of GNU parallel.
+//!
+//! Without `--joblog`, the file is in the state directory and gets no lines, because the record
+//! has them. It still identifies the run's submit, and has the lines of earlier releases.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::env;
 use std::fmt::Write as _;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -13,6 +15,7 @@ use std::time::UNIX_EPOCH;
 use muster_frontend::FileError;
 use muster_frontend::describe::arguments::plain_text;
 use muster_frontend::describe::ensemble::Ensemble;
+use muster_frontend::records::comparison::Resumed;
 use muster_frontend::records::dirs;
 use muster_proto::os_text;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
@@ -21,26 +24,25 @@ use muster_transport::clock::wall_ms;
 
 use crate::output::shell_quote;
 
-/// The tasks that a run skips by the log of an earlier one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resumed {
-    /// Nothing: all tasks run, and the log begins anew.
-    Nothing,
-    /// Tasks that have ended do not run again.
-    Ended,
-    /// Tasks that have succeeded do not run again.
-    Succeeded,
+/// The place of a job log.
+#[derive(Debug)]
+pub struct JobLogPath {
+    pub path: PathBuf,
+    /// Whether the user has named it.
+    pub is_named: bool,
 }
+
+/// Whether each task that has ended has succeeded, by its place in the ensemble.
+pub type LoggedEnds = BTreeMap<u64, bool>;
 
 /// The log of a run.
 #[derive(Debug)]
 pub struct JobLog {
     file: File,
     path: PathBuf,
+    is_named: bool,
     /// Whether another run has the log open.
     is_in_use: bool,
-    /// The number of tasks that have failed by the log, and do not run again.
-    pub skipped_failures: usize,
 }
 
 /// A task that has ended.
@@ -53,62 +55,64 @@ pub struct LoggedTask<'a> {
     pub lacks_output: bool,
 }
 
-impl JobLog {
-    /// Opens the log at `path`, or the one of this directory and command. Removes from the ensemble what is done.
+impl JobLogPath {
+    /// Returns `named`, or the place of the log of this directory and command.
     ///
     /// # Errors
-    /// The log cannot be read or written.
-    pub fn open(
-        path: Option<&Path>,
-        command: &[String],
-        ensemble: &mut Ensemble,
-        resumed: Resumed,
-    ) -> Result<JobLog, FileError> {
-        let path = match path {
-            Some(path) => path.to_owned(),
-            None => {
-                default_path(command).map_err(|source| FileError::new(Path::new("."), source))?
-            }
-        };
+    /// There is no state directory.
+    pub fn new(named: Option<&Path>, command: &[String]) -> Result<JobLogPath, FileError> {
+        let path = named.map_or_else(|| default_path(command), |path| Ok(path.to_owned()));
+        Ok(JobLogPath {
+            path: path.map_err(|source| FileError::new(Path::new("."), source))?,
+            is_named: named.is_some(),
+        })
+    }
+
+    /// Returns the tasks of an ensemble that have ended by the log.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub fn read(&self, ensemble: &Ensemble) -> Result<LoggedEnds, FileError> {
+        let log = make_plain(&self.path).and_then(|()| File::open(&self.path));
+        match log.and_then(|log| find_ends(BufReader::new(log), ensemble)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LoggedEnds::new()),
+            read => read.map_err(|source| FileError::new(&self.path, source)),
+        }
+    }
+
+    /// Opens the log for a run. A named one begins anew unless the run resumes it.
+    ///
+    /// # Errors
+    /// The log cannot be written.
+    pub fn open(self, resumed: Resumed) -> Result<JobLog, FileError> {
+        let JobLogPath { path, is_named } = self;
         let failed = |source| FileError::new(&path, source);
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             fs::create_dir_all(dir).map_err(failed)?;
         }
-        let (mut is_torn, mut skipped_failures) = (false, 0);
-        if resumed != Resumed::Nothing {
-            match make_plain(&path).and_then(|()| File::open(&path)) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                opened => {
-                    let log = opened.map_err(failed)?;
-                    is_torn = has_torn_line(&log).map_err(failed)?;
-                    let done;
-                    (done, skipped_failures) =
-                        find_done(BufReader::new(log), ensemble, resumed).map_err(failed)?;
-                    ensemble.skip(done);
-                }
-            }
-        }
         let mut options = OpenOptions::new();
         options.create(true);
-        match resumed {
-            Resumed::Nothing => options.write(true).truncate(true),
-            Resumed::Ended | Resumed::Succeeded => options.append(true),
+        match is_named && resumed == Resumed::Nothing {
+            true => options.write(true).truncate(true),
+            false => options.append(true),
         };
         let mut file = options.open(&path).map_err(failed)?;
         if file.metadata().map_err(failed)?.len() == 0 {
             file.write_all(HEADER.as_bytes()).map_err(failed)?;
-        } else if is_torn {
+        } else if has_torn_line(&path).map_err(failed)? {
             file.write_all(b"\n").map_err(failed)?;
         }
         let is_in_use = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
         Ok(JobLog {
             file,
             path,
+            is_named,
             is_in_use,
-            skipped_failures,
         })
     }
+}
 
+impl JobLog {
     /// Returns the key of the submit that belongs to this very file; none if another run has it.
     pub fn submit_key(&self) -> Option<SubmitKey> {
         let found = self
@@ -135,7 +139,7 @@ impl JobLog {
         &self.path
     }
 
-    /// Adds tasks that have ended and whose outputs are in their places.
+    /// Adds tasks that have ended and whose outputs are in their places. A cancelled one stays open.
     ///
     /// # Errors
     /// The log cannot be written.
@@ -145,7 +149,7 @@ impl JobLog {
     ) -> Result<(), FileError> {
         let now = wall_ms() as f64 / 1e3;
         let mut lines = String::new();
-        for task in tasks {
+        for task in tasks.filter(|task| self.is_named && !task.outcome.is_cancelled()) {
             let (code, signal) = exit_of(&task);
             let ran = match &task.outcome.kind {
                 OutcomeKind::Ran { ran, .. } => Some(ran),
@@ -214,13 +218,13 @@ fn not_understood(line: usize) -> io::Error {
     ))
 }
 
-/// Returns the number, the success and the command of a task's line. None for the header, and for a
-/// line that a killed run has cut.
+/// Returns the number, the success and the command of a task's line. None for the header, for a line
+/// that a killed run has cut, and for a task that an earlier release has logged as cancelled.
 fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, ()> {
     let fields: Vec<&str> = line.splitn(9, '\t').map(str::trim).collect();
     let is_cut = HEADER.starts_with(line)
         || fields.len() < 9 && (is_last || fields[0].bytes().all(|byte| byte.is_ascii_digit()));
-    let [number, _, _, _, _, _, code, signal, command] = fields[..] else {
+    let [number, host, _, seconds, _, _, code, signal, command] = fields[..] else {
         return is_cut.then_some(None).ok_or(());
     };
     let (Ok(number), Ok(code), Ok(signal)) =
@@ -228,6 +232,9 @@ fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, 
     else {
         return is_cut.then_some(None).ok_or(());
     };
+    if (host, seconds, code, signal) == (":", "0.000", -1, 15) {
+        return Ok(None);
+    }
     // Spreadsheets put quotes around a field that has some.
     let unquoted = command
         .strip_prefix('"')
@@ -240,26 +247,23 @@ fn parse_line(line: &str, is_last: bool) -> Result<Option<(u64, bool, String)>, 
 }
 
 /// Returns whether the run that wrote a log was killed in the middle of a line.
-fn has_torn_line(log: &File) -> io::Result<bool> {
+fn has_torn_line(path: &Path) -> io::Result<bool> {
+    let log = File::open(path)?;
     let mut last = *b"\n";
     log.read_at(&mut last, log.metadata()?.len().saturating_sub(1))?;
     Ok(last != *b"\n")
 }
 
-/// Returns the places of the tasks that are done by a log, and how many of these have failed. The last line of a task counts.
+/// Returns the tasks that have ended by a log. The last line of a task counts.
 ///
 /// The ensemble is searched only for commands that no longer have their logged number.
-fn find_done(
-    log: impl BufRead,
-    ensemble: &Ensemble,
-    resumed: Resumed,
-) -> io::Result<(BTreeSet<u64>, usize)> {
-    let (mut done, mut failed) = (BTreeSet::new(), HashSet::new());
+fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<LoggedEnds> {
+    let mut ends = LoggedEnds::new();
     // Earlier releases have logged files by their names in the sandbox.
     let lines_of =
         |at| [ensemble.given_command_of(at), ensemble.command_of(at)].map(|it| one_line(&it));
-    // The logged numbers of done tasks that are elsewhere now, by command.
-    let mut moved: HashMap<String, BTreeSet<u64>> = HashMap::new();
+    // The logged numbers of ended tasks that are elsewhere now, by command.
+    let mut moved: HashMap<String, BTreeMap<u64, bool>> = HashMap::new();
     let mut lines = log.split(b'\n').zip(1..).peekable();
     while let Some((line, at)) = lines.next() {
         let line = line?;
@@ -269,45 +273,37 @@ fn find_done(
         let Some((number, has_succeeded, command)) = parsed else {
             continue;
         };
-        let command = command.as_str();
-        let is_same = |at: &u64| lines_of(*at).iter().any(|line| line == command);
-        let (set, member) = match ensemble.place_of(number).filter(is_same) {
-            Some(at) => (&mut done, at),
-            None => (moved.entry(command.to_owned()).or_default(), number),
+        let is_same = |at: &u64| lines_of(*at).contains(&command);
+        match ensemble.place_of(number).filter(is_same) {
+            Some(at) => ends.insert(at, has_succeeded),
+            None => moved
+                .entry(command)
+                .or_default()
+                .insert(number, has_succeeded),
         };
-        if has_succeeded {
-            failed.remove(command);
-        } else {
-            failed.insert(command.to_owned());
-        }
-        if has_succeeded || resumed == Resumed::Ended {
-            set.insert(member);
-        } else {
-            set.remove(&member);
-        }
     }
-    let mut left: usize = moved.values().map(BTreeSet::len).sum();
+    // A success is taken before a failure of the same command.
+    let sorted = |(command, ends): (String, BTreeMap<u64, bool>)| {
+        let mut ends = Vec::from_iter(ends.into_values());
+        ends.sort_unstable();
+        (command, ends)
+    };
+    let mut moved: HashMap<String, Vec<bool>> = moved.into_iter().map(sorted).collect();
+    let mut left: usize = moved.values().map(Vec::len).sum();
     for at in 0..ensemble.task_count().min(SEARCHED_TASKS_MAX) {
         if left == 0 {
             break;
         }
-        if !done.contains(&at)
-            && lines_of(at)
-                .iter()
-                .any(|it| moved.get_mut(it).and_then(BTreeSet::pop_first).is_some())
+        let known = ends.get(&at).copied();
+        let take = |line: &String| moved.get_mut(line)?.pop_if(|end| Some(*end) > known);
+        if known != Some(true)
+            && let Some(has_succeeded) = lines_of(at).iter().find_map(take)
         {
-            done.insert(at);
+            ends.insert(at, has_succeeded);
             left -= 1;
         }
     }
-    let has_failed = |at: &&u64| lines_of(**at).iter().any(|line| failed.contains(line));
-    let is_counted = resumed == Resumed::Ended && !failed.is_empty();
-    let failures = if is_counted {
-        done.iter().filter(has_failed).count()
-    } else {
-        0
-    };
-    Ok((done, failures))
+    Ok(ends)
 }
 
 fn default_path(command: &[String]) -> io::Result<PathBuf> {
@@ -339,19 +335,24 @@ mod tests {
     fn the_last_line_of_a_task_says_whether_it_is_done() {
         let log = format!(
             "{HEADER}1\tw\t0\t0\t0\t0\t0\t0\ta 1\n2\tw\t0\t0\t0\t0\t3\t0\ta 2\n3\tw\t0\t0\t0\t0\t0\t9\ta 3\n\
-             2\tw\t0\t0\t0\t0\t0\t0\ta 2\n4\tw\t0\t0\t0\t0\t0\t0\ta 1\ncut"
+             2\tw\t0\t0\t0\t0\t0\t0\ta 2\n4\tw\t0\t0\t0\t0\t0\t0\ta 1\n5\t:\t0\t0.000\t0\t0\t-1\t15\ta 1\ncut"
         );
-        let done = |line: &str, resumed| {
+        let ends = |line: &str| {
             let command = line.split(' ').map(str::to_owned).collect();
             let ensemble = Ensemble::new(&EnsembleSpec {
                 command,
                 ..EnsembleSpec::default()
             })
             .unwrap();
-            Vec::from_iter(find_done(log.as_bytes(), &ensemble, resumed).unwrap().0)
+            Vec::from_iter(find_ends(log.as_bytes(), &ensemble).unwrap())
         };
-        assert_eq!(done("a ::: 1 2 3 1 1", Resumed::Succeeded), [0, 1, 3]);
-        assert_eq!(done("a ::: 1 2 3 1 1", Resumed::Ended), [0, 1, 2, 3]);
-        assert_eq!(done("a ::: 3 1 1 2 1", Resumed::Succeeded), [1, 2, 3]);
+        assert_eq!(
+            ends("a ::: 1 2 3 1 1"),
+            [(0, true), (1, true), (2, false), (3, true)]
+        );
+        assert_eq!(
+            ends("a ::: 3 1 1 2 1"),
+            [(0, false), (1, true), (2, true), (3, true)]
+        );
     }
 }

@@ -9,7 +9,7 @@ use muster_report::amounts;
 use muster_report::escape::escape_control;
 use muster_transport::clock::Clock;
 
-use super::tally::Tally;
+use crate::output::Tally;
 
 /// Writes the progress to standard error.
 #[derive(Debug)]

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_frontend::describe::ensemble::{Ensemble, InputFiles, TaskDigests};
+use muster_frontend::records::comparison::Resumed;
 use muster_frontend::records::signer::random_key;
 use muster_frontend::submit::submit_ensemble::SubmittedPart;
 use muster_frontend::{Client, NewTasks};
@@ -17,7 +18,7 @@ use muster_proto::task::Template;
 use muster_proto::task_set::TaskSet;
 use tokio::task::spawn_blocking;
 
-use super::job_log::{JobLog, Resumed};
+use super::job_log::JobLog;
 use super::resume_file::ResumeFile;
 use crate::args::describe_tasks;
 use crate::error::SystemError;

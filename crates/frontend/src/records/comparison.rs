@@ -1,0 +1,41 @@
+//! Compares earlier work with wanted work (U2).
+
+/// The earlier outcomes that a run keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resumed {
+    /// None: all tasks run.
+    Nothing,
+    /// Those of tasks that have ended.
+    Ended,
+    /// Successes.
+    Succeeded,
+    /// Successes whose inputs are the same, and whose outputs are there.
+    Unchanged,
+}
+
+/// What has become of the last task with the identity of a wanted one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EarlierTask {
+    /// There was none, or it was interrupted.
+    Open,
+    /// It has failed.
+    Failed,
+    /// It has succeeded, and nothing has changed.
+    Succeeded,
+    /// It has succeeded with another version of its inputs.
+    OlderInput,
+    /// It has succeeded, and an output is gone or replaced.
+    LostOutput,
+}
+
+/// Returns whether a wanted task runs. Otherwise its earlier outcome counts.
+pub fn runs_again(earlier: EarlierTask, resumed: Resumed) -> bool {
+    match earlier {
+        EarlierTask::Open => true,
+        EarlierTask::Failed => resumed != Resumed::Ended,
+        EarlierTask::Succeeded => resumed == Resumed::Nothing,
+        EarlierTask::OlderInput | EarlierTask::LostOutput => {
+            matches!(resumed, Resumed::Nothing | Resumed::Unchanged)
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! What the recorded runs of one directory have done last with each task.
+
+use std::collections::{HashMap, HashSet};
+use std::path::{Path, PathBuf};
+
+use super::run_record::{Entry, RunRecord, RunStart, TaskEntry, run_numbers};
+use crate::FileError;
+use crate::describe::ensemble::short_digest;
+use crate::describe::sandbox_path::local_path;
+
+/// The last state of each task, by its identity.
+#[derive(Debug, Default)]
+pub struct EarlierRuns {
+    tasks: HashMap<u64, RecordedTask>,
+    /// The digests of the command lines of ended tasks.
+    commands: HashSet<u64>,
+    /// The digest that was last delivered to a path and the index of its run, by the digest of the path.
+    contents: HashMap<u64, (u64, usize)>,
+    /// The numbers under which tasks have ended.
+    numbers: HashSet<u64>,
+    /// The runs, oldest first.
+    runs: Vec<EarlierRun>,
+}
+
+/// A recorded run.
+#[derive(Debug)]
+pub struct EarlierRun {
+    /// Its number.
+    pub number: u64,
+    /// Its record.
+    pub path: PathBuf,
+    /// What it is.
+    pub start: RunStart,
+    /// Whether its command is still running.
+    pub is_running: bool,
+}
+
+/// The last entry for a task.
+#[derive(Debug)]
+pub struct RecordedTask {
+    /// The index of its run.
+    run: usize,
+    /// Its end, without the command; `None` while it is open.
+    pub end: Option<TaskEntry>,
+}
+
+impl EarlierRuns {
+    /// Reads the records, below `state`, of the runs in `directory`.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn read(state: &Path, directory: &str) -> Result<EarlierRuns, FileError> {
+        let mut earlier = EarlierRuns::default();
+        for number in run_numbers(state) {
+            let record = RunRecord::open(state, number)?;
+            if let Some(record) = record.filter(|it| it.start.directory == directory) {
+                earlier.add_run(record)?;
+            }
+        }
+        Ok(earlier)
+    }
+
+    fn add_run(&mut self, mut record: RunRecord) -> Result<(), FileError> {
+        let run = self.runs.len();
+        if record.start.replaces_earlier {
+            let is_replaced =
+                |it: &&mut RecordedTask| self.runs[it.run].start.job_log == record.start.job_log;
+            for task in self.tasks.values_mut().filter(is_replaced) {
+                *task = RecordedTask { run, end: None };
+            }
+        }
+        while let Some(entry) = record.next_entry()? {
+            match entry {
+                Entry::Open(identities) => {
+                    let open = identities
+                        .into_iter()
+                        .map(|it| (it, RecordedTask { run, end: None }));
+                    self.tasks.extend(open);
+                }
+                Entry::Task(task) => self.add_task(run, task),
+                Entry::Exit(_) => {}
+            }
+        }
+        self.runs.push(EarlierRun {
+            number: record.number,
+            path: record.path().to_owned(),
+            is_running: record.is_running,
+            start: record.start,
+        });
+        Ok(())
+    }
+
+    fn add_task(&mut self, run: usize, mut task: TaskEntry) {
+        self.commands
+            .insert(short_digest(&std::mem::take(&mut task.command)));
+        self.numbers.insert(task.number);
+        let delivered = task.delivered.iter();
+        self.contents
+            .extend(delivered.map(|(path, digest)| (short_digest(path), (*digest, run))));
+        let (identity, end) = (task.identity, Some(task));
+        self.tasks.insert(identity, RecordedTask { run, end });
+    }
+
+    /// Returns the last entry for the task of this identity, with its run.
+    pub fn task(&self, identity: u64) -> Option<(&RecordedTask, &EarlierRun)> {
+        self.tasks
+            .get(&identity)
+            .map(|task| (task, &self.runs[task.run]))
+    }
+
+    /// Returns the number of identities.
+    pub fn task_count(&self) -> usize {
+        self.tasks.len()
+    }
+
+    /// Iterates over the numbers under which tasks have ended.
+    pub fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.numbers.iter().copied()
+    }
+
+    /// Returns whether a task with this command line has ended, whatever its identity.
+    pub fn has_command(&self, command: &str) -> bool {
+        self.commands.contains(&short_digest(&command))
+    }
+
+    /// Returns whether an output of a task is gone, or a later run has replaced it.
+    pub fn has_lost_output(&self, task: &TaskEntry) -> bool {
+        let own_run = self.tasks.get(&task.identity).map(|it| it.run);
+        task.delivered.iter().any(|(path, digest)| {
+            let last = self.contents.get(&short_digest(path));
+            last.is_some_and(|(last, run)| last != digest && Some(*run) > own_run)
+                || local_path(path).symlink_metadata().is_err()
+        })
+    }
+
+    /// Returns the last run with this job log.
+    pub fn last_with(&self, job_log: &str) -> Option<&RunStart> {
+        self.runs
+            .iter()
+            .map(|run| &run.start)
+            .rfind(|start| start.job_log == job_log)
+    }
+}

@@ -1,0 +1,253 @@
+//! The record of one run: a file of JSON lines that only grows, and that its command holds locked.
+//!
+//! The first line is the [`RunStart`], and each other one an [`Entry`]. A line that a crash has
+//! cut, or that a later release has added, is skipped.
+
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, BufRead as _, BufReader, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::FileError;
+use crate::receive::result_places::FileTime;
+use crate::records::dirs;
+
+/// What a run is. Texts are as [`muster_proto::os_text`] says.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RunStart {
+    /// Milliseconds since 1970.
+    pub started_ms: u64,
+    /// The same moment by the clock of the file system.
+    pub file_time: FileTime,
+    /// The working directory.
+    pub directory: String,
+    /// The command line, without the path of this program.
+    pub words: Vec<String>,
+    /// The job log.
+    pub job_log: String,
+    /// The number of tasks that it runs.
+    pub tasks: u64,
+    /// Whether it runs all its tasks anew, and these are too many for an [`Entry::Open`].
+    pub replaces_earlier: bool,
+}
+
+/// Something that a run has done.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Entry {
+    /// It is going to run the tasks with these identities.
+    Open(Vec<u64>),
+    /// A task has ended.
+    Task(TaskEntry),
+    /// The run has ended with this exit code.
+    Exit(i32),
+}
+
+/// A task that has ended, and was not cancelled.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TaskEntry {
+    /// Its number in the run, counted from 1.
+    pub number: u64,
+    /// The digest of its identity.
+    pub identity: u64,
+    /// Its command line.
+    pub command: String,
+    /// The cause of its failure; `None` for a success whose outputs are here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// Its run time.
+    pub wall_ms: u64,
+    /// The digest of its inputs; `None` if they changed during the run.
+    pub version: Option<u64>,
+    /// The inputs of a task in place. Those of other tasks follow from the command.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub read: Vec<String>,
+    /// The paths of its first outputs, each with a digest of its contents. That of a directory is 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delivered: Vec<(String, u64)>,
+}
+
+/// The record of this command's run.
+#[derive(Debug)]
+pub struct RecordWriter {
+    file: File,
+    path: PathBuf,
+}
+
+/// The record of any run.
+#[derive(Debug)]
+pub struct RunRecord {
+    /// Its number. Later runs have greater ones.
+    pub number: u64,
+    /// What the run is.
+    pub start: RunStart,
+    /// Whether its command is still running.
+    pub is_running: bool,
+    path: PathBuf,
+    rest: BufReader<File>,
+}
+
+impl RecordWriter {
+    /// Begins a record below the directory `state`, and removes those whose time is over.
+    ///
+    /// # Errors
+    /// The record cannot be written.
+    pub fn create(state: &Path, start: &RunStart) -> Result<RecordWriter, FileError> {
+        let dir = state.join(RECORDS);
+        dirs::create_private(&dir).map_err(|source| FileError::new(&dir, source))?;
+        let earlier = run_numbers(state);
+        let mut number = earlier.last().map_or(1, |last| last + 1);
+        let mut options = OpenOptions::new();
+        options.append(true).create_new(true).mode(0o600);
+        let mut writer = loop {
+            let path = dir.join(number.to_string());
+            match options.open(&path) {
+                Ok(file) => break RecordWriter { file, path },
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+                Err(source) => return Err(FileError::new(&path, source)),
+            }
+        };
+        // On a file system without locks, the run only seems to have ended.
+        writer.file.lock().ok();
+        writer.write(std::slice::from_ref(start))?;
+        remove_expired(&dir, &earlier, &writer.file);
+        Ok(writer)
+    }
+
+    /// Appends entries.
+    ///
+    /// # Errors
+    /// The record cannot be written.
+    pub fn add(&mut self, entries: &[Entry]) -> Result<(), FileError> {
+        self.write(entries)
+    }
+
+    fn write(&mut self, lines: &[impl Serialize]) -> Result<(), FileError> {
+        let mut bytes = Vec::new();
+        let encoded = lines.iter().try_for_each(|line| {
+            serde_json::to_writer(&mut bytes, line)?;
+            bytes.write_all(b"\n")
+        });
+        let written = encoded.and_then(|()| self.file.write_all(&bytes));
+        written.map_err(|source| FileError::new(&self.path, source))
+    }
+}
+
+impl RunRecord {
+    /// Opens the record of a run; `None` if there is none, or if its first line is not written.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn open(state: &Path, number: u64) -> Result<Option<RunRecord>, FileError> {
+        let path = state.join(RECORDS).join(number.to_string());
+        let failed = |source| FileError::new(&path, source);
+        let file = match File::open(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(failed)?,
+        };
+        let is_running = matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
+        let (mut rest, mut line) = (BufReader::new(file), Vec::new());
+        rest.read_until(b'\n', &mut line).map_err(failed)?;
+        Ok(serde_json::from_slice(&line).ok().map(|start| RunRecord {
+            number,
+            start,
+            is_running,
+            path,
+            rest,
+        }))
+    }
+
+    /// Returns where the record is.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the next entry.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn next_entry(&mut self) -> Result<Option<Entry>, FileError> {
+        loop {
+            let mut line = Vec::new();
+            let read = self.rest.read_until(b'\n', &mut line);
+            if read.map_err(|source| FileError::new(&self.path, source))? == 0 {
+                return Ok(None);
+            }
+            if let Ok(entry) = serde_json::from_slice(&line) {
+                return Ok(Some(entry));
+            }
+        }
+    }
+}
+
+/// Returns the numbers of the recorded runs, in ascending order.
+pub fn run_numbers(state: &Path) -> Vec<u64> {
+    let entries = fs::read_dir(state.join(RECORDS))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let mut numbers = Vec::from_iter(numbers);
+    numbers.sort_unstable();
+    numbers
+}
+
+/// Removes the oldest records, up to the first that is to stay. So no outcome outlasts a later one.
+fn remove_expired(dir: &Path, numbers: &[u64], newest: &File) {
+    let modified = |file: &File| file.metadata().and_then(|it| it.modified()).ok();
+    let is_expired = |path: &PathBuf| {
+        let age = |file: &File| modified(newest)?.duration_since(modified(file)?).ok();
+        File::open(path)
+            .is_ok_and(|file| age(&file) > Some(LIFETIME) && file.try_lock_shared().is_ok())
+    };
+    let paths = numbers.iter().map(|number| dir.join(number.to_string()));
+    for path in paths.take_while(is_expired) {
+        // Another command may remove it at the same time.
+        drop(fs::remove_file(path));
+    }
+}
+
+/// The directory of the records, below the state directory.
+const RECORDS: &str = "records";
+/// The time that a record stays after its last entry.
+const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    #[test]
+    fn a_record_is_private_survives_a_cut_line_and_expires() {
+        let state = tempfile::tempdir().unwrap();
+        let create = || RecordWriter::create(state.path(), &RunStart::default()).unwrap();
+        let mut first = create();
+        first.add(&[Entry::Exit(3)]).unwrap();
+        first.file.write_all(b"{\"task\":{\"num").unwrap();
+        let written = first.file.metadata().unwrap();
+        first
+            .file
+            .set_modified(written.modified().unwrap() - 2 * LIFETIME)
+            .unwrap();
+
+        let mut read = RunRecord::open(state.path(), 1).unwrap().unwrap();
+        assert!(read.is_running);
+        assert!(matches!(read.next_entry(), Ok(Some(Entry::Exit(3)))));
+        assert!(matches!(read.next_entry(), Ok(None)));
+        assert_eq!(written.permissions().mode() & 0o077, 0);
+
+        create();
+        assert_eq!(
+            run_numbers(state.path()),
+            [1, 2],
+            "a running command keeps its record"
+        );
+        first.file.unlock().unwrap();
+        create();
+        assert_eq!(run_numbers(state.path()), [2, 3]);
+    }
+}

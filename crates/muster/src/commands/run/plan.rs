@@ -1,0 +1,173 @@
+//! Leaves out the tasks whose earlier outcomes count, by the records and the job log (U2).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+
+use muster_frontend::FileError;
+use muster_frontend::describe::ensemble::{Ensemble, TaskIdentities, TaskVersions};
+use muster_frontend::records::comparison::{EarlierTask, Resumed, runs_again};
+use muster_frontend::records::earlier_runs::EarlierRuns;
+use muster_frontend::records::run_record::TaskEntry;
+use muster_proto::diagnostic::ExitCode;
+
+use super::job_log::{JobLogPath, LoggedEnds};
+use crate::output::{print_warnings, shell_quote};
+
+/// What a run knows of its tasks beyond their descriptions.
+#[derive(Debug)]
+pub struct Plan {
+    pub identities: TaskIdentities,
+    pub versions: TaskVersions,
+    /// The tasks that do not run.
+    pub kept: KeptTasks,
+}
+
+/// The numbers of tasks that do not run again, although they are not simply done.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeptTasks {
+    failed: u64,
+    with_older_input: u64,
+    with_lost_output: u64,
+}
+
+impl Plan {
+    /// Removes from the ensemble the tasks that do not run again.
+    ///
+    /// # Errors
+    /// The job log cannot be read, or another command is running some of the tasks.
+    pub fn leave_out_kept(
+        &mut self,
+        ensemble: &mut Ensemble,
+        (earlier, job_log): (&EarlierRuns, &JobLogPath),
+        resumed: Resumed,
+    ) -> Result<(), FileError> {
+        let logged = job_log.read(ensemble)?;
+        let recorded = self.find_recorded(ensemble, earlier)?;
+        let mut kept = BTreeSet::new();
+        for &at in BTreeSet::from_iter(recorded.keys().chain(logged.keys())) {
+            let state = match find_end(ensemble, at, (earlier, &recorded), (job_log, &logged)) {
+                KnownEnd::Plain(state) => state,
+                KnownEnd::Success(entry) if earlier.has_lost_output(entry) => {
+                    EarlierTask::LostOutput
+                }
+                KnownEnd::Success(entry) if self.versions.is_current(ensemble, at, entry) => {
+                    EarlierTask::Succeeded
+                }
+                KnownEnd::Success(_) => EarlierTask::OlderInput,
+            };
+            if !runs_again(state, resumed) {
+                kept.insert(at);
+                self.kept.failed += u64::from(state == EarlierTask::Failed);
+                self.kept.with_older_input += u64::from(state == EarlierTask::OlderInput);
+                self.kept.with_lost_output += u64::from(state == EarlierTask::LostOutput);
+            }
+        }
+        ensemble.skip(kept);
+        Ok(())
+    }
+
+    /// Returns the last recorded entry of each wanted task that has one, by its place.
+    fn find_recorded<'a>(
+        &mut self,
+        ensemble: &Ensemble,
+        earlier: &'a EarlierRuns,
+    ) -> Result<RecordedEnds<'a>, FileError> {
+        let movable = 1..=ensemble.task_count().min(TaskIdentities::MOVABLE_MAX);
+        let later = earlier
+            .numbers()
+            .filter(|number| *number > TaskIdentities::MOVABLE_MAX);
+        let mut found = RecordedEnds::new();
+        for number in movable.chain(later) {
+            if found.len() == earlier.task_count() {
+                break;
+            }
+            let task = earlier.task(self.identities.of(ensemble, number));
+            let Some((at, (task, run))) = ensemble.place_of(number).zip(task) else {
+                continue;
+            };
+            if task.end.is_none() && run.is_running {
+                let cause = format!(
+                    "run {0} is still working on these tasks; wait for its end, or interrupt it (muster runs {0})",
+                    run.number
+                );
+                return Err(FileError::new(&run.path, io::Error::other(cause)));
+            }
+            found.insert(at, task.end.as_ref());
+        }
+        Ok(found)
+    }
+}
+
+/// The recorded end of tasks, by their places. An open task has none.
+type RecordedEnds<'a> = BTreeMap<u64, Option<&'a TaskEntry>>;
+
+enum KnownEnd<'a> {
+    Plain(EarlierTask),
+    /// A success whose files can be compared.
+    Success(&'a TaskEntry),
+}
+
+/// Joins what the records and the job log say of a task.
+///
+/// A named job log decides what has ended. Otherwise the log only counts for tasks that no record
+/// has, because an earlier release has run them.
+fn find_end<'a>(
+    ensemble: &Ensemble,
+    at: u64,
+    (earlier, recorded): (&EarlierRuns, &RecordedEnds<'a>),
+    (job_log, logged): (&JobLogPath, &LoggedEnds),
+) -> KnownEnd<'a> {
+    let entry = recorded.get(&at);
+    let success = entry
+        .copied()
+        .flatten()
+        .filter(|entry| entry.failure.is_none());
+    let has_succeeded = match entry {
+        Some(end) if !job_log.is_named => end.map(|_| success.is_some()),
+        // The logged task had the same command, and was another one.
+        None if earlier.has_command(&shell_quote(&ensemble.given_command_of(at))) => None,
+        Some(_) | None => logged.get(&at).copied(),
+    };
+    match (has_succeeded, success) {
+        (None, _) => KnownEnd::Plain(EarlierTask::Open),
+        (Some(false), _) => KnownEnd::Plain(EarlierTask::Failed),
+        (Some(true), None) => KnownEnd::Plain(EarlierTask::Succeeded),
+        (Some(true), Some(entry)) => KnownEnd::Success(entry),
+    }
+}
+
+impl KeptTasks {
+    /// Returns whether all are simply done.
+    pub fn are_done(self) -> bool {
+        self.failed + self.with_older_input + self.with_lost_output == 0
+    }
+
+    /// Reports the tasks, and returns the exit code for them and for a run that has ended with `exit`.
+    pub fn report(self, exit: ExitCode) -> ExitCode {
+        let outdated = [
+            (
+                self.with_older_input,
+                "used an input that has changed since",
+            ),
+            (self.with_lost_output, "have lost an output"),
+        ];
+        let outdated = outdated.iter().filter(|(count, _)| *count > 0);
+        print_warnings(outdated.map(|(count, what)| {
+            format!(
+                "{count} task(s) that succeeded before {what}; --resume-changed runs them again"
+            )
+        }));
+        if self.failed == 0 {
+            return exit;
+        }
+        eprintln!(
+            " {} task(s) have failed before; --resume-failed runs them again",
+            self.failed
+        );
+        if exit == ExitCode::Success {
+            ExitCode::Failed
+        } else {
+            exit
+        }
+    }
+}
