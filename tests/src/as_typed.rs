@@ -124,7 +124,7 @@ fn u1_wildcards_send_what_they_match_except_outputs() {
         printed("--output '*.fq' 'cat {}_L*.fq | wc -l; touch {}.new.fq' ::: s1"),
         "2\n"
     );
-    assert_eq!(printed("'cat ../up/*.fq | wc -l'"), "2\n");
+    assert_eq!(printed("'cat ../up/*.fq* | wc -l'"), "3\n");
     assert_eq!(
         printed("'cat {=s/R1/R2/=} {}.? | wc -l' ::: $PWD/../up/m_R1.fq"),
         "2\n"
@@ -227,7 +227,7 @@ fn u1_each_hint_about_files_works_when_it_is_followed() {
             "2\n",
         ),
         ("'ls -d * | grep ^IN | wc -l'", "* matches only", "1\n"),
-        ("'find . -name INCAR | wc -l'", ". has only", "1\n"),
+        ("'find . | grep /IN | wc -l'", ". has only", "1\n"),
         (
             "'sh index.sh {1} | wc -l' ::: $PWD/../up/g.fa ::: 1 2",
             "/up/g.fa.bwt;",

@@ -109,6 +109,12 @@ fn people_wait_for_the_tasks_of_others_and_take_only_their_own_results() {
     assert_eq!(run(&fixture, "wait all --everyone", 0).stdout, "second\n");
     run(&fixture, "submit --feature none true", 0);
     run(&fixture, &format!("wait {carol} 4 --timeout 1"), 4);
+    run(&fixture, &format!("submit {carol} --feature none true"), 0);
+    let cancelled = run(&fixture, "cancel all", 0);
+    assert!(
+        cancelled.stderr.contains("other people: task 5") && cancelled.stdout == "2\n",
+        "{cancelled:?}"
+    );
 }
 
 #[test]
@@ -334,5 +340,27 @@ fn a_wait_ends_with_its_failures_and_a_stopped_project_is_named() {
     assert!(
         ran.stderr.contains("muster master --project lab starts it"),
         "{ran:?}"
+    );
+}
+
+#[test]
+fn submits_of_several_directories_get_their_own_outputs() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    let run_in = |dir: &str, line: &str| {
+        fixture.write(&format!("{dir}/notes"), "");
+        let mut command = fixture.muster(line);
+        command.current_dir(fixture.work().join(dir));
+        Running::start(command).finish(LONG).ended_with(0).stderr
+    };
+    run_in("a", "submit --output r 'echo a > r'");
+    run_in("b", "submit --output r 'echo b > r'");
+    assert!(run_in("b", "wait").contains("directories of their submits"));
+    run_in("a", "submit --output r 'echo alone > r'");
+    assert!(run_in("c", "wait").contains("were submitted in"));
+
+    assert_eq!(
+        ["a/r", "b/r", "c/r"].map(|name| fixture.read(name)),
+        ["a\n", "b\n", "alone\n"]
     );
 }

@@ -1,6 +1,7 @@
 //! What commands write to the terminal. Standard output is data, standard error is for people.
 
 mod catalog_item;
+mod confirm;
 mod duration;
 mod missing_part;
 mod on_done;
@@ -15,6 +16,7 @@ mod terminal_reporter;
 mod unmatched_patterns;
 
 pub use catalog_item::item_json;
+pub use confirm::confirm;
 pub use duration::format_minutes;
 pub use missing_part::MissingPart;
 pub use muster_proto::shell::quote_line as shell_quote;

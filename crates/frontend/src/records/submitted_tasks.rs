@@ -6,7 +6,7 @@
 
 mod history;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::path::{self, Path, PathBuf};
@@ -32,7 +32,7 @@ pub use history::{SubmitHistory, UnreportedLosses};
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Line {
-    Part(Part),
+    Part(Box<Part>),
     /// The user knows how the tasks of these ranges have ended, or that they are lost.
     Reported(Incarnation, Vec<TaskRange>),
     /// Outputs of these tasks could not be placed, and were kept in this directory.
@@ -63,6 +63,9 @@ pub struct SubmitDescription {
     /// Whether its commands are lines for the default shell.
     #[serde(default)]
     pub prefers_bash: bool,
+    /// The directory in which it was given. Earlier releases record none.
+    #[serde(default)]
+    pub origin: Option<String>,
     /// Its directory, with the inputs and outputs of all its tasks; none if these are too many.
     #[serde(default)]
     pub files: Option<(String, SentFiles)>,
@@ -184,7 +187,7 @@ impl SubmitRecorder {
                     output_dirs,
                     description,
                 };
-                append(&self.file, &Line::Part(part))
+                append(&self.file, &Line::Part(Box::new(part)))
             });
             written.map_err(|source| FileError::new(&self.dir, source))?;
         }
@@ -344,6 +347,22 @@ impl SubmittedTasks {
         Some((part.submit, &part.description))
     }
 
+    /// Returns the directories in which the submits of `tasks` were given.
+    pub fn origins(&self, client: &Client, tasks: &TaskSet) -> BTreeSet<String> {
+        let is_meant = |part: &&Part| {
+            let mut present = tasks.present_in(part.range);
+            present.any(|(task, _)| {
+                client
+                    .identify(task)
+                    .is_some_and(|it| it.incarnation == part.incarnation)
+            })
+        };
+        let parts = self.parts.values().filter(is_meant);
+        parts
+            .filter_map(|part| part.description.origin.clone())
+            .collect()
+    }
+
     /// Returns the time at which a task's submit began, by the clock of this computer's files.
     pub fn submit_time(&self, client: &Client, task: TaskId) -> Option<FileTime> {
         self.part_of(client, task)?.at
@@ -397,7 +416,7 @@ impl SubmittedTasks {
             self.offset += line.len() as u64;
             match serde_json::from_slice(&line) {
                 Ok(Line::Part(part)) => {
-                    self.parts.insert((part.incarnation, part.range.0), part);
+                    self.parts.insert((part.incarnation, part.range.0), *part);
                 }
                 Ok(Line::Reported(incarnation, ranges)) => {
                     self.reported.entry(incarnation).or_default().extend(ranges);

@@ -1,12 +1,16 @@
 //! `muster cancel`: cancels tasks.
 
 use clap::Args;
+use muster_frontend::{Client, TaskRange};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::KnownState;
+use tokio::task::spawn_blocking;
 
-use crate::args::{MasterAddressArgs, check_not_reissued};
-use crate::output::print;
+use crate::args::{MasterAddressArgs, TaskSelector, check_not_reissued, describe_tasks};
+use crate::output::{confirm, print};
 use crate::task_list::TaskFilter;
 
 /// Cancel tasks that have not ended
@@ -26,8 +30,12 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     let tasks = TaskFilter::parse(&text, &master)?;
     let (count, is_limited) = master.with_client(async |client| {
         check_not_reissued(&text, &name, &client.numbering().await?)?;
+        let mut ranges = tasks.ranges(client).await?;
+        if matches!(TaskSelector::parse(&text), Ok(TaskSelector::All)) {
+            ranges = confirm_others(client, ranges).await?;
+        }
         let mut count = 0;
-        for ranges in tasks.ranges(client).await?.chunks(RANGES_MAX) {
+        for ranges in ranges.chunks(RANGES_MAX) {
             count += client.stop(ranges.to_vec()).await?;
         }
         Ok((count, client.user().role == Role::Submitter))
@@ -38,4 +46,39 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
         );
     }
     print(&format!("{count}\n"))
+}
+
+/// Tells an owner which open tasks among `all` are those of other people. Returns the tasks to cancel.
+async fn confirm_others(
+    client: &Client,
+    all: Vec<TaskRange>,
+) -> Result<Vec<TaskRange>, CommandError> {
+    if client.user().role != Role::User {
+        return Ok(all);
+    }
+    let numbering = client.numbering().await?;
+    let issued = all.iter().flat_map(|range| numbering.issued_in(*range));
+    let issued: TaskSet = issued.map(|issued| issued.range()).collect();
+    let states = client.durable_states(&issued).await?.unwrap_or_default();
+    let open = states.iter().filter(|it| it.state == KnownState::Open);
+    let [own, others] = [true, false].map(|is_own| {
+        Vec::from_iter(
+            open.clone()
+                .filter(|it| it.is_own == is_own)
+                .map(|it| it.range),
+        )
+    });
+    if others.is_empty() {
+        return Ok(all);
+    }
+    eprintln!(
+        " this includes tasks of other people: {}",
+        describe_tasks(&others)
+    );
+    let answer = spawn_blocking(|| confirm("Cancel theirs too?")).await;
+    Ok(if matches!(answer, Ok(None | Some(true))) {
+        all
+    } else {
+        own
+    })
 }

@@ -6,8 +6,6 @@ mod revoke;
 mod rotate;
 mod spread;
 
-use std::io::{self, IsTerminal as _};
-
 use clap::{Args, Subcommand};
 use muster_proto::certificates::PEOPLE;
 use muster_proto::diagnostic::{CommandError, ExitCode};
@@ -121,19 +119,6 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
         eprintln!("The masters here accept connections from this host only.");
     }
     print(&format!("{token}\n"))
-}
-
-/// Asks a question on the terminal; `None` without one.
-fn confirm(question: &str) -> Option<bool> {
-    if !io::stdin().is_terminal() {
-        return None;
-    }
-    eprint!("{question} [y/N] ");
-    let mut answer = String::new();
-    Some(
-        io::stdin().read_line(&mut answer).is_ok()
-            && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"),
-    )
 }
 
 /// What an invitation or a certificate is for.

@@ -144,6 +144,7 @@ fn describe(spec: &EnsembleSpec, ensemble: &Ensemble) -> SubmitDescription {
         category: ensemble.category().to_owned(),
         patterns: OutputPatterns::of_spec(spec),
         prefers_bash: ensemble.prefers_bash(),
+        origin: directory.clone(),
         files: directory.zip(ensemble.declared_files(RECORDED_FILES_MAX)),
     }
 }

@@ -1,11 +1,12 @@
 //! Receives outcomes: brings their outputs, prints them, and tells the master.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, IsTerminal as _, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::download::{TaskStreams, download, keep_unplaced};
 use muster_frontend::receive::notes::{RunNotes, TaskFacts};
@@ -14,8 +15,9 @@ use muster_frontend::records::signer::{Signer, locate};
 use muster_frontend::records::submitted_tasks::{SubmitDescription, SubmittedTasks};
 use muster_frontend::{Client, OutcomeWatch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::submit::OutputDir;
+use muster_proto::task::OutputLocation;
 use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
 use muster_proto::{MasterId, TaskId, Time, os_text};
@@ -46,6 +48,9 @@ pub struct Receiver<'a> {
     submitted: SubmittedTasks,
     signer: Option<Signer>,
     has_named_foreign_dir: bool,
+    /// The directories in which the awaited tasks were submitted.
+    origins: BTreeSet<String>,
+    has_named_origin: bool,
     people: People,
     /// The master, if the wait is for `all`.
     all_of: Option<MasterId>,
@@ -68,12 +73,15 @@ impl<'a> Receiver<'a> {
         places: ResultPlaces,
     ) -> Result<Receiver<'a>, CommandError> {
         let clock = Clock::start();
+        let submitted = SubmittedTasks::read(selection.master)?;
         Ok(Receiver {
             args,
             client,
             scratch: command_scratch(Cleanup::Remove)?,
             places: Arc::new(places),
-            submitted: SubmittedTasks::read(selection.master)?,
+            origins: submitted.origins(client, &selection.watched),
+            has_named_origin: false,
+            submitted,
             signer: None,
             has_named_foreign_dir: false,
             people: selection.people,
@@ -265,9 +273,38 @@ impl<'a> Receiver<'a> {
                 // A master of an earlier release has kept none.
                 None => self.submitted.output_dir(self.client, outcome.task)?,
             };
+            let dir = dir.or_else(|| self.origin_as_place(outcome));
             dirs.extend(dir.map(|dir| (outcome.task, dir)));
         }
         Ok(dirs)
+    }
+
+    /// Returns the directory of a task's submit, if the wait has submits of several directories.
+    /// Says once where outputs go, if that is not both the current directory and that of the submit.
+    fn origin_as_place(&mut self, outcome: &Outcome) -> Option<PathBuf> {
+        let (_, submit) = self.submitted.description(self.client, outcome.task)?;
+        let origin = submit.origin.as_ref()?;
+        if !self.origins.contains(origin) {
+            self.origins.insert(origin.clone());
+        }
+        let (path, has_several) = (local_path(origin), self.origins.len() > 1);
+        let has_outputs = matches!(&outcome.kind, OutcomeKind::Ran { ran, .. } if ran.outputs.iter().any(is_returned));
+        if has_outputs
+            && !self.has_named_origin
+            && std::env::current_dir().is_ok_and(|it| it != path)
+        {
+            self.has_named_origin = true;
+            let origin = escape_control(&os_text::display(origin));
+            match has_several {
+                true => {
+                    eprintln!(" outputs go to the directories of their submits, such as {origin}")
+                }
+                false => eprintln!(
+                    " outputs go to the current directory; the tasks were submitted in {origin}"
+                ),
+            }
+        }
+        has_several.then_some(path)
     }
 
     /// Returns where a given directory is here, or says once that it is on another computer.
@@ -394,6 +431,13 @@ impl<'a> Receiver<'a> {
         }
         Ok(())
     }
+}
+
+fn is_returned(output: &ReturnedFile) -> bool {
+    matches!(
+        output.location,
+        OutputLocation::Master | OutputLocation::Attributed(_) | OutputLocation::Packed
+    )
 }
 
 /// A task as this computer and the master have recorded it.

@@ -14,9 +14,10 @@ use muster_proto::task_set::TaskSet;
 use muster_report::escape::escape_control;
 use muster_transport::identity::{IdentityError, Member};
 
+use super::KEY_DIGITS;
 use super::spread::{Spread, location_at};
-use super::{KEY_DIGITS, confirm};
 use crate::args::{KeysArgs, MasterAddressArgs};
+use crate::output::confirm;
 use crate::output::print;
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;

@@ -4,9 +4,9 @@ use clap::Args;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_transport::identity::Authority;
 
-use super::confirm;
 use super::spread::Spread;
 use crate::args::{KeysArgs, MasterAddressArgs};
+use crate::output::confirm;
 use crate::output::print;
 use crate::runtime::runtime;
 

@@ -1,0 +1,16 @@
+//! Asks the user before an action that concerns others.
+
+use std::io::{self, IsTerminal as _};
+
+/// Asks a question on the terminal; `None` without one.
+pub fn confirm(question: &str) -> Option<bool> {
+    if !io::stdin().is_terminal() {
+        return None;
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    Some(
+        io::stdin().read_line(&mut answer).is_ok()
+            && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"),
+    )
+}
