@@ -152,6 +152,7 @@ fn u1_names_that_edits_and_variables_compute_mean_the_files_of_this_host() {
         "'cat {} {= s/tumor/normal/ =}' ::: ../tumor/p.bam $PWD/../tumor/p.bam",
         "echo '{= s:.*/(\\w+)/.*:$1: =}' ::: $PWD/../tumor/p.bam",
         "'for r in R1 R2; do cat raw/{}_*$r.fq; done 2>&1' ::: a",
+        "'cat $PWD/raw/{}_*.fq' ::: a",
         "'s={}; f=(raw/${s}_R*.fq); echo ${#f[@]}' ::: a",
         "'a={}; b=${a/_R1/_R2}; if [ -f $b ]; then echo paired; fi' ::: raw/a_R1.fq",
     ] {
@@ -167,9 +168,26 @@ fn u1_names_that_edits_and_variables_compute_mean_the_files_of_this_host() {
     for (line, warned) in [
         (
             "'basename {//}' ::: ../tumor/p.bam",
-            "{//} is not its directory",
+            "do not give its directory",
         ),
         ("echo 'raw/{}_*.fq' ::: a", "quote the whole command"),
+        (
+            "'basename $(dirname {})' ::: ../tumor/p.bam",
+            "do not give its directory",
+        ),
+        (
+            "'s=$(basename {} _R1.fq); cat raw/${s}_R*.fq' ::: raw/a_R1.fq",
+            "add --input 'raw/*_R*.fq'",
+        ),
+        (
+            "'cat $(echo raw/a)_R2.fq 2>&1 | cat'",
+            "add --input 'raw/a_R2.fq'",
+        ),
+        (
+            "--output e.log 'cat $(echo raw/a)_R2.fq 2> e.log | cat'",
+            "add --input 'raw/a_R2.fq'",
+        ),
+        ("echo {%.fq}.bam ::: a.fq", "with --plus"),
         (
             "'echo | tee raw/{}.json | cat' ::: a",
             "add --output 'raw/*'",
@@ -297,6 +315,17 @@ fn u1_wait_names_a_file_that_a_submitted_task_has_lacked() {
     let ran = typed(&fixture, "mkdir other; cd other; muster wait --project lab").ended_with(0);
 
     assert_eq!(hint(&ran), "--input 'settings.ini'");
+    let line = "K=31 muster submit --on lab --wait";
+    assert_eq!(
+        hint(&typed(&fixture, &format!("{line} 'echo $K'"))),
+        "--env K"
+    );
+    assert_eq!(
+        quiet(typed(&fixture, &format!("{line} --env K 'echo $K'")))
+            .lines()
+            .last(),
+        Some("31")
+    );
 }
 
 #[test]

@@ -61,6 +61,58 @@ fn u2_a_resumed_run_leaves_the_tasks_of_a_running_one_alone() {
     );
 }
 
+#[test]
+fn u2_files_that_stay_where_they_are_count_as_inputs() {
+    for place in ["--in-place", "--output {}.all"] {
+        let fixture = Fixture::new();
+        let (reference, ledger) = (fixture.work().join("reference"), fixture.path("ledger"));
+        let line = format!(
+            "run -q --resume-changed {place} 'echo >> {}; cat {} {{}}_* > {{}}.all' ::: a",
+            ledger.display(),
+            reference.display()
+        );
+        fixture.write("a_1", "1");
+        for (name, text, wanted) in [
+            ("reference", "r", "r1"),
+            ("reference", "s", "s1"),
+            ("a_2", "2", "s12"),
+            ("other", "", "s12"),
+        ] {
+            fixture.write(name, text);
+            fixture.run(line.clone(), SOON).ended_with(0);
+            assert_eq!(fixture.read("a.all"), wanted, "{place}");
+        }
+        assert_eq!(
+            fs::read_to_string(ledger).expect("a ledger"),
+            "\n\n\n",
+            "{place}"
+        );
+    }
+}
+
+#[test]
+fn u2_a_success_that_only_a_job_log_knows_is_checked_for_its_outputs() {
+    let fixture = Fixture::new();
+    fixture.write(
+        "log",
+        "1\tw\t0\t1\t0\t0\t0\t0\ttouch a\n2\tw\t0\t1\t0\t0\t0\t0\ttouch b\n",
+    );
+    fixture.write("a", "kept");
+
+    let ran = fixture
+        .run(
+            "run -q --joblog log --resume-changed --output {} touch ::: a b",
+            SOON,
+        )
+        .ended_with(0);
+
+    assert!(
+        ran.stderr.contains("1 task(s) are kept although"),
+        "{ran:?}"
+    );
+    assert_eq!([fixture.read("a"), fixture.read("b")], ["kept", ""]);
+}
+
 /// The way in which the tasks of a sequence write their outputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outputs {

@@ -24,6 +24,10 @@ run
     muster run --in-place gzip -k {} ::: *.txt
     muster run --output {.}.png -- convert {} {.}.png ::: *.jpg
     muster run --from-csv runs.csv --joblog log -- ./simulate --seed {seed}
+runs
+    muster runs
+    muster runs last
+    muster runs 12 --json
 exec
     muster exec make test
     make -j 8 SHELL='muster exec sh'
@@ -96,9 +100,6 @@ undrain
     muster undrain node7
     muster undrain node7 node8
     muster undrain campus --project first
-runs
-    muster runs
-    muster runs last
 logs
     muster logs 17
     muster logs 17 --follow --stderr

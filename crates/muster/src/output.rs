@@ -26,7 +26,7 @@ pub use pool_notes::print_pool_notes;
 pub use print::{print, print_error, stdout_error};
 pub use report_page::write_page;
 pub use result_notes::{describe_notes, describe_unplaced};
-pub use run_notes::{UnreadPipe, hint_at_expanded_input, print_warnings};
+pub use run_notes::{UnreadPipe, hint_at_expanded_input, print_warnings, warn_of_variables};
 pub use tally::Tally;
 pub use terminal_reporter::TerminalReporter;
 pub use unmatched_patterns::UnmatchedPatterns;

@@ -10,6 +10,7 @@ mod local_entries;
 mod sent_files;
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use muster_proto::RelPath;
@@ -48,6 +49,7 @@ pub struct CommandFiles {
     listings: Listings,
     syntax: Syntax,
     warnings: Mutex<Warnings>,
+    has_looked_for_patterns: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +66,7 @@ impl CommandFiles {
             listings: Listings::below("."),
             syntax,
             warnings: Mutex::default(),
+            has_looked_for_patterns: AtomicBool::new(false),
         }
     }
 
@@ -110,8 +113,8 @@ impl CommandFiles {
             .for_each(|it| search.warn_of_directory(it));
         if row != sandbox_row && command.loses_directory(row, sandbox_row) {
             self.warn(format!(
-                "a file from another directory is in the sandbox itself, so {{//}} is not its \
-                 directory here: use {{= s:/[^/]*$:: =}} or add {}",
+                "a file from another directory is in the sandbox itself, so {{//}} and dirname do \
+                 not give its directory: use {{= s:/[^/]*$:: =}} or add {}",
                 self.syntax.in_place()
             ));
         }
@@ -126,6 +129,13 @@ impl CommandFiles {
         let given = given.filter(|given| given.len() == words.len());
         for (given, word) in given.as_ref().unwrap_or(&words).iter().zip(&words) {
             search.add_word_of_row(given, word, sandbox_row);
+        }
+        // The first task stands for all, because each may look at the files of all.
+        if !self.has_looked_for_patterns.swap(true, Ordering::Relaxed) {
+            let patterns = command.unknown_patterns(row);
+            patterns
+                .iter()
+                .for_each(|it| search.warn_of_unknown(it, row));
         }
         search.found
     }
@@ -256,6 +266,27 @@ impl Search<'_, '_> {
                 shown(path),
                 local_entries::describe_limit(),
                 syntax.input(path),
+                syntax.in_place()
+            ));
+        }
+    }
+
+    /// Warns of a name that only the task can compute, if its `pattern` matches files that stay here.
+    fn warn_of_unknown(&self, pattern: &str, row: &Row) {
+        let mut paths = self.files.listings.matches(pattern);
+        let inputs = (self.declared.inputs)();
+        if pattern.starts_with('/') || paths.iter().any(|path| inputs.covers(path)) {
+            return;
+        }
+        let found = self.found.iter().map(|file| &file.path);
+        let sent: SentFiles = found.chain(&row.values).collect();
+        paths.retain(|path| !sent.covers(path) && !(self.declared.outputs)().covers(path));
+        if let Some(path) = paths.first() {
+            let syntax = self.files.syntax;
+            self.files.warn(format!(
+                "the command computes a name like {}, and such files do not go along: add {} or {}",
+                shown(path),
+                syntax.input(pattern),
                 syntax.in_place()
             ));
         }

@@ -172,6 +172,11 @@ impl Ensemble {
         self.settings.prefers_bash
     }
 
+    /// Returns the variables that its scripts use and do not set.
+    pub fn unassigned_variables(&self) -> BTreeSet<String> {
+        self.command_pattern.unassigned_variables()
+    }
+
     /// Keeps only the tasks at these places, in this order. They keep their numbers.
     pub fn select(&mut self, rows: Vec<u64>) {
         self.sources.select(rows);

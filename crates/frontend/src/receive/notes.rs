@@ -9,17 +9,21 @@ mod related_files;
 mod unsent_files;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::PathBuf;
 
 use muster_proto::escape::escape_control;
 use muster_proto::os_text;
 use muster_proto::outcome::RunResult;
 use muster_proto::shell::single_quote;
+use muster_proto::task::OutputLocation;
 
 use crate::StreamContents;
+use crate::describe::sandbox_path::local_path;
 use dropped_files::DroppedFiles;
 pub use missing_program::MissingProgram;
 pub use related_files::{RelatedFiles, relative_words};
-use unsent_files::UnsentFiles;
+use unsent_files::{UnsentFiles, complaints};
 
 /// What a front end knows of a task that has ended.
 pub trait TaskFacts {
@@ -90,7 +94,9 @@ impl RunNotes {
         let whole = is_read.then(|| stderr.read().ok()).flatten();
         let stderr = os_text::encode(whole.as_ref().unwrap_or(&ran.stderr.tail));
         self.related.remove_written(ran);
-        self.unsent.add(ran, &stderr, task);
+        // After `2>&1`, the messages are on standard output.
+        let printed = complaints(&ran.stdout.tail);
+        self.unsent.add(ran, &(printed + &stderr), task);
         self.dropped.add(ran);
         let has_started = ran.measured.wall.0 > 0;
         if has_started && task.prefers_bash() && !ran.ran_in_bash {
@@ -109,6 +115,30 @@ impl RunNotes {
         let workers = self.missing_programs.entry(missing.name.clone());
         workers.or_default().add([ran.worker.clone()]);
         Some(missing)
+    }
+
+    /// Adds the messages in the logs that a task has returned to `output_dir`, as after `2> x.log`.
+    pub fn add_logs(
+        &mut self,
+        ran: &RunResult,
+        output_dir: impl Fn() -> PathBuf,
+        task: &dyn TaskFacts,
+    ) {
+        let is_log = |name: &str| {
+            name.rsplit('.')
+                .next()
+                .is_some_and(|it| LOG_ENDINGS.contains(&it))
+        };
+        let logs = ran.outputs.iter().filter(|it| {
+            matches!(
+                it.location,
+                OutputLocation::Master | OutputLocation::Attributed(_)
+            ) && (1..=STDERR_BYTES_MAX).contains(&it.file.bytes)
+                && is_log(it.name.as_str())
+        });
+        let logs = logs.flat_map(|it| fs::read(output_dir().join(local_path(it.name.as_str()))));
+        let messages = String::from_iter(logs.map(|bytes| complaints(&bytes)));
+        self.unsent.add(ran, &messages, task);
     }
 
     /// Returns the notes that may mean a wrong result. Even a quiet command prints them.
@@ -219,6 +249,7 @@ fn list(names: &[String]) -> String {
     Vec::from_iter(first.chain(rest)).join(", ")
 }
 
+const LOG_ENDINGS: [&str; 4] = ["log", "err", "stderr", "errors"];
 const NAMES_SHOWN_MAX: usize = 5;
 /// Names that are kept for one note.
 const NAMES_NOTED_MAX: usize = 20;

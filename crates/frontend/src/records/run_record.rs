@@ -62,9 +62,9 @@ pub struct TaskEntry {
     pub wall_ms: u64,
     /// The digest of its inputs; `None` if they changed during the run.
     pub version: Option<u64>,
-    /// The inputs of a task in place. Those of other tasks follow from the command.
+    /// The files that the commands of all tasks name, and that have changed during the run.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub read: Vec<String>,
+    pub logs: Vec<String>,
     /// The paths of its first outputs, each with a digest of its contents. That of a directory is 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered: Vec<(String, u64)>,

@@ -20,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use clap::Args;
+use muster_frontend::describe::arguments::PlaceholderText;
 use muster_frontend::describe::ensemble::{
     Ensemble, EnsembleSpec, TaskDependency, TaskIdentities, TaskVersions,
 };
@@ -29,7 +30,7 @@ use muster_frontend::local::embedded::{Federation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::download::{KeptResults, keep_unplaced};
 use muster_frontend::receive::notes::{RunNotes, Syntax};
-use muster_frontend::receive::result_places::{FileTime, ResultNotes, ResultPlaces};
+use muster_frontend::receive::result_places::{ResultNotes, ResultPlaces};
 use muster_frontend::records::dirs;
 use muster_frontend::records::left_results::{LeftResults, note_job_log};
 use muster_frontend::{Client, MasterUse};
@@ -49,7 +50,7 @@ use crate::host_capacity::HostCapacity;
 use crate::output::write_page;
 use crate::output::{
     UnmatchedPatterns, UnreadPipe, describe_notes, describe_unplaced, hint_at_expanded_input,
-    print_warnings, run_on_done,
+    print_warnings, run_on_done, warn_of_variables,
 };
 use crate::runtime::{Interrupt, runtime};
 
@@ -175,6 +176,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let spec = args.spec(in_place)?;
     let mut ensemble = Ensemble::new(&spec)?;
     print_warnings(ensemble.take_warnings());
+    print_warnings(warn_of_variables(&spec, &ensemble).filter(|_| !args.is_embedded()));
     let mut pipe = UnreadPipe::default();
     pipe.check();
     let output_dir = ensemble.parse_placeholders(&args.output_dir);
@@ -191,8 +193,8 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     }
     let job_log = JobLogPath::new(args.joblog.as_deref(), &spec.command)?;
     let start = describe_start(&job_log.path);
-    let (plan, left_since) = args.plan(&spec, &mut ensemble, (&start, &job_log))?;
-    let kept = plan.kept;
+    let plan = args.plan(&spec, (&mut ensemble, &output_dir), (&start, &job_log))?;
+    let (kept, takes_up) = (plan.kept, plan.takes_up);
     if args.dry_run {
         kept.report(ExitCode::Success);
         return dry_run(&ensemble, args.files.then_some((&spec, &output_dir)));
@@ -216,7 +218,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let exit = runtime.block_on(execute(
         args,
         ensemble,
-        (job_log, &recorder, left_since),
+        (job_log, &recorder, takes_up),
         patterns,
     ));
     print_warnings(hint.filter(|_| matches!(exit, Ok(ExitCode::Failed))));
@@ -237,12 +239,12 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
 async fn execute(
     args: &RunArgs,
     ensemble: Ensemble,
-    (job_log, recorder, left_since): (JobLog, &Arc<Mutex<Recorder>>, Option<FileTime>),
+    (job_log, recorder, takes_up): (JobLog, &Arc<Mutex<Recorder>>, bool),
     patterns: UnmatchedPatterns,
 ) -> Result<ExitCode, CommandError> {
     let clock = Clock::start();
     let mut interrupt = Interrupt::listen()?;
-    let left = left_since.map(|_| LeftResults::find(job_log.path()));
+    let left = (takes_up && args.is_embedded()).then(|| LeftResults::find(job_log.path()));
     let scratch = command_scratch(args.cleanup())?;
     note_job_log(&scratch, job_log.path());
     let backend = tokio::select! {
@@ -251,7 +253,7 @@ async fn execute(
     };
     let (client, master_use) = backend.client();
     let (mut ensemble, resumption) = tokio::select! {
-        begun = args.begin_submit(client, &job_log, ensemble) => begun?,
+        begun = args.begin_submit(client, (&job_log, takes_up), ensemble) => begun?,
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
     let rows: TaskRows = resumption.taken_up.into_iter().collect();
@@ -284,7 +286,7 @@ async fn execute(
         waiting_hint: args.waiting_hint(),
     };
     execution.watch.add(execution.rows.ranges());
-    let end = match execution.deliver_left(left, left_since).await {
+    let end = match execution.deliver_left(left).await {
         Ok(()) => execution.run(&mut interrupt).await,
         Err(error) => Err(error),
     };
@@ -391,25 +393,26 @@ impl RunArgs {
         max_fails.or(self.halt)
     }
 
-    /// Removes from the ensemble the tasks whose earlier outcomes count. Also returns when the last
-    /// run began, if results that it has left at its embedded workers may be taken.
+    /// Removes from the ensemble the tasks whose earlier outcomes count.
     fn plan(
         &self,
         spec: &EnsembleSpec,
-        ensemble: &mut Ensemble,
+        (ensemble, output_dir): (&mut Ensemble, &PlaceholderText),
         (start, job_log): (&RunStart, &JobLogPath),
-    ) -> Result<(Plan, Option<FileTime>), CommandError> {
+    ) -> Result<Plan, CommandError> {
         let mut plan = Plan {
             identities: TaskIdentities::new(spec, ensemble),
-            versions: TaskVersions::new(),
+            versions: TaskVersions::default(),
+            last_start: None,
+            takes_up: false,
             kept: KeptTasks::default(),
         };
         if self.resumed() == Resumed::Nothing {
-            return Ok((plan, None));
+            return Ok(plan);
         }
         let earlier = EarlierRuns::read(&dirs::state()?, &start.directory)?;
-        plan.leave_out_kept(ensemble, (&earlier, job_log), self.resumed())?;
-        // Such results are recognised by their commands alone, so the options must be the same.
+        plan.leave_out_kept((ensemble, output_dir), (&earlier, job_log), self.resumed())?;
+        // Results that embedded workers have left are recognised by their commands alone.
         let options = |start: &RunStart| {
             let words = start
                 .words
@@ -418,9 +421,20 @@ impl RunArgs {
             Vec::from_iter(words.take_while(|word| !word.starts_with(":::")).cloned())
         };
         let last = earlier.last_with(&start.job_log).unwrap_or(start);
-        let is_embedded = self.on.is_none() && self.master.is_none();
-        let takes_left = is_embedded && !self.resume_changed && options(last) == options(start);
-        Ok((plan, takes_left.then_some(last.file_time)))
+        plan.last_start = Some(last.file_time);
+        plan.takes_up = match (self.is_embedded(), self.resume_changed) {
+            (true, is_strict) => !is_strict && options(last) == options(start),
+            // A master knows the digests of the files that went along.
+            (false, true) if self.tasks.in_place => {
+                !plan.versions.has_changed(ensemble, last.file_time)
+            }
+            (false, _) => true,
+        };
+        Ok(plan)
+    }
+
+    fn is_embedded(&self) -> bool {
+        self.on.is_none() && self.master.is_none()
     }
 
     /// Keeps the events of an embedded master for `muster report last`. Returns their file.
@@ -468,7 +482,7 @@ impl RunArgs {
     async fn begin_submit(
         &self,
         client: &Client,
-        job_log: &JobLog,
+        (job_log, takes_up): (&JobLog, bool),
         mut ensemble: Ensemble,
     ) -> Result<(Ensemble, Resumption), CommandError> {
         let Some(name) = self.on.as_ref().or(self.master.as_ref()) else {
@@ -480,7 +494,12 @@ impl RunArgs {
         {
             ensemble.keep_output_dir(&ensemble.parse_placeholders(&self.output_dir), base, signer);
         }
-        resume::begin((client, name), (job_log, self.resumed()), ensemble).await
+        resume::begin(
+            (client, name),
+            (job_log, self.resumed(), takes_up),
+            ensemble,
+        )
+        .await
     }
 
     fn streams(&self, scratch: &Scratch) -> Streams {

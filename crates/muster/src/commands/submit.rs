@@ -87,6 +87,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     spec.filled_texts = vec![output_dir.clone().into_owned()];
     let mut ensemble = Ensemble::new(&spec)?;
     print_warnings(ensemble.take_warnings());
+    print_warnings(crate::output::warn_of_variables(&spec, &ensemble));
     let mut dependencies = context.predecessors.clone();
     dependencies.extend(args.after.outputs());
     if let Some(again) = args

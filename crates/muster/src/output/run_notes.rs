@@ -29,6 +29,33 @@ pub fn hint_at_expanded_input(spec: &EnsembleSpec, ensemble: &Ensemble) -> Optio
     })
 }
 
+/// Returns a warning if a line for other hosts uses a variable of this process that tasks do not get.
+pub fn warn_of_variables(spec: &EnsembleSpec, ensemble: &Ensemble) -> Option<String> {
+    // Each host or task has its own.
+    const OWN: &str =
+        "HOME PATH PWD OLDPWD USER LOGNAME SHELL SHLVL TERM TMPDIR LANG HOST HOSTNAME SCRATCH _";
+    const OWN_PREFIXES: &str = "MUSTER_ WORK_QUEUE_ SLURM_ PBS_ SGE_ LC_ LD_ XDG_ OMP_ CUDA_";
+    let is_missing = |name: &String| {
+        std::env::var_os(name).is_some()
+            && !spec
+                .settings
+                .environment
+                .iter()
+                .any(|(passed, _)| passed == name)
+            && !OWN.split(' ').any(|own| own == name)
+            && !OWN_PREFIXES
+                .split(' ')
+                .any(|prefix| name.starts_with(prefix))
+    };
+    let name = ensemble
+        .unassigned_variables()
+        .into_iter()
+        .find(is_missing)?;
+    Some(format!(
+        "${name} is set here, but a task has the environment of its worker: add --env {name}"
+    ))
+}
+
 /// Warns once if standard input is a pipe with data, which no task reads.
 #[derive(Debug, Default)]
 pub struct UnreadPipe {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, IsTerminal as _, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -217,7 +217,8 @@ impl<'a> Receiver<'a> {
                 self.note_exit(ExitCode::Failed);
             }
             let command = commands.get(&outcome.task).map(Vec::as_slice);
-            let lacks_program = self.add_notes(outcome, &written, command);
+            let lacks_program =
+                self.add_notes((outcome, &output_dir(outcome.task)), &written, command);
             let words = || command.unwrap_or_default().to_vec();
             self.tally.count(outcome, (!lacks_program).then_some(words));
             if lacks_program && !self.args.json {
@@ -239,7 +240,7 @@ impl<'a> Receiver<'a> {
     /// Adds an outcome to the notes. Returns whether a missing program is its whole failure.
     fn add_notes(
         &mut self,
-        outcome: &Outcome,
+        (outcome, output_dir): (&Outcome, &Path),
         written: &TaskStreams,
         command: Option<&[String]>,
     ) -> bool {
@@ -257,6 +258,7 @@ impl<'a> Receiver<'a> {
             submit: description.map(|(_, described)| described),
             command: command.unwrap_or_default(),
         };
+        self.notes.add_logs(ran, || output_dir.to_owned(), &task);
         let missing = self.notes.add(ran, &written.stderr, &task);
         missing.is_some_and(|missing| missing.is_whole_failure)
     }

@@ -3,7 +3,7 @@
 //! A variable is known if an assignment or a `for` loop gives it words that are known. The result
 //! only decides which files go along, so branches are ignored.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use super::script::{Script, Word, WordPart};
 use super::script_words::{CommandWord, expand, text_of};
@@ -13,24 +13,50 @@ type Value = Vec<WordPart>;
 
 /// Returns what the words with known variables become. `values` has those of each placeholder.
 pub(super) fn assigned_words(script: &Script, values: &[Vec<String>]) -> Vec<CommandWord> {
+    read_computed(script, values).words
+}
+
+/// What the computed words of a script say.
+#[derive(Debug, Default)]
+pub(super) struct ComputedWords {
+    /// The words whose parts are all known.
+    words: Vec<CommandWord>,
+    /// The other wildcards and tested files, with a star for each unknown part. A program reports
+    /// no error if such a file is missing.
+    pub unknown_patterns: Vec<String>,
+    /// The variables that are used before the script sets them.
+    pub unassigned: BTreeSet<String>,
+}
+
+/// Reads the computed words of a script. `values` has those of each placeholder.
+pub(super) fn read_computed(script: &Script, values: &[Vec<String>]) -> ComputedWords {
+    let mut computed = ComputedWords::default();
     if !script.words.iter().any(|word| word.is_computed) {
-        return Vec::new();
+        return computed;
     }
     let mut variables = KnownVariables {
         values,
-        known: HashMap::new(),
+        unassigned: BTreeSet::new(),
+        known: HashMap::from([("PWD".to_owned(), vec![quoted(".")])]),
     };
-    let (mut found, mut loop_variable) = (Vec::new(), None);
+    let mut loop_variable = None;
     let literal = |at: Option<usize>| script.words.get(at?)?.literal();
     for (at, word) in script.words.iter().enumerate() {
-        let filled = variables.fill(word);
+        let filled = variables.fill(word, &[]);
+        let is_tested = matches!(
+            literal(at.checked_sub(1)).as_deref(),
+            Some("-f" | "-e" | "-s" | "-r")
+        );
+        if filled.is_empty() && word.is_computed && (is_tested || word.parts.contains(&STAR)) {
+            computed.unknown_patterns.extend(variables.pattern_of(word));
+        }
         if word.is_computed {
             let to_word = |parts: &Value| Word {
                 parts: parts.clone(),
                 is_computed: false,
                 ..*word
             };
-            found.extend(
+            computed.words.extend(
                 filled
                     .iter()
                     .flat_map(|it| expand(&to_word(it), script, &[])),
@@ -52,13 +78,15 @@ pub(super) fn assigned_words(script: &Script, values: &[Vec<String>]) -> Vec<Com
             (_, None) => variables.assign(word, filled),
         }
     }
-    found
+    computed.unassigned = variables.unassigned;
+    computed
 }
 
 struct KnownVariables<'a> {
     values: &'a [Vec<String>],
     /// The values that each variable takes.
     known: HashMap<String, Vec<Value>>,
+    unassigned: BTreeSet<String>,
 }
 
 impl KnownVariables<'_> {
@@ -72,9 +100,22 @@ impl KnownVariables<'_> {
         }
     }
 
-    /// Returns the values that a word takes; none if a part of it is unknown.
-    fn fill(&self, word: &Word) -> Vec<Value> {
-        const DOLLAR: WordPart = WordPart::Quoted('$');
+    /// Returns a word with a star for each unknown part, if the rest of it looks like a path.
+    fn pattern_of(&mut self, word: &Word) -> Option<String> {
+        let text = match word.parts.contains(&DOLLAR) {
+            true => text_of(self.fill(word, &[vec![STAR]]).first()?),
+            // It follows the output of a command, as in `$(dirname x)/*.fq`.
+            false => format!(
+                "*{}",
+                Some(text_of(&word.parts)).filter(|it| it.starts_with('/'))?
+            ),
+        };
+        let is_path = text.contains(['.', '/']) && text.contains(char::is_alphanumeric);
+        is_path.then(|| text.replace("**", "*"))
+    }
+
+    /// Returns the values that a word takes, if an unknown variable has the values `unknown`.
+    fn fill(&mut self, word: &Word, unknown: &[Value]) -> Vec<Value> {
         if word.is_computed && !word.parts.contains(&DOLLAR) {
             // A command's output is a part of it.
             return Vec::new();
@@ -83,7 +124,12 @@ impl KnownVariables<'_> {
         while let Some((first, after)) = rest.split_first() {
             rest = after;
             let choices = match *first {
-                DOLLAR if word.is_computed => self.read_variable(&mut rest),
+                DOLLAR if word.is_computed => {
+                    let values = Some(self.read_variable(&mut rest));
+                    values
+                        .filter(|it| !it.is_empty())
+                        .unwrap_or_else(|| unknown.to_vec())
+                }
                 WordPart::Placeholder(index) => {
                     let values = self.values.get(index).into_iter().flatten();
                     values.map(|value| quoted(value)).collect()
@@ -105,7 +151,7 @@ impl KnownVariables<'_> {
     }
 
     /// Reads `name` or `{name...}` behind a `$`, and returns its values.
-    fn read_variable(&self, rest: &mut &[WordPart]) -> Vec<Value> {
+    fn read_variable(&mut self, rest: &mut &[WordPart]) -> Vec<Value> {
         let is = |part: &WordPart, text| text_of(&[*part]) == text;
         let close = rest.iter().position(|part| is(part, "}"));
         let inside;
@@ -114,6 +160,9 @@ impl KnownVariables<'_> {
             None => rest.split_at(name_length(rest)),
         };
         let (name, operation) = inside.split_at(name_length(inside));
+        if !self.known.contains_key(&text_of(name)) {
+            self.unassigned.insert(text_of(name));
+        }
         let values = self.known.get(&text_of(name)).into_iter().flatten();
         values
             .filter_map(|it| apply(&text_of(operation), it))
@@ -171,6 +220,8 @@ fn name_length(parts: &[WordPart]) -> usize {
     parts.iter().take_while(is_of_name).count()
 }
 
+const DOLLAR: WordPart = WordPart::Quoted('$');
+const STAR: WordPart = WordPart::Bare('*');
 /// Values of one word. Files that later ones name do not go along.
 const VALUES_MAX: usize = 1_000;
 /// Characters of a value. A longer one is no path.

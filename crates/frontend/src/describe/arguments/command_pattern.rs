@@ -1,7 +1,9 @@
 //! A command with placeholders: a program with its arguments, or a line for a shell.
 
+use std::collections::BTreeSet;
+
 use super::argument_part::ArgumentPart;
-use super::assigned_words::assigned_words;
+use super::assigned_words::{assigned_words, read_computed};
 use super::placeholders::{Piece, Placeholder, PlaceholderText, Position};
 use super::script::{Context, Script, Token, Word, WordPart};
 use super::script_variables::{Dialect, Variables};
@@ -98,8 +100,39 @@ impl CommandPattern {
     /// Returns whether it uses, other than as the start of a path, the directory of an argument
     /// that has another one in the sandbox.
     pub fn loses_directory(&self, row: &Row, sandbox_row: &Row) -> bool {
-        let mut words = self.words.iter();
-        words.any(|word| word.text.loses_directory(row, sandbox_row))
+        let is_dirname = |word: &Word| word.literal().as_deref() == Some("dirname");
+        self.words
+            .iter()
+            .any(|word| word.text.loses_directory(row, sandbox_row))
+            || row != sandbox_row
+                && self
+                    .scripts()
+                    .any(|(_, it)| it.words.iter().any(is_dirname))
+    }
+
+    /// Returns the wildcards and tested files of `row` that have an unknown part, as patterns.
+    pub fn unknown_patterns(&self, row: &Row) -> Vec<String> {
+        let computed = self
+            .scripts()
+            .filter(|(_, it)| it.words.iter().any(|it| it.is_computed));
+        let patterns = computed.flat_map(|(text, script)| {
+            let values = Vec::from_iter(text.placeholders().map(|it| it.values(row)));
+            read_computed(script, &values).unknown_patterns
+        });
+        patterns.collect()
+    }
+
+    /// Returns the variables that its scripts use and do not set.
+    pub fn unassigned_variables(&self) -> BTreeSet<String> {
+        self.scripts()
+            .flat_map(|(_, script)| read_computed(script, &[]).unassigned)
+            .collect()
+    }
+
+    fn scripts(&self) -> impl Iterator<Item = (&PlaceholderText, &Script)> {
+        self.words
+            .iter()
+            .filter_map(|word| Some((&word.text, word.script.as_ref()?)))
     }
 
     /// Returns the command line of `row`.

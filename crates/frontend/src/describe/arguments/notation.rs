@@ -67,7 +67,8 @@ impl Check<'_> {
                 Doubt::Position => self.warn(format!(
                     "{braces} stays text, because a task has only {width} argument(s)"
                 )),
-                Doubt::NeedsPlus if is_whole_word => self.warn(format!(
+                // A suffix such as `{%.fq}` or `{%_R1.fq}` is no format and no template of another language.
+                Doubt::NeedsPlus if is_whole_word || is_file_suffix(braces) => self.warn(format!(
                     "{braces} stays text; with --plus it is a placeholder"
                 )),
                 Doubt::NeedsPlus => {}
@@ -227,4 +228,11 @@ fn outline(text: &PlaceholderText) -> String {
         Piece::Placeholder(_) => "{}".to_owned(),
     };
     text.pieces.iter().map(outline).collect()
+}
+
+/// Whether braces have the form `{%SUFFIX}` with the end of a file's name.
+fn is_file_suffix(braces: &str) -> bool {
+    let extension = braces.rsplit_once('.').map(|(_, it)| it);
+    (braces.starts_with("{%.") || braces.starts_with("{%_"))
+        && extension.is_some_and(|it| it.starts_with(char::is_alphabetic) && it.len() > 2)
 }

@@ -1,32 +1,55 @@
 //! The version of each task: a digest of the files of this host that it reads.
 //!
+//! Those are the files that go along, and those that its command names where they are: in place, or
+//! by an absolute path. One of the latter that changes during the run is taken for an output.
+//!
 //! A small file counts by its contents. A large one counts by its length and time, because a task
 //! in place would otherwise be the only reason to read it here.
 
-use std::collections::{BTreeSet, HashMap};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
 use muster_proto::os_text;
+use muster_proto::task::{OutputLocation, ReturnWhen};
 
-use super::Ensemble;
 use super::task_identities::short_digest;
-use crate::describe::arguments::Row;
-use crate::describe::command_files::{CommandFiles, Declarations, LocalEntries, SentFiles};
+use super::{Ensemble, PlannedInput};
+use crate::describe::arguments::{CommandWord, PlaceholderText, Row};
+use crate::describe::command_files::{
+    CommandFiles, Declarations, LocalEntries, NamedFile, SentFiles,
+};
 use crate::describe::sandbox_path::{is_pattern, local_path};
 use crate::receive::notes::Syntax;
 use crate::receive::result_places::FileTime;
 use crate::records::run_record::TaskEntry;
 
-/// Computes the versions of an ensemble's tasks.
+/// Computes the versions of an ensemble's tasks. It looks at each file once.
 #[derive(Debug)]
 pub struct TaskVersions {
     /// Finds the files that a command in place names.
     files: CommandFiles,
-    /// The states of the inputs of all tasks, as they were first seen.
-    shared: Option<Vec<(String, FileState)>>,
-    /// The states of other inputs, as far as they are cached.
+    shared: Option<SharedFiles>,
+    /// The states of other files, as far as they are cached.
     known: HashMap<String, FileState>,
+}
+
+/// The files of all tasks.
+#[derive(Debug)]
+struct SharedFiles {
+    /// The one that has changed last comes first.
+    files: Vec<UsedFile>,
+    /// The digest of each, by its name, and the sum of these.
+    digests: HashMap<String, u64>,
+    sum: u64,
+}
+
+#[derive(Clone, Debug)]
+struct UsedFile {
+    name: String,
+    goes_along: bool,
+    state: FileState,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,32 +58,27 @@ struct FileState {
     changed: FileTime,
 }
 
-impl TaskVersions {
-    /// Prepares the versions of the tasks of one ensemble.
-    pub fn new() -> TaskVersions {
+/// The path of each file by its name, and whether it goes along.
+type Sources = BTreeMap<String, (String, bool)>;
+
+impl Default for TaskVersions {
+    fn default() -> TaskVersions {
         TaskVersions {
             files: CommandFiles::new(LocalEntries::of_current_dir(), Syntax::CommandLine),
             shared: None,
             known: HashMap::new(),
         }
     }
+}
 
+impl TaskVersions {
     /// Returns whether the task at `at` has the version with which it has ended as `entry`.
     pub fn is_current(&mut self, ensemble: &Ensemble, at: u64, entry: &TaskEntry) -> bool {
-        let states = match ensemble.in_place() {
-            None => self.inputs(ensemble, at, entry),
-            Some(_) => Vec::from_iter(
-                entry
-                    .read
-                    .iter()
-                    .map(|it| (it.clone(), self.state(ensemble, it))),
-            ),
-        };
-        entry.version == Some(digest_of(&states))
+        let own = self.own(ensemble, &row_at(ensemble, at));
+        entry.version == Some(self.shared(ensemble).version(&own, entry))
     }
 
-    /// Adds its version to the `entry` of the task at `at`, whose run began at `since`. For a task
-    /// in place, the files that its command names are inputs unless they have changed since.
+    /// Adds its version to the `entry` of the task at `at`, whose run began at `since`.
     pub fn complete(
         &mut self,
         ensemble: &Ensemble,
@@ -68,121 +86,217 @@ impl TaskVersions {
         entry: &mut TaskEntry,
         since: FileTime,
     ) {
-        if ensemble.in_place().is_none() {
-            let states = self.inputs(ensemble, at, entry);
-            let is_steady = states.iter().all(|(_, state)| state.changed <= since);
-            entry.version = is_steady.then(|| digest_of(&states));
-            return;
+        let row = row_at(ensemble, at);
+        let own = self.own(ensemble, &row);
+        let is_recent = |file: &&UsedFile| file.state.changed > since;
+        let written = own.iter().filter(is_recent).filter(|file| !file.goes_along);
+        let mut written =
+            BTreeMap::from_iter(written.map(|file| (file.name.clone(), file.state.digest)));
+        for name in ensemble
+            .in_place()
+            .iter()
+            .flat_map(|_| ensemble.output_names(&row))
+        {
+            if let Ok(found) = local_path(&name).metadata() {
+                let digest =
+                    |name: &String| found.is_file().then(|| file_state(name, &found).digest);
+                written
+                    .entry(name)
+                    .or_insert_with_key(|name| digest(name).unwrap_or_default());
+            }
         }
-        let row = ensemble.sources.row(at).unwrap_or_else(Row::empty);
-        let declared = Declarations {
-            outputs: &|| ensemble.declared_outputs(),
-            inputs: &SentFiles::default,
-        };
-        let pattern = &ensemble.command_pattern;
-        let files = self.files.own(pattern, (&row, &row), &declared).into_iter();
-        let own = BTreeSet::from_iter(files.map(|it| it.path).chain(row.values.iter().cloned()));
-        let own = own.into_iter().filter(|it| local_path(it).is_file());
-        let own = own
-            .map(|path| (read_state(ensemble, &path), path))
-            .map(|(state, path)| (path, state));
-        let (mut read, written): (Vec<_>, Vec<_>) = own.partition(|(_, it)| it.changed <= since);
+        entry.delivered.extend(written);
+        let is_input =
+            |file: &&UsedFile| !entry.delivered.iter().any(|(path, _)| *path == file.name);
+        let shared = self.shared(ensemble);
+        let recent = shared.files.iter().take_while(is_recent).filter(is_input);
         // A file that tasks share and change is a log, unless it is their program.
-        let shared = self.shared(ensemble).iter().cloned();
-        let is_program = |path: &str| {
-            local_path(path)
+        let is_program = |name| {
+            local_path(name)
                 .metadata()
                 .is_ok_and(|it| it.mode() & 0o111 != 0)
         };
-        let (steady, changed): (Vec<_>, Vec<_>) = shared.partition(|(_, it)| it.changed <= since);
-        read.extend(steady);
-        let outputs = ensemble.output_names(&row).into_iter();
-        let outputs = outputs.filter(|it| !is_pattern(it) && local_path(it).exists());
-        entry.version = (!changed.iter().any(|it| is_program(&it.0))).then(|| digest_of(&read));
-        entry.read = read.into_iter().map(|(path, _)| path).collect();
-        let written = BTreeSet::from_iter(written.into_iter().map(|(path, _)| path).chain(outputs));
-        let digest = |path: &str| {
-            let found = local_path(path).metadata().ok().filter(Metadata::is_file);
-            found.map_or(0, |found| file_state(path, &found).digest)
-        };
-        entry.delivered = Vec::from_iter(written.iter().map(|path| (path.clone(), digest(path))));
+        let (edited, logs): (Vec<&UsedFile>, Vec<_>) =
+            recent.partition(|it| it.goes_along || is_program(&it.name));
+        let is_steady =
+            edited.is_empty() && !own.iter().filter(is_recent).any(|file| is_input(&file));
+        entry.logs = logs.into_iter().map(|file| file.name.clone()).collect();
+        entry.version = is_steady.then(|| shared.version(&own, entry));
     }
 
-    /// Returns the states of the inputs of a task in a sandbox, by their names. A file that its
-    /// command names as an output is none.
-    fn inputs(
-        &mut self,
-        ensemble: &Ensemble,
-        at: u64,
-        entry: &TaskEntry,
-    ) -> Vec<(String, FileState)> {
-        let row = ensemble.sources.row(at).unwrap_or_else(Row::empty);
-        let is_input = |name: &str| !entry.delivered.iter().any(|(path, _)| path == name);
-        let own = ensemble
-            .own_plan(&row)
-            .into_iter()
-            .filter(|it| is_input(&it.name));
-        let mut states = Vec::from_iter(own.map(|it| (it.name, self.state(ensemble, &it.source))));
-        states.extend(
-            self.shared(ensemble)
-                .iter()
-                .filter(|it| is_input(&it.0))
-                .cloned(),
-        );
-        states
+    /// Returns whether a file of all tasks, or an argument of the first ones, has changed after `since`.
+    pub fn has_changed(&mut self, ensemble: &Ensemble, since: FileTime) -> bool {
+        let rows = (0..super::CHECKED_ROWS_MAX).map_while(|at| ensemble.sources.row(at));
+        let mut arguments = rows
+            .flat_map(|row| row.values)
+            .flat_map(|it| local_path(&it).metadata());
+        self.shared(ensemble)
+            .files
+            .first()
+            .is_some_and(|it| it.state.changed > since)
+            || arguments.any(|it| it.is_file() && (it.ctime(), it.ctime_nsec()) > since)
     }
 
-    fn shared(&mut self, ensemble: &Ensemble) -> &[(String, FileState)] {
-        self.shared.get_or_insert_with(|| {
-            if ensemble.in_place().is_none() {
-                let inputs = ensemble.shared_plan().into_iter();
-                let states =
-                    Vec::from_iter(inputs.map(|it| (it.name, read_state(ensemble, &it.source))));
-                return match states.len() {
-                    ..=SHARED_MAX => states,
-                    _ => vec![(String::new(), combine(&states))],
-                };
+    fn own(&mut self, ensemble: &Ensemble, row: &Row) -> Vec<UsedFile> {
+        let pattern = &ensemble.command_pattern;
+        let mut sources = match ensemble.in_place() {
+            None => sent(ensemble.own_plan(row)),
+            Some(_) => {
+                let named = find_named(ensemble, |declared| {
+                    self.files.own(pattern, (row, row), declared)
+                });
+                staying(named.chain(row.values.iter().cloned()))
             }
-            let declared = Declarations {
-                outputs: &|| ensemble.declared_outputs(),
-                inputs: &SentFiles::default,
-            };
-            let files = self
-                .files
-                .shared(&ensemble.command_pattern, &declared)
-                .into_iter();
-            let paths = files
-                .map(|it| it.path)
-                .filter(|it| local_path(it).is_file());
-            let paths = paths.take(SHARED_MAX);
-            Vec::from_iter(paths.map(|path| (path.clone(), read_state(ensemble, &path))))
-        })
-    }
-
-    fn state(&mut self, ensemble: &Ensemble, path: &str) -> FileState {
+        };
+        let words = pattern.own_words(row).into_iter();
+        sources.extend(absolute(words.filter(|it| !row.values.contains(&it.text))));
         if self.known.len() >= KNOWN_MAX {
             self.known.clear();
         }
-        let known = self.known.entry(path.to_owned());
-        *known.or_insert_with(|| read_state(ensemble, path))
+        let to_file = |(name, (path, goes_along))| {
+            let state = *self
+                .known
+                .entry(path)
+                .or_insert_with_key(|path| read_state(ensemble, path));
+            UsedFile {
+                name,
+                goes_along,
+                state,
+            }
+        };
+        sources.into_iter().map(to_file).collect()
+    }
+
+    fn shared(&mut self, ensemble: &Ensemble) -> &SharedFiles {
+        self.shared.get_or_insert_with(|| {
+            let pattern = &ensemble.command_pattern;
+            let mut sources = match ensemble.in_place() {
+                None => sent(ensemble.shared_plan()),
+                Some(_) => staying(find_named(ensemble, |declared| {
+                    self.files.shared(pattern, declared)
+                })),
+            };
+            sources.extend(absolute(pattern.shared_words().into_iter()));
+            let to_file = |(name, (path, goes_along)): (String, (String, bool))| {
+                let state = read_state(ensemble, &path);
+                UsedFile {
+                    name,
+                    goes_along,
+                    state,
+                }
+            };
+            let mut files = Vec::from_iter(sources.into_iter().map(to_file));
+            files.sort_by_key(|file| Reverse(file.state.changed));
+            SharedFiles {
+                digests: files
+                    .iter()
+                    .map(|file| (file.name.clone(), file.digest()))
+                    .collect(),
+                sum: files
+                    .iter()
+                    .map(UsedFile::digest)
+                    .fold(0, u64::wrapping_add),
+                files,
+            }
+        })
     }
 }
 
-impl Default for TaskVersions {
-    fn default() -> TaskVersions {
-        TaskVersions::new()
+impl Ensemble {
+    /// Returns whether an output that the task at `at` must have returned is not in its place.
+    pub fn lacks_output(&self, at: u64, output_dir: &PlaceholderText) -> bool {
+        let outputs = self
+            .outputs
+            .iter()
+            .filter(|it| it.location == OutputLocation::Master);
+        let mut outputs =
+            outputs.filter(|it| matches!(it.when, ReturnWhen::Always | ReturnWhen::Success));
+        outputs.any(|output| {
+            let row = self.sandbox_row(at).unwrap_or_else(Row::empty);
+            let name = output.name.fill_with(&row, super::escape_pattern);
+            let directory = self
+                .in_place()
+                .map_or_else(|| self.fill(output_dir, at), |_| ".".to_owned());
+            !is_pattern(&name) && !local_path(&directory).join(local_path(&name)).exists()
+        })
     }
 }
 
-fn digest_of(states: &[(String, FileState)]) -> u64 {
-    short_digest(&BTreeSet::from_iter(
-        states.iter().map(|(name, state)| (name, state.digest)),
-    ))
+impl SharedFiles {
+    /// Returns the version of a task, without the files that it has written by its `entry`. It is a
+    /// sum, so that its cost does not grow with the shared files.
+    fn version(&self, own: &[UsedFile], entry: &TaskEntry) -> u64 {
+        let written = BTreeSet::from_iter(
+            entry
+                .delivered
+                .iter()
+                .map(|(path, _)| path)
+                .chain(&entry.logs),
+        );
+        let shared = written.iter().filter_map(|name| self.digests.get(*name));
+        let shared = shared.fold(self.sum, |sum, digest| sum.wrapping_sub(*digest));
+        let own = own.iter().filter(|file| !written.contains(&file.name));
+        own.map(UsedFile::digest).fold(shared, u64::wrapping_add)
+    }
+}
+
+impl UsedFile {
+    fn digest(&self) -> u64 {
+        short_digest(&(&self.name, self.state.digest))
+    }
+}
+
+fn row_at(ensemble: &Ensemble, at: u64) -> Row {
+    ensemble.sources.row(at).unwrap_or_else(Row::empty)
+}
+
+fn find_named(
+    ensemble: &Ensemble,
+    find: impl FnOnce(&Declarations<'_>) -> Vec<NamedFile>,
+) -> std::vec::IntoIter<String> {
+    let declared = Declarations {
+        outputs: &|| ensemble.declared_outputs(),
+        inputs: &SentFiles::default,
+    };
+    Vec::from_iter(find(&declared).into_iter().map(|file| file.path)).into_iter()
+}
+
+fn sent(inputs: Vec<PlannedInput>) -> Sources {
+    inputs
+        .into_iter()
+        .map(|it| (it.name, (it.source, true)))
+        .collect()
+}
+
+fn staying(paths: impl Iterator<Item = String>) -> Sources {
+    let files = paths.filter(|path| local_path(path).is_file());
+    files.map(|path| (path.clone(), (path, false))).collect()
+}
+
+/// Returns the files that words name by absolute paths, also behind `=`.
+fn absolute(words: impl Iterator<Item = CommandWord>) -> Sources {
+    let path_of = |word: CommandWord| match word.text.split_once("=/") {
+        Some((_, path)) => format!("/{path}"),
+        None => word.text,
+    };
+    // The contents of these differ from one moment to the next.
+    let is_of_kernel = |path: &str| {
+        ["/proc/", "/sys/", "/dev/std", "/dev/fd/"]
+            .iter()
+            .any(|it| path.starts_with(it))
+    };
+    staying(
+        words
+            .map(path_of)
+            .filter(|path| path.starts_with('/') && !is_of_kernel(path)),
+    )
 }
 
 fn combine(states: &[(String, FileState)]) -> FileState {
     FileState {
-        digest: digest_of(states),
+        digest: short_digest(&BTreeSet::from_iter(
+            states.iter().map(|(name, state)| (name, state.digest)),
+        )),
         changed: states
             .iter()
             .map(|(_, it)| it.changed)
@@ -243,8 +357,5 @@ fn file_state(path: &str, found: &Metadata) -> FileState {
 
 /// The length up to which a file counts by its contents.
 const CONTENTS_BYTES_MAX: u64 = 1 << 20;
-/// Inputs of all tasks that are looked at for each task. In a sandbox, more count as one; in
-/// place, later ones do not count.
-const SHARED_MAX: usize = 32;
 /// States that are cached.
 const KNOWN_MAX: usize = 100_000;

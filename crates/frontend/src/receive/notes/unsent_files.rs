@@ -92,7 +92,7 @@ impl UnsentFiles {
         };
         (self.files.tasks > 0).then(|| {
             format!(
-                "not sent, but named on the standard error of {}: {}; add {} or {}",
+                "not sent, but named in the messages of {}: {}; add {} or {}",
                 self.files.tasks(),
                 self.files.names(),
                 syntax.option("input", &inputs),
@@ -193,6 +193,15 @@ fn mentions(line: &str) -> Vec<Mention<'_>> {
         found.extend(set_off.map(mention(true)));
     }
     found
+}
+
+/// Returns the lines of a text that say that something is missing.
+pub(super) fn complaints(bytes: &[u8]) -> String {
+    let text = muster_proto::os_text::encode(bytes);
+    text.lines()
+        .filter(|line| is_complaint(line))
+        .flat_map(|line| [line, "\n"])
+        .collect()
 }
 
 /// Whether a line says that something is missing, in the words of common programs.

@@ -10,7 +10,7 @@ use muster_frontend::describe::ensemble::{Ensemble, EnsembleTask};
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::receive::download::{TaskStreams, download};
 use muster_frontend::receive::notes::RunNotes;
-use muster_frontend::receive::result_places::{FileTime, ResultPlaces};
+use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::left_results::RecoveredResults;
 use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_windowed,
@@ -232,15 +232,11 @@ impl Execution<'_> {
         Ok(())
     }
 
-    /// Delivers the results that a killed run has left, which began at `since`.
+    /// Delivers the results that a killed run has left.
     ///
     /// # Errors
     /// See [`Execution::run`].
-    pub async fn deliver_left(
-        &mut self,
-        left: RecoveredResults,
-        since: Option<FileTime>,
-    ) -> Result<(), CommandError> {
+    pub async fn deliver_left(&mut self, left: RecoveredResults) -> Result<(), CommandError> {
         let RecoveredResults {
             at,
             outcomes,
@@ -255,11 +251,7 @@ impl Execution<'_> {
             ..SubmittedPart::default()
         });
         self.client.put_files(&files).await?;
-        let own_start =
-            std::mem::replace(&mut lock(&self.recorder).since, since.unwrap_or_default());
-        let received = self.receive(outcomes).await;
-        lock(&self.recorder).since = own_start;
-        received
+        self.receive(outcomes).await
     }
 
     /// Asks an embedded master why attempts were lost, if some were.
@@ -436,7 +428,10 @@ impl Execution<'_> {
             return false;
         };
         let ensemble = &self.ensemble;
-        let missing = (self.notes).add(ran, &written.stderr, &EnsembleTask { ensemble, at });
+        let task = EnsembleTask { ensemble, at };
+        let output_dir = || local_path(&ensemble.fill(&self.output_dir, at));
+        self.notes.add_logs(ran, output_dir, &task);
+        let missing = self.notes.add(ran, &written.stderr, &task);
         missing.is_some_and(|missing| missing.is_whole_failure)
     }
 

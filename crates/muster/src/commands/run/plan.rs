@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use muster_frontend::FileError;
+use muster_frontend::describe::arguments::PlaceholderText;
 use muster_frontend::describe::ensemble::{Ensemble, TaskIdentities, TaskVersions};
+use muster_frontend::receive::result_places::FileTime;
 use muster_frontend::records::comparison::{EarlierTask, Resumed, runs_again};
 use muster_frontend::records::earlier_runs::EarlierRuns;
 use muster_frontend::records::run_record::TaskEntry;
@@ -18,6 +20,10 @@ use crate::output::{print_warnings, shell_quote};
 pub struct Plan {
     pub identities: TaskIdentities,
     pub versions: TaskVersions,
+    /// When the last run with this job log began.
+    pub last_start: Option<FileTime>,
+    /// Whether tasks of that run that have not been delivered may be taken up.
+    pub takes_up: bool,
     /// The tasks that do not run.
     pub kept: KeptTasks,
 }
@@ -28,6 +34,8 @@ pub struct KeptTasks {
     failed: u64,
     with_older_input: u64,
     with_lost_output: u64,
+    /// Successes that `--resume-changed` keeps, although their inputs are unknown.
+    uncompared: u64,
 }
 
 impl Plan {
@@ -37,7 +45,7 @@ impl Plan {
     /// The job log cannot be read, or another command is running some of the tasks.
     pub fn leave_out_kept(
         &mut self,
-        ensemble: &mut Ensemble,
+        (ensemble, output_dir): (&mut Ensemble, &PlaceholderText),
         (earlier, job_log): (&EarlierRuns, &JobLogPath),
         resumed: Resumed,
     ) -> Result<(), FileError> {
@@ -46,7 +54,16 @@ impl Plan {
         let mut kept = BTreeSet::new();
         for &at in BTreeSet::from_iter(recorded.keys().chain(logged.keys())) {
             let state = match find_end(ensemble, at, (earlier, &recorded), (job_log, &logged)) {
-                KnownEnd::Plain(state) => state,
+                KnownEnd::Plain(EarlierTask::Succeeded)
+                    if ensemble.lacks_output(at, output_dir) =>
+                {
+                    EarlierTask::LostOutput
+                }
+                KnownEnd::Plain(state) => {
+                    self.kept.uncompared +=
+                        u64::from((state, resumed) == (EarlierTask::Succeeded, Resumed::Unchanged));
+                    state
+                }
                 KnownEnd::Success(entry) if earlier.has_lost_output(entry) => {
                     EarlierTask::LostOutput
                 }
@@ -139,7 +156,7 @@ fn find_end<'a>(
 impl KeptTasks {
     /// Returns whether all are simply done.
     pub fn are_done(self) -> bool {
-        self.failed + self.with_older_input + self.with_lost_output == 0
+        self.failed + self.with_older_input + self.with_lost_output + self.uncompared == 0
     }
 
     /// Reports the tasks, and returns the exit code for them and for a run that has ended with `exit`.
@@ -156,6 +173,9 @@ impl KeptTasks {
             format!(
                 "{count} task(s) that succeeded before {what}; --resume-changed runs them again"
             )
+        }));
+        print_warnings((self.uncompared > 0).then(|| {
+            format!("{} task(s) are kept although their inputs cannot be compared: only a job log knows them", self.uncompared)
         }));
         if self.failed == 0 {
             return exit;

@@ -29,9 +29,10 @@ pub struct Recorder {
     writer: RecordWriter,
     identities: TaskIdentities,
     versions: TaskVersions,
-    /// The start of the run in which the next tasks have run. Files that changed later were not
-    /// certainly their inputs.
-    pub since: FileTime,
+    /// The start of this run, and of the one whose tasks it takes up. Files that changed later were
+    /// not certainly the inputs of their tasks.
+    since: FileTime,
+    earlier_since: FileTime,
 }
 
 /// A task whose outputs have been written.
@@ -78,13 +79,20 @@ impl Recorder {
         start.tasks = ensemble.task_count();
         start.replaces_earlier = start.tasks > LISTED_TASKS_MAX && resumed == Resumed::Nothing;
         let mut writer = RecordWriter::create(&dirs::state()?, &start)?;
-        let numbers = (0..start.tasks.min(LISTED_TASKS_MAX)).map(|at| ensemble.number_of(at));
+        // The first tasks of a larger run are enough to tell another command that it is under way.
+        let listed = if start.tasks > LISTED_TASKS_MAX {
+            100
+        } else {
+            start.tasks
+        };
+        let numbers = (0..listed).map(|at| ensemble.number_of(at));
         let open = numbers.map(|number| plan.identities.of(ensemble, number));
         writer.add(&[Entry::Open(open.collect())])?;
         Ok(Recorder {
             writer,
             identities: plan.identities,
-            versions: plan.versions,
+            versions: TaskVersions::default(),
+            earlier_since: plan.last_start.unwrap_or(start.file_time),
             since: start.file_time,
         })
     }
@@ -103,11 +111,16 @@ impl Recorder {
                 failure: task.failure,
                 wall_ms: task.wall_ms,
                 version: None,
-                read: Vec::new(),
+                logs: Vec::new(),
                 delivered: task.delivered,
             };
-            self.versions
-                .complete(ensemble, task.at, &mut entry, self.since);
+            let is_own = task.at < ensemble.unsubmitted_count();
+            let since = if is_own {
+                self.since
+            } else {
+                self.earlier_since
+            };
+            self.versions.complete(ensemble, task.at, &mut entry, since);
             Entry::Task(entry)
         });
         self.writer.add(&Vec::from_iter(entries))

@@ -33,12 +33,13 @@ pub struct Resumption {
 }
 
 /// Gives an ensemble its submit at the master `name`, and takes up the tasks of a killed run.
+/// Without `takes_up`, these are discarded.
 ///
 /// # Errors
 /// The master cannot be reached, or a file that all tasks need cannot be read.
 pub async fn begin(
     (client, name): (&Client, &str),
-    (job_log, resumed): (&JobLog, Resumed),
+    (job_log, resumed, takes_up): (&JobLog, Resumed, bool),
     mut ensemble: Ensemble,
 ) -> Result<(Ensemble, Resumption), CommandError> {
     let Some(key) = job_log.submit_key() else {
@@ -56,7 +57,9 @@ pub async fn begin(
         found = file.find(client, &ensemble).await?;
         let in_file: BTreeSet<u64> = found.iter().map(|(_, at)| *at).collect();
         let shared = Arc::new(ensemble);
-        let kept = find_unchanged(client, key, &shared).await?.into_iter();
+        let kept = find_unchanged(client, (key, takes_up), &shared)
+            .await?
+            .into_iter();
         ensemble = Arc::into_inner(shared).expect("the comparison has ended");
         found.extend(kept.filter(|(_, at)| !in_file.contains(at)));
     }
@@ -104,7 +107,7 @@ async fn forget_tasks(client: &Client, key: SubmitKey) -> Result<(), CommandErro
 /// Discards the others, whose results would replace those of their successors.
 async fn find_unchanged(
     client: &Client,
-    key: SubmitKey,
+    (key, takes_up): (SubmitKey, bool),
     ensemble: &Arc<Ensemble>,
 ) -> Result<Vec<(TaskId, u64)>, CommandError> {
     let runs = client
@@ -120,7 +123,7 @@ async fn find_unchanged(
     client.rely_on(&outdated);
     let pending = runs
         .into_iter()
-        .filter(|run| run.digest != 0 && outdated.contains(run.first));
+        .filter(|run| takes_up && run.digest != 0 && outdated.contains(run.first));
     let pending = pending.filter_map(|run| Some((ensemble.place_of(run.row + 1)?, run)));
     let pending: BTreeMap<u64, RowRun> = pending.collect();
     let mut files = InputFiles::with_hash_cache().with_site_data(client.data_finder());

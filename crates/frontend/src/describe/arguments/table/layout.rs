@@ -184,6 +184,9 @@ impl Layout {
         let (line, votes) = (first.line, Votes::count(first, &self.rows));
         let is_all_numbers =
             (first.fields.iter()).all(|it| ValueKind::of(&it.text) == ValueKind::Number);
+        let is_like = |at| ValueKind::of(first.text(at)) == column_kind(&self.rows, at);
+        let is_like_all = (0..self.width)
+            .all(|at| is_like(at) && ValueKind::of(first.text(at)) > ValueKind::Word);
         let remedy = format!("choose with --header {line} or --header none");
         if votes.is_header() {
             return None;
@@ -191,7 +194,7 @@ impl Layout {
         if is_all_numbers || votes.for_header == 0 && votes.for_data > 0 {
             self.rows.splice(0..0, self.header.take());
             let cause = "this row looks like data, so it runs, and the table has no header";
-            return (!is_all_numbers).then(|| TableDoubt::new(line, cause, remedy));
+            return (!is_all_numbers && !is_like_all).then(|| TableDoubt::new(line, cause, remedy));
         }
         let cause = "this row is taken as the header and does not run, but it could be data";
         Some(TableDoubt::new(line, cause, remedy))
@@ -203,7 +206,7 @@ impl Layout {
 struct Votes {
     for_header: usize,
     for_data: usize,
-    /// Whether a number stands above numbers.
+    /// Whether a number, or a word that takes its place such as `NA`, stands above numbers.
     has_number: bool,
 }
 
@@ -212,6 +215,12 @@ impl Votes {
         let mut votes = Votes::default();
         for at in 0..row.fields.len() {
             let (own, column) = (ValueKind::of(row.text(at)), column_kind(below, at));
+            // The index of a data frame has no name.
+            let is_index = at == 0 && row.text(at).is_empty();
+            let is_setting = ["auto", "inf", "all", "default", "off"].contains(&row.text(at));
+            votes.has_number |= column == ValueKind::Number
+                && !is_index
+                && (own == ValueKind::Missing || is_setting);
             if own == ValueKind::Missing || column <= ValueKind::Word {
                 continue;
             }

@@ -38,6 +38,7 @@ fn plain_tables_keep_their_values_and_raise_no_doubt() {
         ),
         ("s,2019,2020\nx,1,2\n", "2020", "x 1 2"),
         ("#s,n\n#x,1\n", "n", "#x 1"),
+        ("c1\t10\nc2\t20\n", "1", "c1 10|c2 20"),
         ("a,b,c,d\nx,,,\ny,,,\n", "a", "x   |y   "),
         ("sep=;\r\nA ; b;\r\n;;\r\nx; \"y;z\";\r\n", "a", "x y;z"),
         ("```csv\na,b\n1,2\n```\n", "a", "1 2"),
@@ -63,6 +64,13 @@ type Doubt = (
 );
 
 const DOUBTS: &[Doubt] = &[
+    (
+        "ctrl,NA\nd1,10\n",
+        "1",
+        Some("d1 10"),
+        "--header none",
+        "ctrl NA|d1 10",
+    ),
     (
         "a,b,c\nx,y,z\n[More],,\n",
         "a",
