@@ -7,6 +7,7 @@ mod generate;
 
 use std::fs;
 use std::os::unix::ffi::OsStringExt as _;
+use std::panic::catch_unwind;
 use std::path::Path;
 use std::process::Command;
 
@@ -38,8 +39,13 @@ fn u1_generated_commands_give_the_bytes_of_gnu_parallel_or_name_the_difference()
         _ => 80,
     };
 
-    let verdicts: Vec<Verdict> = (first..first + count).map(compare).collect();
+    let results =
+        (first..first + count).map(|seed| catch_unwind(|| compare(seed)).map_err(|_| seed));
+    let results = Vec::from_iter(results);
 
+    let failed = Vec::from_iter(results.iter().filter_map(|it| it.err()));
+    assert!(failed.is_empty(), "these seeds have failed: {failed:?}");
+    let verdicts = Vec::from_iter(results.into_iter().flatten());
     let share =
         |verdict| verdicts.iter().filter(|it| **it == verdict).count() as f64 / count as f64;
     let [same, warned, refused] =

@@ -76,7 +76,7 @@ const READERS: [&str; 22] = [
     "cat {=@ s/1.fq$// =}{1,2}.fq",
     "cat {@.}.f? ref.[st]xt",
     "dd if={@} status=none",
-    "dd if=ref.txt bs=2 count=1 status=none",
+    "dd if=ref.txt bs=2 count=1 status=none; echo",
     "diff <(sort {@}) <(sort ref.txt) | wc -l",
     "printf '%s' \"$(cat ref.txt)\" `wc -c < {@}`",
     "[[ -s {@} ]] && echo full",
@@ -269,12 +269,13 @@ impl Case {
         // The arguments are appended only to a line without placeholders.
         if line.contains('{') {
             if rng.permille(400) {
-                line = format!("{line}\n{}", draw(rng));
+                // With -N, GNU parallel repeats all that no blank separates from a placeholder.
+                line = format!("{line} \n{}", draw(rng));
             }
             if rng.permille(400) {
                 let (operator, output) =
                     *rng.pick(&[(">", "{#}.out"), ("&>", "{#}.log"), ("| cat >", "o{#}")]);
-                line = format!("( {line}\n) {operator} {output}");
+                line = format!("( {line} \n) {operator} {output}");
                 self.outputs.push(output.to_owned());
             }
         }
