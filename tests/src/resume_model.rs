@@ -130,6 +130,8 @@ struct Sequence {
     /// The seed and the steps so far.
     story: String,
     outputs: Outputs,
+    /// Whether the commands name a job log.
+    has_job_log: bool,
     variable: u64,
     directory: &'static str,
     program: u64,
@@ -150,6 +152,7 @@ impl Sequence {
             rng: Rng::new(seed),
             story: format!("seed {seed}, {outputs:?}"),
             outputs,
+            has_job_log: seed.is_multiple_of(4),
             variable: 0,
             directory: if outputs == Outputs::ToCurrentDir {
                 "."
@@ -176,6 +179,12 @@ impl Sequence {
         let option = *self
             .rng
             .pick(&["", "--resume", "--resume-failed", "--resume-changed"]);
+        // A run that does not resume begins a named log anew, which the model does not follow.
+        let option = if self.has_job_log && option.is_empty() {
+            "--resume-changed"
+        } else {
+            option
+        };
         let kind = self.rng.below(12);
         self.story += &format!("\nstep {kind}, {one}:");
         match kind {
@@ -189,7 +198,7 @@ impl Sequence {
             5 => drop(fs::remove_file(
                 self.fixture.work().join(self.output_of(&one)),
             )),
-            6 => self.run("", &[one], None),
+            6 if !self.has_job_log => self.run("", &[one], None),
             7 => self.run(option, &all, Some((Signal::INT, one))),
             8 => self.run(option, &all, Some((Signal::KILL, one))),
             _ => self.run(option, &all, None),
@@ -268,6 +277,7 @@ impl Sequence {
 
     fn line(&self, option: &str, names: &[String]) -> String {
         let (variable, directory) = (self.variable, self.directory);
+        let log = if self.has_job_log { "--joblog log" } else { "" };
         let command = match self.outputs {
             Outputs::InPlace => format!("--in-place ./sim {{}} {directory}/{{.}}.out"),
             Outputs::ToCurrentDir | Outputs::ToOutputDir => {
@@ -275,7 +285,7 @@ impl Sequence {
             }
         };
         format!(
-            "run -q -j 8 {option} --env V={variable} {command} ::: {}.in",
+            "run -q -j 8 {log} {option} --env V={variable} {command} ::: {}.in",
             names.join(".in ")
         )
     }

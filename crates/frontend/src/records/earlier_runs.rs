@@ -12,8 +12,8 @@ use crate::describe::sandbox_path::local_path;
 #[derive(Debug, Default)]
 pub struct EarlierRuns {
     tasks: HashMap<u64, RecordedTask>,
-    /// The digests of the command lines of ended tasks.
-    commands: HashSet<u64>,
+    /// Whether the last task with a command line has succeeded, by the digest of that line.
+    commands: HashMap<u64, bool>,
     /// The digest that was last delivered to a path and the index of its run, by the digest of the path.
     contents: HashMap<u64, (u64, usize)>,
     /// The numbers under which tasks have ended.
@@ -91,8 +91,10 @@ impl EarlierRuns {
     }
 
     fn add_task(&mut self, run: usize, mut task: TaskEntry) {
-        self.commands
-            .insert(short_digest(&std::mem::take(&mut task.command)));
+        self.commands.insert(
+            short_digest(&std::mem::take(&mut task.command)),
+            task.failure.is_none(),
+        );
         self.numbers.insert(task.number);
         let delivered = task.delivered.iter();
         self.contents
@@ -118,9 +120,9 @@ impl EarlierRuns {
         self.numbers.iter().copied()
     }
 
-    /// Returns whether a task with this command line has ended, whatever its identity.
-    pub fn has_command(&self, command: &str) -> bool {
-        self.commands.contains(&short_digest(&command))
+    /// Returns whether the last ended task with this command line has succeeded, whatever its identity.
+    pub fn has_succeeded(&self, command: &str) -> Option<bool> {
+        self.commands.get(&short_digest(&command)).copied()
     }
 
     /// Returns whether an output of a task is gone, or a later run has replaced it.

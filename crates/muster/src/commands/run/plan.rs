@@ -139,11 +139,15 @@ fn find_end<'a>(
         .copied()
         .flatten()
         .filter(|entry| entry.failure.is_none());
+    let logged = logged.get(&at).copied();
+    let last_of_command = || earlier.has_succeeded(&shell_quote(&ensemble.given_command_of(at)));
     let has_succeeded = match entry {
         Some(end) if !job_log.is_named => end.map(|_| success.is_some()),
-        // The logged task had the same command, and was another one.
-        None if earlier.has_command(&shell_quote(&ensemble.given_command_of(at))) => None,
-        Some(_) | None => logged.get(&at).copied(),
+        // The logged task had the same command, and was another or an earlier one.
+        None | Some(None) if last_of_command().is_some() => None,
+        // The log has only the last task with this command, which may have had other options.
+        Some(Some(_)) if logged == last_of_command() => Some(success.is_some()),
+        Some(_) | None => logged,
     };
     match (has_succeeded, success) {
         (None, _) => KnownEnd::Plain(EarlierTask::Open),
