@@ -397,6 +397,14 @@ impl Execution<'_> {
         self.places
             .note(|notes| unplaced.extend(notes.unplaced.iter().map(|result| result.task)));
         let row_of = |outcome: &Outcome| self.rows.row(outcome.task).unwrap_or_default();
+        let logged = outcomes.iter().map(|outcome| LoggedTask {
+            number: self.ensemble.number_of(row_of(outcome)),
+            command: self.ensemble.given_command_of(row_of(outcome)),
+            outcome,
+            lacks_output: unplaced.contains(&outcome.task),
+        });
+        // An interrupt may end this function while it awaits the record, so the log comes first.
+        self.job_log.add(logged)?;
         let ended = outcomes
             .iter()
             .zip(written)
@@ -413,13 +421,7 @@ impl Execution<'_> {
         let (recorder, ensemble) = (Arc::clone(&self.recorder), Arc::clone(&self.ensemble));
         let added = spawn_blocking(move || lock(&recorder).add(&ensemble, tasks)).await;
         added.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
-        let logged = outcomes.iter().map(|outcome| LoggedTask {
-            number: self.ensemble.number_of(row_of(outcome)),
-            command: self.ensemble.given_command_of(row_of(outcome)),
-            outcome,
-            lacks_output: unplaced.contains(&outcome.task),
-        });
-        Ok(self.job_log.add(logged)?)
+        Ok(())
     }
 
     /// Adds an outcome to the notes. Returns whether a missing program is its whole failure.
