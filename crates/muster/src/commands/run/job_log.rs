@@ -258,12 +258,13 @@ fn has_torn_line(path: &Path) -> io::Result<bool> {
 ///
 /// The ensemble is searched only for commands that no longer have their logged number.
 fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<LoggedEnds> {
-    let mut ends = LoggedEnds::new();
+    // Each end is the number of its line, and whether it is a success.
+    let mut ends: BTreeMap<u64, (usize, bool)> = BTreeMap::new();
     // Earlier releases have logged files by their names in the sandbox.
     let lines_of =
         |at| [ensemble.given_command_of(at), ensemble.command_of(at)].map(|it| one_line(&it));
     // The logged numbers of ended tasks that are elsewhere now, by command.
-    let mut moved: HashMap<String, BTreeMap<u64, bool>> = HashMap::new();
+    let mut moved: HashMap<String, BTreeMap<u64, (usize, bool)>> = HashMap::new();
     let mut lines = log.split(b'\n').zip(1..).peekable();
     while let Some((line, at)) = lines.next() {
         let line = line?;
@@ -274,36 +275,33 @@ fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<LoggedEnds> {
             continue;
         };
         let is_same = |at: &u64| lines_of(*at).contains(&command);
+        let end = (at, has_succeeded);
         match ensemble.place_of(number).filter(is_same) {
-            Some(at) => ends.insert(at, has_succeeded),
-            None => moved
-                .entry(command)
-                .or_default()
-                .insert(number, has_succeeded),
+            Some(at) => ends.insert(at, end),
+            None => moved.entry(command).or_default().insert(number, end),
         };
     }
-    // A success is taken before a failure of the same command.
-    let sorted = |(command, ends): (String, BTreeMap<u64, bool>)| {
+    let sorted = |(command, ends): (String, BTreeMap<u64, _>)| {
         let mut ends = Vec::from_iter(ends.into_values());
         ends.sort_unstable();
         (command, ends)
     };
-    let mut moved: HashMap<String, Vec<bool>> = moved.into_iter().map(sorted).collect();
+    let mut moved: HashMap<String, Vec<(usize, bool)>> = moved.into_iter().map(sorted).collect();
     let mut left: usize = moved.values().map(Vec::len).sum();
     for at in 0..ensemble.task_count().min(SEARCHED_TASKS_MAX) {
         if left == 0 {
             break;
         }
         let known = ends.get(&at).copied();
-        let take = |line: &String| moved.get_mut(line)?.pop_if(|end| Some(*end) > known);
-        if known != Some(true)
-            && let Some(has_succeeded) = lines_of(at).iter().find_map(take)
-        {
-            ends.insert(at, has_succeeded);
+        let is_news =
+            |end: &mut (usize, bool)| known.is_none_or(|it| end.0 > it.0 && end.1 != it.1);
+        let take = |line: &String| moved.get_mut(line)?.pop_if(is_news);
+        if let Some(end) = lines_of(at).iter().find_map(take) {
+            ends.insert(at, end);
             left -= 1;
         }
     }
-    Ok(ends)
+    Ok(ends.into_iter().map(|(at, end)| (at, end.1)).collect())
 }
 
 fn default_path(command: &[String]) -> io::Result<PathBuf> {
@@ -354,5 +352,18 @@ mod tests {
             ends("a ::: 3 1 1 2 1"),
             [(0, false), (1, true), (2, true), (3, true)]
         );
+    }
+
+    #[test]
+    fn a_later_line_counts_also_under_another_number() {
+        let log = format!("{HEADER}1\tw\t0\t0\t0\t0\t0\t0\ta x\n2\tw\t0\t0\t0\t0\t1\t0\ta x\n");
+        for (line, place) in [("a ::: x", 0), ("a ::: w x", 1), ("a ::: v w x", 2)] {
+            let spec = EnsembleSpec {
+                command: line.split(' ').map(str::to_owned).collect(),
+                ..EnsembleSpec::default()
+            };
+            let ends = find_ends(log.as_bytes(), &Ensemble::new(&spec).unwrap());
+            assert_eq!(Vec::from_iter(ends.unwrap()), [(place, false)]);
+        }
     }
 }
