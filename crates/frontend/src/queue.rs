@@ -1,7 +1,7 @@
 //! The queue below the libraries of all languages and the workflow engines. They hold a
 //! [`QueueHandle`].
 //!
-//! `QueueConnection` runs a [`Client`](crate::Client) on its own thread. Callers exchange requests and ended tasks
+//! `QueueConnection` runs a [`Client`] on its own thread. Callers exchange requests and ended tasks
 //! with it through [`QueueState`]. An outcome is acknowledged to the master when the program has accepted it, and not
 //! before: a program that is killed receives it again.
 
