@@ -113,6 +113,25 @@ fn u2_a_success_that_only_a_job_log_knows_is_checked_for_its_outputs() {
     assert_eq!([fixture.read("a"), fixture.read("b")], ["kept", ""]);
 }
 
+#[test]
+fn u2_an_input_directory_counts_by_its_files_except_outputs() {
+    let fixture = Fixture::new();
+    let line = "run --resume-changed --input data --output data/sum 'cat data/deep/* > data/sum'";
+    let is_kept = || {
+        fixture
+            .run(line, SOON)
+            .ended_with(0)
+            .stderr
+            .contains("all tasks are done")
+    };
+    fixture.write("data/deep/a", "1");
+    assert_eq!([is_kept(), is_kept()], [false, true]);
+
+    fixture.write("data/deep/a", "2");
+
+    assert_eq!((is_kept(), fixture.read("data/sum").as_str()), (false, "2"));
+}
+
 /// The way in which the tasks of a sequence write their outputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outputs {
@@ -128,7 +147,7 @@ struct Sequence {
     fixture: Fixture,
     rng: Rng,
     /// The seed and the steps so far.
-    story: String,
+    steps: String,
     outputs: Outputs,
     /// Whether the commands name a job log.
     has_job_log: bool,
@@ -150,7 +169,7 @@ impl Sequence {
         let mut sequence = Sequence {
             fixture: Fixture::new(),
             rng: Rng::new(seed),
-            story: format!("seed {seed}, {outputs:?}"),
+            steps: format!("seed {seed}, {outputs:?}"),
             outputs,
             has_job_log: seed.is_multiple_of(4),
             variable: 0,
@@ -186,7 +205,7 @@ impl Sequence {
             option
         };
         let kind = self.rng.below(12);
-        self.story += &format!("\nstep {kind}, {one}:");
+        self.steps += &format!("\nstep {kind}, {one}:");
         match kind {
             0 => self.edit_program(),
             1 => self.edit_input(one),
@@ -209,7 +228,7 @@ impl Sequence {
         let all = Vec::from_iter(self.inputs.keys().cloned());
         self.run("--resume-changed", &all, None);
         for name in all.iter().filter(|name| self.result_of(name).is_some()) {
-            assert_eq!(self.written(name), self.result_of(name), "{}", self.story);
+            assert_eq!(self.written(name), self.result_of(name), "{}", self.steps);
         }
     }
 
@@ -297,7 +316,7 @@ impl Sequence {
             self.line(option, names),
             stop.filter(|it| running.contains(&it.1)),
         );
-        self.story += &format!(" {line} {stop:?}");
+        self.steps += &format!(" {line} {stop:?}");
         let (fixture, ledger) = (&self.fixture, self.fixture.path("ledger"));
         let started = || {
             let mut names = Vec::from_iter(
@@ -315,7 +334,7 @@ impl Sequence {
             let hold = fixture.path(&format!("hold-{name}"));
             fs::write(&hold, "").expect("a file");
             let mut command = Running::start(fixture.muster(line));
-            until_true(&self.story, SOON, || {
+            until_true(&self.steps, SOON, || {
                 let ended = || {
                     fixture.run("runs last --json", SOON).json()["ended"]
                         .as_array()
@@ -340,7 +359,7 @@ impl Sequence {
                 seen,
                 (wanted, Some(i32::from(fails)), is_outdated),
                 "{}\n{ran:?}",
-                self.story
+                self.steps
             );
         }
         for name in running {

@@ -6,6 +6,7 @@
 
 pub mod arguments;
 pub mod command_files;
+pub mod directory_entries;
 pub mod ensemble;
 pub mod in_place;
 pub(crate) mod input_pattern;

@@ -6,6 +6,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use muster_frontend::describe::directory_entries;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::os_text;
 use muster_workflow::makeflow::Makeflow;
@@ -83,31 +84,9 @@ impl Files for HostFiles<'_> {
     }
 }
 
-/// Returns what is below a directory, each directory before its contents. It follows no link, and
-/// passes over the paths that are not `wanted`.
-pub fn entries_below(
-    directory: &str,
-    mut wanted: impl FnMut(&str) -> bool,
-) -> Vec<(String, Metadata)> {
-    let (mut entries, mut open) = (Vec::new(), vec![plain_name(directory).to_owned()]);
-    while let Some(directory) = open.pop() {
-        for entry in fs::read_dir(local_path(&directory))
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            let path = format!(
-                "{directory}/{}",
-                os_text::encode(entry.file_name().as_bytes())
-            );
-            if let Some(found) = entry.metadata().ok().filter(|_| wanted(&path)) {
-                open.extend(found.is_dir().then(|| path.clone()));
-                entries.push((path, found));
-            }
-        }
-    }
-    entries.sort_by(|(a, _), (b, _)| a.cmp(b));
-    entries
+/// Returns what is below a directory of a workflow, as [`directory_entries::entries_below`] does.
+pub fn entries_below(directory: &str, wanted: impl FnMut(&str) -> bool) -> Vec<(String, Metadata)> {
+    directory_entries::entries_below(plain_name(directory), wanted)
 }
 
 /// The time of the last change of a file in microseconds since 1970.

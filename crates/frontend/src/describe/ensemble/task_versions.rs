@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
-use muster_proto::os_text;
 use muster_proto::task::{OutputLocation, ReturnWhen};
 
 use super::task_identities::short_digest;
@@ -20,6 +19,7 @@ use crate::describe::arguments::{CommandWord, PlaceholderText, Row};
 use crate::describe::command_files::{
     CommandFiles, Declarations, LocalEntries, NamedFile, SentFiles,
 };
+use crate::describe::directory_entries::entries_below;
 use crate::describe::sandbox_path::{is_pattern, local_path};
 use crate::receive::notes::Syntax;
 use crate::receive::result_places::FileTime;
@@ -318,29 +318,15 @@ fn read_state(ensemble: &Ensemble, source: &str) -> FileState {
             };
         }
     }
-    let (mut states, mut pending) = (Vec::new(), vec![source.trim_end_matches('/').to_owned()]);
-    let length = pending[0].len();
-    while let Some(directory) = pending.pop() {
-        for entry in fs::read_dir(local_path(&directory))
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            let path = format!(
-                "{directory}/{}",
-                os_text::encode(entry.file_name().as_encoded_bytes())
-            );
-            if ensemble.declared_outputs().covers(&path) {
-                continue;
-            }
-            if entry.file_type().is_ok_and(|it| it.is_dir()) {
-                pending.push(path);
-            } else if let Ok(found) = fs::metadata(entry.path()) {
-                states.push((path[length..].to_owned(), file_state(&path, &found)));
-            }
-        }
-    }
-    combine(&states)
+    let directory = source.trim_end_matches('/');
+    let entries = entries_below(directory, |path| !ensemble.declared_outputs().covers(path));
+    let files = entries.into_iter().filter(|(_, found)| !found.is_dir());
+    // A link counts by the file that it leads to.
+    let states = files.filter_map(|(path, _)| {
+        let state = file_state(&path, &local_path(&path).metadata().ok()?);
+        Some((path[directory.len()..].to_owned(), state))
+    });
+    combine(&Vec::from_iter(states))
 }
 
 fn file_state(path: &str, found: &Metadata) -> FileState {

@@ -293,9 +293,9 @@ fn find_ends(log: impl BufRead, ensemble: &Ensemble) -> io::Result<LoggedEnds> {
             break;
         }
         let known = ends.get(&at).copied();
-        let is_news =
+        let changes_outcome =
             |end: &mut (usize, bool)| known.is_none_or(|it| end.0 > it.0 && end.1 != it.1);
-        let take = |line: &String| moved.get_mut(line)?.pop_if(is_news);
+        let take = |line: &String| moved.get_mut(line)?.pop_if(changes_outcome);
         if let Some(end) = lines_of(at).iter().find_map(take) {
             ends.insert(at, end);
             left -= 1;

@@ -207,7 +207,7 @@ struct Votes {
     for_header: usize,
     for_data: usize,
     /// Whether a number, or a word that takes its place such as `NA`, stands above numbers.
-    has_number: bool,
+    has_value: bool,
 }
 
 impl Votes {
@@ -218,7 +218,7 @@ impl Votes {
             // The index of a data frame has no name.
             let is_index = at == 0 && row.text(at).is_empty();
             let is_setting = ["auto", "inf", "all", "default", "off"].contains(&row.text(at));
-            votes.has_number |= column == ValueKind::Number
+            votes.has_value |= column == ValueKind::Number
                 && !is_index
                 && (own == ValueKind::Missing || is_setting);
             if own == ValueKind::Missing || column <= ValueKind::Word {
@@ -226,13 +226,13 @@ impl Votes {
             }
             votes.for_header += usize::from(own < column);
             votes.for_data += usize::from(own == column && own > ValueKind::Code);
-            votes.has_number |= own == ValueKind::Number;
+            votes.has_value |= own == ValueKind::Number;
         }
         votes
     }
 
     fn is_header(&self) -> bool {
-        self.for_header > 0 && !self.has_number
+        self.for_header > 0 && !self.has_value
     }
 }
 
