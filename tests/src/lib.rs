@@ -56,6 +56,8 @@ mod hosts;
 #[cfg(test)]
 mod incremental;
 #[cfg(test)]
+mod later_commands;
+#[cfg(test)]
 mod ledger;
 #[cfg(test)]
 mod like_parallel;
@@ -116,6 +118,8 @@ mod simulated;
 mod size_limits;
 #[cfg(test)]
 mod standby;
+#[cfg(test)]
+mod submit_model;
 #[cfg(test)]
 mod submits;
 #[cfg(test)]

@@ -13,16 +13,21 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::fixture::{Fixture, Running, is_soak};
 use crate::wait::{SOON, until_true};
 
-#[test]
-fn u2_each_resumed_run_repeats_exactly_the_tasks_that_it_should() {
+/// Returns the seeds of a model test that has `quick` sequences in the suite.
+pub fn seeds(quick: u64) -> std::ops::Range<u64> {
     let variable = |name| std::env::var(name).ok();
     let first: u64 = variable("MUSTER_SEED").map_or(1, |it| it.parse().expect("a number"));
     let count = match variable("MUSTER_SOAK").as_deref() {
         Some("resume") => 500,
-        _ if is_soak() => 60,
-        _ => 12,
+        _ if is_soak() => 5 * quick,
+        _ => quick,
     };
-    for seed in first..first + count {
+    first..first + count
+}
+
+#[test]
+fn u2_each_resumed_run_repeats_exactly_the_tasks_that_it_should() {
+    for seed in seeds(12) {
         let mut sequence = Sequence::begin(seed);
         for _ in 0..14 {
             sequence.step();

@@ -62,6 +62,7 @@ pub(crate) fn snapshot(
         run_time: spec.previous.run_time + finished.wall.max(Span(1)),
         charged_time: Span::ZERO,
         empty_stops: 0,
+        is_final: false,
     })
 }
 

@@ -6,12 +6,13 @@
 //! before: a program that is killed receives it again.
 
 mod awaited;
+mod batches;
 mod call_error;
 mod checked_options;
 mod download;
 mod handle;
 mod inputs;
-mod keyed_tasks;
+mod legacy_keys;
 mod live_output;
 mod new_task;
 mod outcome;
@@ -21,14 +22,15 @@ mod session;
 mod state;
 mod submission_log;
 mod task_inputs;
+mod task_keys;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, JoinHandle};
 
 use muster_proto::TaskId;
+use muster_proto::task_set::TaskSet;
 
 use crate::describe::url_inputs::UrlInputs;
 use crate::{Client, ClientError, ClientOptions, MasterUse};
@@ -62,6 +64,8 @@ struct QueueConnection {
 struct QueueOptions {
     /// The way in which the master is reached.
     pub client: ClientOptions,
+    /// The time that it may take to answer for the first time.
+    pub connect_timeout: std::time::Duration,
     /// Whether the master has tasks of other programs.
     pub master_use: MasterUse,
     /// The directory for long standard streams until they are read.
@@ -116,6 +120,9 @@ impl QueueConnection {
 
 impl Drop for QueueConnection {
     fn drop(&mut self) {
+        if thread::panicking() {
+            self.state.keep_keys();
+        }
         // Fails if the connection has failed already.
         self.state.send_request(QueueRequest::Close).ok();
         if let Some(thread) = self.thread.take() {
@@ -135,27 +142,25 @@ fn run(
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let client = Client::connect(options.client.clone()).await?;
-        let mut position = SubmitPosition {
-            log: SubmissionLog::none(),
-            next_task: TaskId(1),
-            keyed: keyed_tasks::KeyedTasks::default(),
-        };
+        let client =
+            Client::connect_within(options.client.clone(), options.connect_timeout).await?;
+        let mut position = SubmitPosition::default();
         let numbering = client.numbering().await?;
         if options.master_use == MasterUse::Exclusive {
-            let tasks = client.status().await?.tasks;
-            let open = tasks.waiting + tasks.leased + tasks.undelivered;
-            let mut entries = BTreeMap::new();
+            let all = TaskSet::from_iter([(TaskId(1), numbering.last_used)]);
+            let pending = client.pending(&all).await?.unwrap_or_default();
+            let mut logged = submission_log::without_entries(&pending);
             if let Some(path) = &options.submission_log {
-                (position.log, entries) = SubmissionLog::open(path, open)?;
+                (position.log, logged) = SubmissionLog::open(path, &pending)?;
             }
             position.next_task = numbering.next_task();
-            state.resume(numbering.last_used, open, entries);
+            let keyed = logged.iter().filter(|(_, it)| it.has_key);
+            position.keys.add_earlier(keyed.map(|(task, _)| *task));
+            state.resume(numbering.last_used, logged);
         }
+        let session = QueueSession::new(client, state, options);
         // The receiver waits for this.
         connected_sender.send(Ok(())).ok();
-        QueueSession::new(client, state, options)
-            .run(position)
-            .await
+        session.run(position).await
     })
 }

@@ -1,4 +1,4 @@
-//! Gives failed tasks corrected files for their retry. All else stays as it was recorded.
+//! Gives failed tasks corrected files or options for their retry. All else stays as it was recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use muster_proto::batch::cut;
 use muster_proto::limits::{BODY_BYTES_MAX, SEPARATE_FILES_MAX};
 use muster_proto::outcome::ReturnedFile;
 use muster_proto::task::{InputFile, OutputFile, TaskBody, Template};
+use muster_proto::wire::OptionChanges;
 use muster_proto::{Capabilities, RelPath, TaskId, TemplateId};
 
 use crate::snapshot::ITEM_BYTES;
@@ -43,7 +44,7 @@ impl Master {
                 }
             }
         }
-        for (mut template, tasks) in by_template {
+        for (template, tasks) in by_template {
             let recorded = &self.state.templates[&template].template;
             let needs: Capabilities = tasks.values().map(TaskBody::needs).collect();
             // The record of the first task stands for all: they have the same options.
@@ -58,21 +59,52 @@ impl Master {
                 body_needs: recorded.body_needs | needs.without(Capabilities::OF_MASTERS),
                 ..Template::clone(recorded)
             };
-            let mut contents = (amended != **recorded).then(|| Arc::new(amended));
-            if contents.is_some() {
-                template = self.number_template();
+            self.record_amended(template, amended, tasks, out);
+        }
+    }
+
+    /// Replaces options of failed tasks.
+    pub(crate) fn change_options(
+        &mut self,
+        tasks: &[TaskId],
+        changes: &OptionChanges,
+        out: &mut Vec<Effect>,
+    ) {
+        let mut by_template: BTreeMap<TemplateId, BTreeMap<TaskId, TaskBody>> = BTreeMap::new();
+        for task in tasks {
+            if let Some(failed) = self.state.failed.get(*task) {
+                let bodies = by_template.entry(failed.template).or_default();
+                bodies.insert(*task, failed.body.clone());
             }
-            for tasks in cut(tasks, |(_, body)| body.weight() + ITEM_BYTES) {
-                let contents = contents.take();
-                self.record(
-                    MasterEvent::Amended(Amended {
-                        template,
-                        contents,
-                        tasks,
-                    }),
-                    out,
-                );
-            }
+        }
+        for (template, tasks) in by_template {
+            let mut changed = Template::clone(&self.state.templates[&template].template);
+            changes.apply(&mut changed);
+            self.record_amended(template, changed, tasks, out);
+        }
+    }
+
+    /// Records that failed tasks of `template` have these bodies, and the template `amended`.
+    fn record_amended(
+        &mut self,
+        mut template: TemplateId,
+        amended: Template,
+        tasks: BTreeMap<TaskId, TaskBody>,
+        out: &mut Vec<Effect>,
+    ) {
+        let is_new = amended != *self.state.templates[&template].template;
+        let mut contents = is_new.then(|| Arc::new(amended));
+        if is_new {
+            template = self.number_template();
+        }
+        for tasks in cut(tasks, |(_, body)| body.weight() + ITEM_BYTES) {
+            let contents = contents.take();
+            let amended = Amended {
+                template,
+                contents,
+                tasks,
+            };
+            self.record(MasterEvent::Amended(amended), out);
         }
     }
 }

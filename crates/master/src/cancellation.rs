@@ -133,7 +133,7 @@ impl Master {
     }
 
     /// Cancels open tasks at once.
-    fn cancel_tasks(&mut self, now: Time, tasks: &[TaskId], out: &mut Vec<Effect>) {
+    pub(crate) fn cancel_tasks(&mut self, now: Time, tasks: &[TaskId], out: &mut Vec<Effect>) {
         let mut outcomes = Vec::new();
         for &task in tasks {
             let live = self.live_tasks.get(&task);
@@ -156,7 +156,7 @@ impl Master {
     }
 
     /// Tells a running task to exit. Returns whether it runs, and was not told before.
-    fn stop_attempt(&mut self, now: Time, task: TaskId) -> bool {
+    pub(crate) fn stop_attempt(&mut self, now: Time, task: TaskId) -> bool {
         let Some(LiveTask {
             stage: TaskStage::Leased { attempt_no, child },
             ..

@@ -102,7 +102,7 @@ impl Master {
         Ok(())
     }
 
-    /// Records the checkpoint of an attempt that reached its time limit, and that another follows.
+    /// Records the checkpoint of an attempt that has failed, for the next attempt or a retry.
     pub(crate) fn keep_for_retry(&mut self, task: TaskId, ran: &RunResult, out: &mut Vec<Effect>) {
         let Some((_, open)) = self.state.described(task) else {
             return;
@@ -116,6 +116,23 @@ impl Master {
             // If it is too large, the previous one stays.
             self.record_checkpoint(task, next, out).ok();
         }
+    }
+
+    /// Marks the snapshot of a task that ends without success, so that it is kept for
+    /// `retry --continue`. Returns whether the task has one.
+    pub(crate) fn finalize_checkpoint(&mut self, task: TaskId, out: &mut Vec<Effect>) -> bool {
+        let described = self.state.described(task);
+        let saved = described.filter(|(template, _)| template.batch_job.is_none());
+        let saved = saved.and_then(|(_, open)| open.body.checkpoint());
+        let Some(saved) = saved.filter(|it| it.layout.is_some()) else {
+            return false;
+        };
+        let saved = Checkpoint {
+            is_final: true,
+            ..saved.clone()
+        };
+        self.record(MasterEvent::Checkpointed(task, Box::new(saved)), out);
+        true
     }
 
     /// Returns the outcome of a task that is cancelled between two attempts, if it has a snapshot.

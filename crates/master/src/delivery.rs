@@ -58,6 +58,12 @@ impl Watcher {
         }
     }
 
+    /// Sends the outcome of a task once more, if it is watched.
+    pub fn send_again(&mut self, task: TaskId) {
+        self.in_flight.remove(&task);
+        self.is_behind |= self.watches(task);
+    }
+
     /// Takes the outcomes to send next, as far as the window allows.
     fn take_next(&mut self, undelivered: &SeqMap<TaskId, Outcome>) -> Vec<Outcome> {
         let new = std::mem::take(&mut self.new);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX, PREDECESSORS_AHEAD_MAX};
 use muster_proto::numbering::IssuedRange;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
-use muster_proto::task::{Dependency, DependencyKind, MadeInput};
+use muster_proto::task::{Dependency, DependencyKind, MadeInput, TaskBody};
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::KnownState;
 use muster_proto::{TaskId, Time};
@@ -138,6 +138,11 @@ impl DurableState {
         let retries = self.retries_in(dependency);
         own.map(|(task, _)| task)
             .chain(retries.filter(|task| self.open.contains_key(task)))
+    }
+
+    /// Returns a task because of which one with this body has not run.
+    pub(crate) fn prevented_by(&self, body: &TaskBody) -> Option<TaskId> {
+        body.dependencies.iter().find_map(|it| self.preventing(it))
     }
 
     /// Returns a task whose outcome keeps a dependency from being met.

@@ -7,7 +7,7 @@ use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::outcome::{Outcome, OutcomeKind};
 use muster_proto::record::{PLAIN, TAGGED, read, write};
 use muster_proto::task::{Checkpoint, FileRef, InputFile, MadeInput, TaskBody, Template};
-use muster_proto::wire::DrainWindow;
+use muster_proto::wire::{DrainWindow, WorkKey};
 use muster_proto::{
     AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId, tagged_fields,
 };
@@ -69,6 +69,10 @@ pub enum MasterEvent {
     Amended(Amended),
     /// The delivered outputs of these tasks are not kept any longer.
     OutputsDropped(Vec<TaskId>),
+    /// The delivered outcomes of these tasks are undelivered again, because their keys were submitted.
+    KeysReclaimed(Vec<TaskId>),
+    /// These tasks have keys no longer.
+    KeysReleased(Vec<TaskId>),
     /// A site has read these contents from this path of its data directories.
     DataRead(Digest, RelPath),
     /// An invited person submits the next tasks, from the first to the last.
@@ -105,11 +109,13 @@ pub struct Submitted {
     pub tasks: Vec<TaskBody>,
     /// What they add to the submit that their template names.
     pub part: Option<SubmitPart>,
+    /// The key of each task, or none.
+    pub keys: Vec<WorkKey>,
 }
 
 tagged_fields!(Submitted {
     fixed: [session, sequence, template, contents, first, tasks],
-    required: [],
+    required: [keys],
     ignorable: [part],
 });
 
@@ -157,6 +163,8 @@ impl Record for MasterEvent {
             MasterEvent::DataRead(digest, path) => write(buffer, (25, PLAIN), &(digest, path)),
             MasterEvent::Outdated(task, number) => write(buffer, (26, PLAIN), &(task, number)),
             MasterEvent::LeasedAhead(leased) => write(buffer, (27, PLAIN), leased),
+            MasterEvent::KeysReclaimed(tasks) => write(buffer, (28, PLAIN), tasks),
+            MasterEvent::KeysReleased(tasks) => write(buffer, (29, PLAIN), tasks),
             MasterEvent::Restored(part) => write(buffer, (11, TAGGED), part),
         }
     }
@@ -194,6 +202,8 @@ impl Record for MasterEvent {
             (25, 1) => read(payload).map(|(digest, path)| MasterEvent::DataRead(digest, path)),
             (26, 1) => read(payload).map(|(task, number)| MasterEvent::Outdated(task, number)),
             (27, 1) => read(payload).map(MasterEvent::LeasedAhead),
+            (28, 1) => read(payload).map(MasterEvent::KeysReclaimed),
+            (29, 1) => read(payload).map(MasterEvent::KeysReleased),
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::legacy::decode(kind, schema, payload),
         }
@@ -230,6 +240,8 @@ impl Record for MasterEvent {
             | MasterEvent::AttemptFailed(..)
             | MasterEvent::Outdated(..)
             | MasterEvent::OutputsDropped(_)
+            | MasterEvent::KeysReclaimed(_)
+            | MasterEvent::KeysReleased(_)
             | MasterEvent::DataRead(..)
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::Drained(_) => Vec::new(),

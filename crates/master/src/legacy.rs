@@ -56,6 +56,7 @@ pub(crate) fn decode(kind: u8, schema: u8, payload: &[u8]) -> Result<MasterEvent
                 first,
                 tasks,
                 part: None,
+                keys: Vec::new(),
             })
         }
         (3, 1..=RESULT_SCHEMA) => {

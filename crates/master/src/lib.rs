@@ -40,6 +40,8 @@ mod history;
 mod identity;
 mod inspect;
 mod intermediate_outputs;
+mod key_table;
+mod keys;
 mod leases;
 mod leases_ahead;
 mod legacy;
@@ -83,6 +85,7 @@ pub use event::{Amended, MasterEvent, Opened, Submitted};
 pub use failed_tasks::FailedTasks;
 pub use identity::{NewIncarnation, StartHistory};
 pub use inspect::LogQuestion;
+pub use key_table::KeyEntry;
 pub use lineage::{Lineage, MadeOutputs, Maker};
 pub use predecessor_runs::LeasedAhead;
 pub use recompute::RECOMPUTE_SESSION;
@@ -116,6 +119,7 @@ use crate::event_log::EventLog;
 use crate::file_collector::FileCollector;
 use crate::history::TaskHistory;
 use crate::intermediate_outputs::IntermediateOutputs;
+use crate::keys::LiveKeys;
 use crate::leases::LiveTask;
 use crate::leases_ahead::LeasesAhead;
 use crate::output_cache::CacheEviction;
@@ -178,6 +182,7 @@ pub struct Master {
     files: FileCollector,
     /// The timers after which failed tasks are dropped.
     failed_timers: FailedTaskTimers,
+    live_keys: LiveKeys,
     /// Site outputs of accepted results, until they are recorded.
     unrecorded_outputs: Vec<(Peer, Vec<FileRef>)>,
     /// Tasks that wait for others.
@@ -231,6 +236,7 @@ impl Master {
         sched.set_drains(start.opened.master, &state.drains, config.wall);
         Self {
             config,
+            live_keys: LiveKeys::of(now, &state),
             state,
             journal: JournalPosition::new(lsn),
             event_log: EventLog::new(config.logged.is_some(), unlogged),
@@ -328,6 +334,7 @@ impl Master {
         self.release_dependents(now, out);
         self.recompute_absent(now, out);
         self.drop_failed(now, out);
+        self.expire_keys(now, out);
         self.evict_outputs(now, out);
         if !self.is_draining {
             self.place_tasks(now, out);
@@ -375,7 +382,9 @@ impl Master {
             Frame::CancelWaiting(CancelWaiting { ranges }) => {
                 self.cancellations.push(link, ranges, RunningTasks::Kept)
             }
-            Frame::RetryTasks(frame) => self.retry_tasks(now, link, frame, out),
+            Frame::RetryTasks(frame) => self.retry_tasks(now, link, frame.into(), out),
+            Frame::RetryChanged(frame) => self.retry_tasks(now, link, frame, out),
+            Frame::ReleaseKeys(frame) => self.release_keys(now, link, frame, out),
             Frame::Drains(drains) => self.change_drains(link, &drains, out),
             Frame::Pools(frame) => self.accept_pools(now, link, frame),
             Frame::Status(_) => self.queries.ask_status(now, link, &self.children, out),
@@ -405,6 +414,8 @@ impl Master {
             | Frame::QueueInfo(_)
             | Frame::TaskStates(_)
             | Frame::SubmitInfo(_)
+            | Frame::KeyedTasks(_)
+            | Frame::KeysReleased(_)
             | Frame::CatalogResponse(_)
             | Frame::ReplicaHello(_)
             | Frame::RaftMessage(_)
@@ -531,6 +542,7 @@ impl Machine for Master {
             self.files.deadline(),
             self.awaited_outputs.deadline(),
             self.failed_timers.deadline(),
+            self.live_keys.deadline(),
             placement,
             self.queries.deadline(),
             self.activity.as_ref().and_then(|it| it.deadline()),

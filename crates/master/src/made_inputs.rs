@@ -45,9 +45,15 @@ impl DurableState {
         Ok(parts)
     }
 
-    /// Returns the outputs of a task that has run, while they are undelivered or cached.
+    /// Returns the outputs of a task that has run, while they are undelivered, held by its key, or cached.
     pub(crate) fn outputs_of(&self, task: TaskId) -> Option<&[ReturnedFile]> {
-        match self.undelivered.get(&task).map(|outcome| &outcome.kind) {
+        let held = || self.keys.get(task)?.held.as_ref();
+        match self
+            .undelivered
+            .get(&task)
+            .or_else(held)
+            .map(|outcome| &outcome.kind)
+        {
             Some(OutcomeKind::Ran { ran, .. }) => Some(&ran.outputs),
             Some(OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled) | None => {
                 self.output_cache.get(task)

@@ -26,6 +26,12 @@ pub(crate) struct CacheEviction {
     pub bytes_max: u64,
     /// The tasks in the order of their delivery, with the time at which they are dropped.
     due: VecDeque<(Time, TaskId)>,
+    /// Tasks whose outputs are past their time or the limits, and that a failed task needs.
+    pinned: BTreeSet<TaskId>,
+    /// The number of their files, and their bytes. They do not count against the limits.
+    pinned_size: (usize, u64),
+    /// Tasks of which the store lacked an output at the start.
+    incomplete: BTreeSet<TaskId>,
 }
 
 impl OutputCache {
@@ -62,7 +68,14 @@ impl CacheEviction {
         due.sort_unstable();
         CacheEviction {
             bytes_max: OUTPUT_CACHE_BYTES,
+            incomplete: due
+                .iter()
+                .filter(|it| it.0 == Time(0))
+                .map(|it| it.1)
+                .collect(),
             due: due.into(),
+            pinned: BTreeSet::new(),
+            pinned_size: (0, 0),
         }
     }
 
@@ -101,11 +114,41 @@ impl DurableState {
     }
 }
 
+impl DurableState {
+    /// Returns the tasks whose outputs the retries of failed tasks will read.
+    fn awaited_by_failed(&self) -> BTreeSet<TaskId> {
+        self.failed
+            .awaited()
+            .map(|task| self.newest(task))
+            .collect()
+    }
+}
+
 impl Master {
+    /// Lets the pinned outputs go that no failed task needs any more.
+    pub(crate) fn unpin_outputs(&mut self) {
+        if self.eviction.pinned.is_empty() {
+            return;
+        }
+        let (awaited, eviction) = (self.state.awaited_by_failed(), &mut self.eviction);
+        let pinned = std::mem::take(&mut eviction.pinned).into_iter();
+        let (needed, others): (BTreeSet<_>, _) = pinned.partition(|task| awaited.contains(task));
+        eviction.pinned = needed;
+        for task in others {
+            let outputs = self.state.output_cache.get(task).unwrap_or_default();
+            eviction.pinned_size.0 = eviction.pinned_size.0.saturating_sub(outputs.len());
+            eviction.pinned_size.1 = eviction.pinned_size.1.saturating_sub(disk_bytes(outputs));
+            eviction.due.push_front((Time(0), task));
+        }
+    }
+
     /// Records that a user has these outcomes, and starts the time of their outputs.
     pub(crate) fn record_delivery(&mut self, now: Time, tasks: Vec<TaskId>, out: &mut Vec<Effect>) {
         self.record(MasterEvent::Delivered(tasks.clone()), out);
         for task in tasks {
+            if self.state.keys.get(task).is_some() {
+                self.live_keys.add(now, task);
+            }
             match self.state.output_cache.get(task).map(disk_bytes) {
                 // It would push out all others, and then go too.
                 Some(bytes) if bytes > self.eviction.bytes_max => {
@@ -121,21 +164,30 @@ impl Master {
     }
 
     /// Drops the oldest outputs beyond the limits; all of them, if results have no room on the disk.
+    /// Otherwise those stay that a failed task has not received: its retry reads them.
     pub(crate) fn evict_outputs(&mut self, now: Time, out: &mut Vec<Effect>) {
-        let cache = &self.state.output_cache;
-        let (mut files, mut bytes, mut dropped) = (cache.files, cache.bytes, Vec::new());
-        while let Some(&(at, task)) = self.eviction.due.front() {
-            let is_full = files > OUTPUT_CACHE_FILES_MAX
-                || bytes > self.eviction.bytes_max
-                || self.fetches.out_of_space_count() > 0;
-            if now < at && !is_full {
+        let (state, eviction) = (&self.state, &mut self.eviction);
+        let (cache, has_no_room) = (&state.output_cache, self.fetches.out_of_space_count() > 0);
+        let mut files = cache.files.saturating_sub(eviction.pinned_size.0);
+        let mut bytes = cache.bytes.saturating_sub(eviction.pinned_size.1);
+        let (mut dropped, mut awaited) = (Vec::new(), None);
+        while let Some(&(at, task)) = eviction.due.front() {
+            let is_full = files > OUTPUT_CACHE_FILES_MAX || bytes > eviction.bytes_max;
+            if now < at && !is_full && !has_no_room {
                 break;
             }
-            self.eviction.due.pop_front();
-            if let Some(outputs) = cache.get(task) {
-                files = files.saturating_sub(outputs.len());
-                bytes = bytes.saturating_sub(disk_bytes(outputs));
+            eviction.due.pop_front();
+            let Some(outputs) = cache.get(task) else {
+                continue;
+            };
+            files = files.saturating_sub(outputs.len());
+            bytes = bytes.saturating_sub(disk_bytes(outputs));
+            let awaited = awaited.get_or_insert_with(|| state.awaited_by_failed());
+            if has_no_room || !awaited.contains(&task) || eviction.incomplete.remove(&task) {
                 dropped.push(task);
+            } else if eviction.pinned.insert(task) {
+                eviction.pinned_size.0 += outputs.len();
+                eviction.pinned_size.1 += disk_bytes(outputs);
             }
         }
         for tasks in dropped.chunks(BATCH_MAX) {

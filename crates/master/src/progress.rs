@@ -18,6 +18,19 @@ impl DurableState {
         });
     }
 
+    /// Lets an open task begin without a checkpoint.
+    pub(crate) fn drop_checkpoint(&mut self, task: TaskId) {
+        if self
+            .open
+            .get(&task)
+            .is_some_and(|it| it.body.checkpoint().is_some())
+        {
+            self.change_task(task, |body| {
+                body.progress.get_or_insert_default().checkpoint = None
+            });
+        }
+    }
+
     /// Counts a failed attempt that another follows.
     pub(crate) fn count_failure(&mut self, task: TaskId, attempt_no: AttemptNo) {
         self.change_task(task, |body| {

@@ -47,6 +47,7 @@ impl Master {
             first,
             tasks: vec![body],
             part: None,
+            keys: Vec::new(),
         };
         // The tasks that need the output have waited already.
         self.accept(now, submitted, QueueEnd::Front, out);

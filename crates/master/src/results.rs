@@ -124,7 +124,9 @@ impl Master {
                 self.dependents.note_end(outcome.task);
                 let event = TaskEvent::of_outcome(outcome);
                 self.history.add(now, outcome.task, event);
-                if !outcome.is_done() && !outcome.is_cancelled() {
+                let has_checkpoint =
+                    !outcome.is_done() && self.finalize_checkpoint(outcome.task, out);
+                if has_checkpoint || !outcome.is_done() && !outcome.is_cancelled() {
                     self.failed_timers.add(now, outcome.task);
                 }
                 self.watchers
@@ -132,12 +134,13 @@ impl Master {
                     .for_each(|watcher| watcher.add_outcome(outcome.task));
             }
             let tasks = outcomes.iter().map(|outcome| outcome.task);
-            let jobs: Vec<TaskId> = tasks
-                .filter(|task| self.state.batch_job(*task).is_some())
-                .collect();
+            let is_unwanted = |task: &TaskId| {
+                self.live_keys.replaced.remove(task) || self.state.batch_job(*task).is_some()
+            };
+            let unwanted: Vec<TaskId> = tasks.filter(is_unwanted).collect();
             self.record(MasterEvent::Accounted(outcomes), out);
-            if !jobs.is_empty() {
-                self.record_delivery(now, jobs, out);
+            if !unwanted.is_empty() {
+                self.record_delivery(now, unwanted, out);
             }
         }
         for digest in recomputed {
@@ -383,6 +386,9 @@ impl Master {
             return None;
         }
         if ran.interruption.is_some() {
+            if ran.result.is_err() {
+                self.keep_for_retry(task, &ran, out);
+            }
             Arc::make_mut(&mut ran).interruption = None;
         }
         if saved > Span::ZERO {

@@ -4,9 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use muster_proto::limits::{BATCH_MAX, FAILED_TASK_AGE_MAX, TASK_NUMBER_MAX};
 use muster_proto::machine::{Deadline, Output};
-use muster_proto::task::FileRef;
-use muster_proto::wire::{CloseCode, Retried, RetryTasks};
-use muster_proto::{Digest, LinkId, TaskId, Time};
+use muster_proto::task::{Checkpoint, FileRef};
+use muster_proto::wire::{CloseCode, Retried, RetryChanged};
+use muster_proto::{Digest, LinkId, Span, TaskId, Time};
 use muster_sched::{QueueEnd, send_after};
 
 use crate::history::TaskEvent;
@@ -71,13 +71,19 @@ impl Master {
         &mut self,
         now: Time,
         link: LinkId,
-        frame: RetryTasks,
+        frame: RetryChanged,
         out: &mut Vec<Effect>,
     ) {
         if self.is_draining {
             let code = CloseCode::Leaving;
             return out.push(Output::Close { link, code });
         }
+        self.change_options(&frame.changed, &frame.changes, out);
+        let continued = frame
+            .changed
+            .into_iter()
+            .filter(|_| frame.changes.continues);
+        let continued = BTreeSet::from_iter(continued);
         let (mut retried, mut events, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
         let mut next = self.state.numbering.last_used.0;
         let followers = self.failed_followers(frame.tasks.iter().map(|(task, _)| *task));
@@ -100,21 +106,47 @@ impl Master {
             }
         }
         retried.extend(&events);
-        if !events.is_empty() {
-            self.record_retried(now, events, out);
+        for tasks in events.chunks(BATCH_MAX) {
+            self.record_retried(now, tasks, &continued, out);
         }
+        self.unpin_outputs();
         // Clients name the followers too if there are more.
         retried.truncate(BATCH_MAX);
         let tasks = retried;
         out.push(send_after(self.journal.last(), link, Retried { tasks }));
     }
 
-    /// Records which tasks run again, and puts those that are new into their queues.
-    fn record_retried(&mut self, now: Time, tasks: Vec<(TaskId, TaskId)>, out: &mut Vec<Effect>) {
+    /// Records which tasks run again, and puts those that are new into their queues. The
+    /// `continued` ones start from their checkpoints.
+    fn record_retried(
+        &mut self,
+        now: Time,
+        tasks: &[(TaskId, TaskId)],
+        continued: &BTreeSet<TaskId>,
+        out: &mut Vec<Effect>,
+    ) {
         let first_new = self.state.numbering.next_task();
-        self.record_before_assignments(MasterEvent::Retried(tasks.clone()), out);
+        let saved = tasks
+            .iter()
+            .filter(|(task, new)| continued.contains(task) && *new >= first_new);
+        let saved = Vec::from_iter(saved.filter_map(|(task, new)| {
+            let saved = self.state.failed.get(*task)?.body.checkpoint()?;
+            let saved = Checkpoint {
+                charged_time: Span::ZERO,
+                is_final: false,
+                ..saved.clone()
+            };
+            Some((*new, Box::new(saved)))
+        }));
+        self.record_before_assignments(MasterEvent::Retried(tasks.to_vec()), out);
+        for (new, saved) in saved {
+            // A task that gets other inputs from a predecessor begins anew.
+            if !self.state.is_dependent(new) {
+                self.record_before_assignments(MasterEvent::Checkpointed(new, saved), out);
+            }
+        }
         self.watch_new_tasks(first_new);
-        for (task, new) in tasks {
+        for &(task, new) in tasks {
             if new < first_new {
                 continue;
             }
@@ -137,6 +169,9 @@ impl Master {
         tasks.retain(|task| self.state.failed.contains(*task));
         for tasks in tasks.chunks(DROPPED_MAX) {
             self.record(MasterEvent::Dropped(tasks.to_vec()), out);
+        }
+        if !tasks.is_empty() {
+            self.unpin_outputs();
         }
     }
 }

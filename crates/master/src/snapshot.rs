@@ -14,6 +14,7 @@ use muster_proto::wire::KnownState;
 use muster_proto::{Digest, Epoch, MasterId, Peer, TaskId, TemplateId};
 use serde::{Deserialize, Serialize};
 
+use crate::key_table::KeyEntry;
 use crate::lineage::MadeOutputs;
 use crate::submits::SavedSubmit;
 use crate::{DurableState, MasterEvent, OpenTask, Recomputed, Session, SiteOutput, StartHistory};
@@ -59,6 +60,8 @@ pub enum StatePart {
     Readers(Vec<(Digest, TaskId)>),
     /// Outputs that were computed again with other bytes.
     Recomputed(TaskId, Recomputed),
+    /// Tasks with keys.
+    Keys(Vec<(TaskId, KeyEntry)>),
 }
 
 /// The counters of a durable state.
@@ -164,6 +167,9 @@ impl DurableState {
                 .for_each(|(task, outputs)| self.cache_outputs(*task, outputs)),
             StatePart::Readers(readers) => self.lineage.readers.extend(readers.iter().copied()),
             StatePart::Recomputed(task, changed) => self.recomputed.add(*task, changed.clone()),
+            StatePart::Keys(keys) => keys
+                .iter()
+                .for_each(|(task, it)| self.bind_key(*task, it.clone())),
             StatePart::Submit(saved) => self.submits.restore(saved),
             StatePart::DependentInCopy(tasks) => self.dependent_in_copy.extend(tasks.clone()),
             StatePart::Ends(ends) => {
@@ -219,7 +225,7 @@ impl DurableState {
         }
     }
 
-    /// Appends what a compaction writes of delivered and recomputed outputs.
+    /// Appends what a compaction writes of delivered outputs, keys and recomputed outputs.
     fn add_output_parts(&self, parts: &mut Vec<StatePart>) {
         let cached = self
             .output_cache
@@ -232,6 +238,11 @@ impl DurableState {
                 .sum()
         });
         parts.extend(batches.into_iter().map(StatePart::CachedOutputs));
+        let keys = self.keys.iter().map(|(task, entry)| (task, entry.clone()));
+        let weight = |(_, it): &(TaskId, KeyEntry)| {
+            it.held.as_ref().map_or(0, Outcome::weight) + OUTPUT_BYTES
+        };
+        parts.extend(cut(keys, weight).into_iter().map(StatePart::Keys));
         parts.extend(
             self.recomputed
                 .0

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::event::{MasterEvent, Submitted};
 use crate::failed_tasks::FailedTasks;
 use crate::identity::StartHistory;
+use crate::key_table::{KeyEntry, KeyTable};
 use crate::lineage::Lineage;
 use crate::output_cache::OutputCache;
 use crate::progress::without_attempts;
@@ -74,6 +75,7 @@ pub struct DurableState {
     pub submitters: Submitters,
     /// Which tasks were submitted together.
     pub(crate) submits: Submits,
+    pub(crate) keys: KeyTable,
     /// Times in which tasks are kept away from hosts.
     pub drains: Vec<DrainWindow>,
     /// Tasks accepted since the journal began.
@@ -191,6 +193,10 @@ impl DurableState {
             MasterEvent::OutputsDropped(tasks) => {
                 tasks.iter().for_each(|task| self.drop_outputs(*task))
             }
+            MasterEvent::KeysReclaimed(tasks) => tasks.iter().for_each(|it| self.reclaim_key(*it)),
+            MasterEvent::KeysReleased(tasks) => {
+                tasks.iter().for_each(|it| drop(self.release_key(*it)))
+            }
             MasterEvent::DataRead(digest, path) => {
                 drop(self.data_paths.insert(*digest, path.clone()))
             }
@@ -288,6 +294,7 @@ impl DurableState {
             first,
             tasks,
             part,
+            keys,
         } = submitted;
         if let Some(contents) = contents {
             self.template_count = template.0;
@@ -301,15 +308,30 @@ impl DurableState {
         if let Some(part) = part {
             self.add_to_submit(*template, (*first, tasks.len() as u64), part);
         }
+        for (task, key) in (first.0..).map(TaskId).zip(keys) {
+            let entry = KeyEntry {
+                person: self.submitters.of(task).map(str::to_owned),
+                key: *key,
+                inputs: None,
+                held: None,
+            };
+            self.bind_key(task, entry);
+        }
         if *session == RECOMPUTE_SESSION {
             self.add_users(*template, tasks.len() as u64);
             return self.lineage.begin(*first, TaskId(*sequence));
         }
         self.add_users(*template, tasks.len() as u64 + 1);
+        // Each group of a submit has a record of its own.
+        let before = self
+            .sessions
+            .get(session)
+            .filter(|it| it.sequence == *sequence);
+        let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
         let last_submit = Session {
             sequence: *sequence,
-            first: *first,
-            count: u32::try_from(tasks.len()).unwrap_or(u32::MAX),
+            first: before.map_or(*first, |it| it.first),
+            count: before.map_or(count, |it| it.count.saturating_add(count)),
             template: *template,
             last_used: self.submitted,
         };
@@ -386,6 +408,9 @@ impl DurableState {
     }
 
     fn account(&mut self, outcome: &Outcome) {
+        if outcome.is_done() {
+            self.note_key_inputs(outcome.task);
+        }
         let Some(task) = self.open.remove(&outcome.task) else {
             return;
         };
@@ -396,9 +421,19 @@ impl DurableState {
             self.follow_outcome(outcome);
         }
         let is_failed = !outcome.is_done() && !outcome.is_cancelled();
-        let kept = is_failed.then(|| OpenTask {
-            template: task.template,
-            body: without_attempts(task.body.clone()),
+        let saved = task
+            .body
+            .checkpoint()
+            .filter(|it| it.is_final && !outcome.is_done());
+        let kept = (is_failed || saved.is_some()).then(|| {
+            let mut body = without_attempts(task.body.clone());
+            if let Some(progress) = &mut body.progress {
+                progress.checkpoint = saved.cloned();
+            }
+            OpenTask {
+                template: task.template,
+                body,
+            }
         });
         self.remove_references(task.body.files());
         let shared = &self.templates[&task.template];
@@ -462,7 +497,9 @@ impl DurableState {
     pub(crate) fn keep_failed(&mut self, task: TaskId, failed: OpenTask) {
         self.add_references(failed.body.files());
         self.add_users(failed.template, 1);
-        self.unsuccessful.add((task, task), KnownState::Failed);
+        if self.end_state(task) != KnownState::Cancelled {
+            self.unsuccessful.add((task, task), KnownState::Failed);
+        }
         let dropped = self.failed.add(task, failed);
         dropped.iter().for_each(|task| self.release(task));
     }
@@ -478,6 +515,10 @@ impl DurableState {
                 self.submits.add_retry(task, new);
                 self.open_weight += failed.body.weight();
                 self.open.insert(new, failed);
+                self.drop_checkpoint(new);
+                if let Some(entry) = self.release_key(task) {
+                    self.bind_key(new, entry);
+                }
                 self.wait_for_retries(task, new);
             }
             Some(failed) => self.release(&failed),
@@ -500,6 +541,7 @@ impl DurableState {
             {
                 self.cache_outputs(task, &ran.outputs);
             }
+            self.hold_for_key(&outcome);
             for_each_file(&outcome, |digest| self.remove_reference(digest));
         }
     }
@@ -554,7 +596,8 @@ impl DurableState {
     }
 }
 
-fn for_each_file(outcome: &Outcome, visit: impl FnMut(Digest)) {
+/// Visits the files of an outcome.
+pub(crate) fn for_each_file(outcome: &Outcome, visit: impl FnMut(Digest)) {
     if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
         ran.files().map(|file| file.digest).for_each(visit);
     }

@@ -117,7 +117,7 @@ impl Master {
             owner: self.owner().map(String::into_boxed_str),
             certificates_left: below.certificates_left,
             protection: self.children.protection().into(),
-            failed: self.state.failed.len() as u64,
+            failed: self.state.count_kept_failures(),
             master: self.state.master,
             pools: self.pools.summaries().into(),
         }

@@ -4,13 +4,27 @@ use std::sync::Arc;
 
 use muster_proto::machine::Output;
 use muster_proto::task::{Dependency, TaskBody, Template};
-use muster_proto::wire::{self, CloseCode, QueueSize, Submit, SubmitRefusal};
+use muster_proto::wire::{
+    self, CloseCode, Frame, KeyedTasks, QueueSize, Submit, SubmitRefusal, TaskGroup,
+};
 use muster_proto::{Capabilities, LinkId, TaskId, TemplateId, Time};
 use muster_sched::{QueueEnd, send_after, send_now};
 
 use crate::history::TaskEvent;
 use crate::recompute::RECOMPUTE_SESSION;
-use crate::{Effect, Master, MasterEvent, SubmitPart, Submitted};
+use crate::{Effect, Master, MasterEvent, Session, SubmitPart, Submitted};
+
+/// The sender of a submit.
+#[derive(Debug)]
+pub(crate) struct Sender {
+    pub link: LinkId,
+    /// The person, unless it is the owner.
+    pub person: Option<String>,
+    session: u64,
+    sequence: u64,
+    /// What the tasks add to their submit, if they have one.
+    part: SubmitPart,
+}
 
 impl Master {
     /// Accepts the tasks of a submit, or repeats the answer if the session has sent it before.
@@ -21,21 +35,16 @@ impl Master {
         submit: Submit,
         out: &mut Vec<Effect>,
     ) {
-        let Submit {
-            session,
-            sequence,
-            mut template,
-            tasks,
-            begins,
-            rows,
-            amends,
-        } = submit;
-        if let Some(watcher) = self.watchers.get_mut(&link) {
+        let (session, sequence, has_keys) = (submit.session, submit.sequence, submit.has_keys());
+        let person = self.watchers.get_mut(&link).and_then(|watcher| {
             watcher.session = Some(session);
-        }
-        let before = self.state.sessions.get(&session).copied();
+            watcher.person.name.clone()
+        });
         let reply = |result| wire::Submitted { sequence, result };
-        if let Some(before) = before.filter(|before| before.sequence >= sequence) {
+        // A repeated submit with keys finds its tasks by these.
+        let is_repeated =
+            |it: &&Session| it.sequence > sequence || it.sequence == sequence && !has_keys;
+        if let Some(before) = self.state.sessions.get(&session).filter(is_repeated) {
             let accepted = reply(Ok((before.first, before.count)));
             return out.push(send_after(self.journal.last(), link, accepted));
         }
@@ -43,53 +52,99 @@ impl Master {
             let code = CloseCode::Protocol;
             return out.push(Output::Close { link, code });
         }
-        let added = if amends.is_empty() { &tasks[..] } else { &[] };
-        if let Err(refusal) = self.check_submit(added) {
+        if let Err(refusal) = self.check_submit(&submit) {
             return out.push(send_now(link, reply(Err(refusal))));
         }
-        let own = tasks.iter().flat_map(TaskBody::files);
-        for input in own.chain(template.files()) {
+        for input in submit.files() {
             self.files.mark_submitted(input.file.digest);
         }
         let first = self.state.numbering.next_task();
-        let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
-        let person = { self.watchers.get(&link) }.and_then(|watcher| watcher.person.name.clone());
-        if !amends.is_empty() {
-            self.amend_tasks(
-                person.as_deref(),
-                &template,
-                amends.into_iter().zip(tasks),
-                out,
-            );
-            return out.push(send_after(self.journal.last(), link, reply(Ok((first, 0)))));
-        }
-        complete_template(&mut template, person.as_deref(), &tasks);
-        let part = template.submit.map(|_| SubmitPart {
+        let Submit {
+            template,
+            tasks,
+            mut groups,
+            ..
+        } = submit;
+        let part = SubmitPart {
             at_ms: self.wall_ms(now),
-            begins,
-            rows,
-        });
-        let (template, contents) = self.number_unless_known(before.map(|it| it.template), template);
-        let submitted = Submitted {
+            begins: submit.begins,
+            rows: submit.rows,
+        };
+        let sender = Sender {
+            link,
+            person,
             session,
             sequence,
+            part,
+        };
+        if !submit.amends.is_empty() {
+            let tasks = submit.amends.into_iter().zip(tasks);
+            self.amend_tasks(sender.person.as_deref(), &template, tasks, out);
+        } else if groups.is_empty() {
+            groups.push(TaskGroup {
+                template,
+                tasks,
+                keys: Vec::new(),
+            });
+        }
+        let (mut count, mut keyed) = (0, Vec::new());
+        for group in groups {
+            count += u32::try_from(group.tasks.len()).unwrap_or(u32::MAX);
+            if has_keys {
+                keyed.extend(self.submit_keyed(now, &sender, group, out));
+            } else {
+                self.add_group(now, &sender, group, out);
+            }
+        }
+        let answer = if has_keys {
+            Frame::from(KeyedTasks {
+                sequence,
+                tasks: keyed,
+            })
+        } else {
+            reply(Ok((first, count))).into()
+        };
+        out.push(send_after(self.journal.last(), link, answer));
+    }
+
+    /// Adds new tasks of one template.
+    pub(crate) fn add_group(
+        &mut self,
+        now: Time,
+        sender: &Sender,
+        group: TaskGroup,
+        out: &mut Vec<Effect>,
+    ) {
+        let TaskGroup {
+            mut template,
+            tasks,
+            keys,
+        } = group;
+        let first = self.state.numbering.next_task();
+        if let Some(name) = sender.person.clone().filter(|_| !tasks.is_empty()) {
+            let last = TaskId(first.0 + tasks.len() as u64 - 1);
+            self.record(MasterEvent::SubmittedBy(first, last, name), out);
+        }
+        complete_template(&mut template, sender.person.as_deref(), &tasks);
+        let part = template.submit.map(|_| sender.part.clone());
+        let last = self
+            .state
+            .sessions
+            .get(&sender.session)
+            .map(|it| it.template);
+        let (template, contents) = self.number_unless_known(last, template);
+        let submitted = Submitted {
+            session: sender.session,
+            sequence: sender.sequence,
             template,
             contents,
             first,
             tasks,
             part,
+            keys,
         };
-        if let Some(name) = person.filter(|_| count > 0) {
-            let last = TaskId(first.0 + u64::from(count) - 1);
-            self.record(MasterEvent::SubmittedBy(first, last, name), out);
-        }
         self.accept(now, submitted, QueueEnd::Back, out);
         self.watch_new_tasks(first);
-        out.push(send_after(
-            self.journal.last(),
-            link,
-            reply(Ok((first, count))),
-        ));
     }
 
     /// Returns the number of a template, and its contents unless it is the session's `last` one.
@@ -109,10 +164,12 @@ impl Master {
     }
 
     /// Checks that the master can accept tasks.
-    fn check_submit(&self, tasks: &[TaskBody]) -> Result<(), SubmitRefusal> {
+    fn check_submit(&self, submit: &Submit) -> Result<(), SubmitRefusal> {
         if self.is_draining {
             return Err(SubmitRefusal::Leaving);
         }
+        let groups = submit.templates().filter(|_| submit.amends.is_empty());
+        let tasks = Vec::from_iter(groups.flat_map(|(_, tasks)| tasks));
         let numbering = &self.state.numbering;
         let exists = |&Dependency { first, last, .. }| {
             first <= last && numbering.is_issued(first) && numbering.is_issued(last)

@@ -147,6 +147,9 @@ impl Master {
             delivered.tasks.retain(|task| is_own(*task));
         } else if let Frame::RetryTasks(retry) = &mut frame {
             retry.tasks.retain(|(task, _)| is_own(*task));
+        } else if let Frame::RetryChanged(retry) = &mut frame {
+            retry.tasks.retain(|(task, _)| is_own(*task));
+            retry.changed.retain(|task| is_own(*task));
         }
         frame
     }

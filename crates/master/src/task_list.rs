@@ -1,18 +1,18 @@
 //! Lists tasks for users, and tells the event log what happens to them.
 //!
 //! The state holds tasks without an outcome. The others are in the event log, which the driver keeps.
-//! Of failed and undelivered tasks that the log has dropped, the state gives what it knows.
+//! Of unsuccessful and undelivered tasks that the log has dropped, the state gives what it knows.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use muster_proto::load_history::LoadSample;
 use muster_proto::machine::Output;
-use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
 use muster_proto::task::{Argv, InputFile, Template};
 use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::tasks_of;
-use muster_proto::wire::{Frame, PoolSummary};
+use muster_proto::wire::{Frame, KnownState, PoolSummary};
 use muster_proto::{LinkId, Lsn, Peer, TaskId};
 
 use crate::leases::{LiveTask, TaskStage};
@@ -34,7 +34,7 @@ pub enum LogRequest {
         last: TaskId,
         /// Tasks without an outcome in that range, as many as are listed at once.
         open: Vec<TaskRecord>,
-        /// Failed and undelivered tasks in that range, for the case that the log lacks them.
+        /// Unsuccessful and undelivered tasks in that range, for the case that the log lacks them.
         ended: Vec<TaskRecord>,
     },
     /// Answer the question of a view.
@@ -199,6 +199,8 @@ impl LogEntry {
             | MasterEvent::LeasedAhead(_)
             | MasterEvent::Amended(_)
             | MasterEvent::OutputsDropped(_)
+            | MasterEvent::KeysReclaimed(_)
+            | MasterEvent::KeysReleased(_)
             | MasterEvent::DataRead(..)
             | MasterEvent::Restored(_) => return None,
         };
@@ -220,19 +222,27 @@ impl DurableState {
             .as_deref()
     }
 
-    /// Returns the record of a task that is undelivered, or else has failed.
+    /// Returns the record of a task that is undelivered, or else has failed or was cancelled.
     pub(crate) fn ended_record(&self, task: TaskId) -> TaskRecord {
         let kept = self.failed.get(task);
         let argv = kept.map(|kept| self.argv(kept)).unwrap_or_default();
         let mut record = match self.undelivered.get(&task) {
             Some(outcome) => TaskRecord::ended(outcome, &argv, None),
             None => TaskRecord {
-                state: TaskState::Failed,
+                state: if self.end_state(task) == KnownState::Cancelled {
+                    TaskState::Cancelled
+                } else {
+                    TaskState::Failed
+                },
+                failure: kept
+                    .and_then(|it| self.prevented_by(&it.body))
+                    .map(Failure::Dependency),
                 ..TaskRecord::waiting(task, &argv)
             },
         };
         record.retried_as = self.failed.retried_as(task);
         record.is_partial = kept.is_none();
+        record.has_checkpoints = kept.is_some_and(|it| it.body.checkpoint().is_some());
         if let Some(shared) = kept.and_then(|kept| self.templates.get(&kept.template)) {
             record.category.clone_from(&shared.template.category);
             record.batch_job.clone_from(&shared.template.batch_job);
@@ -260,6 +270,8 @@ impl Master {
         let open = open.map(|(task, open)| self.open_record(task, open));
         let failed = self.state.unsuccessful.failed_in((first, last));
         let mut ended: BTreeSet<TaskId> = failed.flat_map(tasks_of).take(LISTED_MAX).collect();
+        let cancelled = self.state.unsuccessful.cancelled_in((first, last));
+        ended.extend(cancelled.flat_map(tasks_of).take(LISTED_MAX));
         let undelivered = self.state.undelivered.range(first..=last);
         ended.extend(undelivered.take(LISTED_MAX).map(|(task, _)| task));
         let ended = ended.into_iter().map(|task| self.state.ended_record(task));

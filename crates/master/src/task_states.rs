@@ -78,6 +78,15 @@ impl DurableState {
         })
     }
 
+    /// Returns the number of failed tasks that can run again.
+    pub(crate) fn count_kept_failures(&self) -> u64 {
+        let cancelled = self
+            .unsuccessful
+            .cancelled_in((TaskId(1), TaskId(u64::MAX)));
+        let kept = cancelled.map(|(first, last)| self.failed.kept_in(first, last).count());
+        (self.failed.len() - kept.sum::<usize>()) as u64
+    }
+
     /// Returns the state of a task that has ended.
     pub(crate) fn end_state(&self, task: TaskId) -> KnownState {
         match self.undelivered.get(&task) {

@@ -50,6 +50,11 @@ impl UnsuccessfulTasks {
         self.failed.present_in(range)
     }
 
+    /// Returns the cancelled parts of a range.
+    pub fn cancelled_in(&self, range: TaskRange) -> impl Iterator<Item = TaskRange> {
+        self.cancelled.present_in(range)
+    }
+
     /// Returns the state of the first of these ended tasks, and the task up to which it holds.
     pub fn state_of_range(&self, (first, mut last): TaskRange) -> (KnownState, TaskId) {
         if first <= self.forgotten {

@@ -12,6 +12,7 @@ mod master;
 mod people;
 mod place;
 mod receive;
+mod recorded_run;
 mod site_grace;
 mod task_selector;
 mod tasks;
@@ -31,6 +32,7 @@ pub use muster_frontend::describe::task_options::TaskHosts;
 pub use people::PersonArgs;
 pub use place::{DebugArgs, PlaceArgs};
 pub use receive::ReceiveArgs;
+pub use recorded_run::{RecordedRunArgs, RunName};
 pub use site_grace::SiteGraceArgs;
 pub use task_selector::{
     BadSelector, TaskSelector, check_not_reissued, describe_tasks, existing_tasks, format_ranges,

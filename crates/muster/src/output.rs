@@ -17,7 +17,7 @@ mod unmatched_patterns;
 
 pub use catalog_item::item_json;
 pub use confirm::confirm;
-pub use duration::format_minutes;
+pub use duration::{format_minutes, local_time};
 pub use missing_part::MissingPart;
 pub use muster_proto::shell::quote_line as shell_quote;
 pub use on_done::run_on_done;

@@ -3,6 +3,7 @@
 //! `selection` finds the tasks, `receiver` takes their results, and `other_tasks` finds out how
 //! those have ended whose results it did not get. Exit code 0 needs a known success of each (M12).
 
+mod late_entries;
 mod other_tasks;
 mod receiver;
 mod selection;

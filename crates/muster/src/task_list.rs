@@ -104,6 +104,27 @@ impl TaskFilter {
         }
     }
 
+    /// Returns the state by which tasks are selected.
+    pub fn state(&self) -> Option<TaskState> {
+        match self.property {
+            Some(Property::State(state)) => Some(state),
+            Some(Property::Category(_) | Property::Phase(_)) | None => None,
+        }
+    }
+
+    /// Whether a task has the selected state, phase or category.
+    pub fn holds(&self, record: &TaskRecord) -> bool {
+        self.property.as_ref().is_none_or(|it| it.holds(record))
+    }
+
+    /// Returns the same selection of numbers, with tasks of any state and category.
+    pub fn unfiltered(&self) -> TaskFilter {
+        TaskFilter {
+            last: self.last.clone(),
+            ..TaskFilter::of(self.ranges.clone())
+        }
+    }
+
     /// Selects the tasks of `ranges`.
     pub fn of(ranges: Vec<TaskRange>) -> TaskFilter {
         TaskFilter {
@@ -167,10 +188,7 @@ impl TaskFilter {
                 let mut page = page.ok_or(NotListed("tasks"))?;
                 page.iter_mut().for_each(|record| places.complete(record));
                 next = page.last().map(|record| TaskId(record.task.0 + 1));
-                let is_wanted = |record: &&TaskRecord| {
-                    let property = self.property.as_ref();
-                    property.is_none_or(|property| property.holds(record))
-                };
+                let is_wanted = |record: &&TaskRecord| self.holds(record);
                 page.iter().filter(is_wanted).try_for_each(&mut visit)?;
             }
         }

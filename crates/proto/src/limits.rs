@@ -164,9 +164,14 @@ pub const OUTCOMES_OUT_MAX: usize = 8_192;
 pub const RANGES_MAX: usize = 4_096;
 /// Submitting sessions a master remembers, to answer a repeated submit.
 pub const SESSIONS_MAX: usize = 4_096;
-/// Failed tasks that a master keeps with their inputs, so that they can run again.
-pub const FAILED_TASKS_MAX: usize = 100_000;
-/// The time that it keeps them, counted anew when it starts.
+/// The memory of the failed tasks that a master keeps with their inputs, so that they can run again.
+pub const FAILED_BYTES_MAX: u64 = 1 << 30;
+/// The failed tasks that it keeps whatever their memory is. Journals of earlier releases rely on these.
+pub const FAILED_TASKS_MIN: usize = 100_000;
+/// The time that the key of a delivered task holds if its program does not release it. It begins
+/// anew if the person is connected at its end.
+pub const KEY_AGE_MAX: Span = Span::secs(7 * 24 * 60 * 60);
+/// The time that a master keeps failed tasks, counted anew when it starts.
 pub const FAILED_TASK_AGE_MAX: Span = Span::secs(7 * 24 * 60 * 60);
 /// Disk space for delivered outputs that a master keeps for later tasks, unless it is given another
 /// limit.

@@ -82,7 +82,7 @@ pub struct TaskRecord {
     /// Whether its command and category are unknown, because the event log has dropped them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partial: bool,
-    /// Whether it is open, and its attempts continue each other.
+    /// Whether it is open and its attempts continue each other, or has ended and a retry can continue it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_checkpoints: bool,
     /// The invited person who has submitted it, while it is open.

@@ -20,9 +20,11 @@ mod drains;
 mod frames;
 mod inspect;
 mod interruptions;
+mod keys;
 mod live_output;
 mod pools;
 mod project;
+mod retry;
 mod site_data;
 mod status;
 mod submits;
@@ -41,18 +43,20 @@ pub use frames::{
     Ack, Assign, Assigned, Cancel, CancelTasks, CancelWaiting, Cancelled, Delivered, Explain,
     ExplainReply, ExplainSubject, Frame, FrameKind, HeldAttempt, Hello, Inventory, MasterProcess,
     Offer, Outcomes, Recall, Reports, RetainFiles, Retention, RetireTemplates, Retried, RetryTasks,
-    Started, Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Watch,
+    Started, Stop, StopTasks, Submit, SubmitRefusal, Submitted, TaskGroup, TimeLeft, Watch,
 };
 pub use inspect::{
     Answer, EventLines, Inspect, InspectReply, LogPosition, Overview, Question, SubmitProgress,
     WaitingQueue,
 };
 pub use interruptions::{Speculate, Vacate};
+pub use keys::{KeyedTasks, KeysReleased, ReleaseKeys, WorkKey};
 pub use live_output::{
     Follow, OutputChunk, OutputSource, OutputUnavailable, ReadOutput, ReadOutputReply,
 };
 pub use pools::{PoolNote, PoolSize, PoolSummary, PoolTime, Pools, job_of_worker, pool_of_worker};
 pub use project::ProjectInfo;
+pub use retry::{OptionChanges, RetryChanged};
 pub use site_data::{DataUnavailable, FindData, FoundData};
 pub use status::{
     CacheStatus, FileUse, LinkStatus, SiteStatus, StandbyState, StandbyStatus, Status, StatusReply,
@@ -71,7 +75,10 @@ use crate::peer::Role;
 /// The versions of the protocol this release speaks, oldest and newest.
 ///
 /// Versions 1 and 8 are in [`crate::legacy`]. The newest gains fields by [`crate::tagged`].
-pub const VERSIONS: (u16, u16) = (1, 9);
+pub const VERSIONS: (u16, u16) = (1, 10);
+
+/// The first version with keys of tasks, several templates in a submit, and [`RetryChanged`].
+pub const KEYS_VERSION: u16 = 10;
 
 /// The reason why a link is closed; the numbers are a contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,6 +142,8 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         FrameKind::CopyStarted
         | FrameKind::QueueInfo
         | FrameKind::TaskStates
+        | FrameKind::KeyedTasks
+        | FrameKind::KeysReleased
         | FrameKind::SubmitInfo => role == Role::Master,
         FrameKind::TimeLeft => role == Role::Worker,
         // Who runs a site starts its pools, and may only look otherwise.
@@ -148,6 +157,8 @@ pub fn allowed(role: Role, kind: FrameKind) -> bool {
         | FrameKind::CancelTasks
         | FrameKind::StopTasks
         | FrameKind::RetryTasks
+        | FrameKind::RetryChanged
+        | FrameKind::ReleaseKeys
         | FrameKind::CancelWaiting => matches!(role, Role::User | Role::Submitter),
         FrameKind::FindData => role.may_submit() || parent,
         FrameKind::FoundData => parent,

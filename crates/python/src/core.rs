@@ -60,20 +60,20 @@ impl Core {
     }
 
     /// Creates a queue at a master that runs elsewhere, given by its project or address. `patience`
-    /// is the time in seconds that it may be unreachable.
+    /// is the time in seconds that it may be unreachable, if not the default.
     #[staticmethod]
     fn connect(
         py: Python<'_>,
         project: &str,
         keys: PathBuf,
         catalog: Vec<String>,
-        patience: f64,
+        patience: Option<f64>,
     ) -> PyResult<Core> {
         let remote = RemoteMaster {
             keys: Some(keys),
             catalog: Some(catalog.join(",")),
             base: None,
-            reconnect_timeout: Some(parse_seconds(patience)?),
+            reconnect_timeout: patience.map(parse_seconds).transpose()?,
         };
         let queue = py.detach(|| QueueHandle::connect(project, remote, PROGRAM));
         Ok(Core(Arc::new(queue.map_err(to_python)?)))
@@ -184,6 +184,21 @@ impl Core {
     fn accept(&self, tasks: Vec<u64>) {
         let tasks = tasks.into_iter().filter(|task| *task > 0);
         self.0.state().accept_outcomes(tasks.map(TaskId));
+    }
+
+    /// Notes that the program has the result of a task, by the master's id.
+    fn mark_taken(&self, task: u64) {
+        self.0.state().mark_taken(TaskId(task));
+    }
+
+    /// Lets all keys outlast the queue, because the program has failed.
+    fn keep_keys(&self) {
+        self.0.state().keep_keys();
+    }
+
+    /// Awaits the tasks with keys of earlier processes, unless this one has submitted a key.
+    fn await_dormant(&self) {
+        self.0.state().await_dormant_tasks();
     }
 
     /// Returns the number of tasks of earlier processes whose outcomes have not been taken.

@@ -89,6 +89,34 @@ def test_a_task_with_corrected_options_replaces_the_earlier_one(open_queue: Call
         assert queue.stats().phases["cancelled"] == 1
 
 
+def test_each_key_gives_one_result_after_a_failure_of_the_program(open_queue: Callable[[], muster.Queue]) -> None:
+    def submit(queue: muster.Queue, count: int) -> list[Task]:
+        return [queue.submit(f"echo {n} >> {Path('ran').resolve()}; echo {n}", key=str(n)) for n in range(count)]
+
+    with pytest.raises(KeyboardInterrupt), open_queue() as queue:
+        tasks = submit(queue, 6)
+        queue.wait_for(tasks[0], 60)
+        until("all have ended", lambda: all(task.result for task in tasks))
+        raise KeyboardInterrupt
+
+    with open_queue() as queue:
+        submit(queue, 4)
+        assert sorted(int(result.stdout) for result in queue.as_completed(timeout=60)) == [0, 1, 2, 3]
+        assert queue.wait_for(submit(queue, 1)[0], 60).stdout == "0\n"
+    assert len(Path("ran").read_text().split()) == 6
+
+
+def test_a_program_that_submits_no_key_gets_the_results_that_were_not_taken() -> None:
+    with muster.Federation.local(project="p", workers=1) as queue:
+        tasks = [queue.submit(f"echo {n}", key=str(n)) for n in range(3)]
+        queue.wait_for(tasks[1], 60)
+        until("all have ended", lambda: all(task.result for task in tasks))
+
+    with muster.Federation.local(project="p", workers=1) as queue:
+        assert len(queue) == 2
+        assert sorted(result.stdout for result in queue.as_completed(timeout=60)) == ["0\n", "2\n"]
+
+
 def test_two_open_tasks_cannot_share_a_key(federation: muster.Federation) -> None:
     federation.submit("sleep 600", key="same")
     second = federation.wait_for(federation.submit("sleep 600", key="same"), 60)

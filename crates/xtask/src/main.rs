@@ -59,11 +59,7 @@ fn main() -> ExitCode {
         ["soak", "parallel"] => {
             soak::run_test("parallel", "like_parallel::", "no difference is silent")
         }
-        ["soak", "resume"] => soak::run_test(
-            "resume",
-            "resume_model::",
-            "500 sequences agree with the model",
-        ),
+        ["soak", "resume"] => soak::run_models(),
         ["soak", "folding"] => soak::run_folding(),
         ["soak", options @ ..] => soak::run(options),
         ["compare", options @ ..] => compare::run(options),

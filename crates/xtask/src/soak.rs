@@ -31,6 +31,19 @@ pub fn run_test(name: &'static str, test: &str, summary: &str) -> Result<ExitCod
     suite::finish(&steps, &runner, ended.map(|()| summary.to_owned()))
 }
 
+/// Runs 500 sequences of each model of the user's side: resumes, waits and retries, and keys.
+pub fn run_models() -> Result<ExitCode> {
+    let runner = Runner::new()?;
+    let mut steps = Steps::default();
+    let mut command = cargo::command(&["test", "--workspace", "--lib", "_model::u2_"]);
+    runner.set_variables(command.env("MUSTER_SOAK", "resume"));
+    let keys = ["crates/python/tests/test_keys_model.py", "--sequences=500"];
+    let ended = suite::build_artifacts(&mut steps)
+        .and_then(|()| steps.run("resume", &mut command))
+        .and_then(|()| python::test_selection(&mut steps, &runner, &keys));
+    suite::finish(&steps, &runner, ended)
+}
+
 /// Runs Folding@Work on real batch systems, with faults. Root starts these, and gives each host a user.
 pub fn run_folding() -> Result<ExitCode> {
     let runner = Runner::new()?;

@@ -244,7 +244,7 @@ impl muster_queue {
         loop {
             let mut tasks = lock(&self.tasks);
             if let Some(ended) = state.take_ended(1).pop() {
-                state.accept_outcomes((ended.task > 0).then_some(TaskId(ended.task)));
+                state.accept_taken(&ended);
                 let tag = tasks.open.remove(&ended.record.number).unwrap_or_default();
                 let result = muster_result::new(ended, tag);
                 tasks.returned += 1;

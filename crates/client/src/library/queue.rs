@@ -183,7 +183,7 @@ impl Queue {
         let state = self.0.handle.state();
         Poll::Ready(Some(match ready!(state.poll_ended(context.waker())) {
             Ok(ended) => {
-                state.accept_outcomes((ended.task > 0).then_some(TaskId(ended.task)));
+                state.accept_taken(&ended);
                 let command = open.remove(&ended.record.number).unwrap_or_default();
                 outcome_of(ended, command)
             }

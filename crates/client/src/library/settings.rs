@@ -58,7 +58,8 @@ impl ConnectOptions {
         self
     }
 
-    /// Sets how long the master may be unreachable before the queue fails. The default is a minute.
+    /// Sets how long the master may be unreachable before the queue fails. The default is 15 minutes,
+    /// and one minute for its first answer.
     pub fn reconnect_timeout(mut self, timeout: Duration) -> ConnectOptions {
         self.0.reconnect_timeout = Some(timeout);
         self

@@ -309,10 +309,11 @@ impl Task {
 
     /// Names the work, so that a program that is started again does not repeat it.
     ///
-    /// If the master has your task of the same key and category, and its result has not been taken,
-    /// this task continues that one. It replaces that one instead if that has failed, if its command
-    /// or options differ, or if a predecessor runs again. Inputs are not compared: put their version
-    /// into the key.
+    /// If the master has your task of the same key and category, this task continues that one and
+    /// gets its outcome. It replaces that one instead if that has failed, if its command or the
+    /// contents of its inputs differ, if a predecessor runs again, or if it is open with other options.
+    /// A key holds until you have taken its outcome, or that of a successor, and closed or dropped
+    /// the queue without a panic.
     pub fn key(self, key: &str) -> Task {
         self.with("key", text(key))
     }

@@ -17,11 +17,12 @@ use std::time::Duration;
 use muster_proto::limits::BATCH_MAX;
 use muster_proto::task::FileRef;
 use muster_proto::task_record::TaskRecord;
+use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     CancelTasks, CancelWaiting, Delivered, Demand, DrainChange, DrainWindow, Drains, Explain,
-    ExplainSubject, Follow, Frame, FrameKind, Outcomes, OutputChunk, OutputSource,
-    OutputUnavailable, PoolCapacity, Pools, ReadOutput, RetryTasks, Status, StatusReply, StopTasks,
-    Watch, allowed,
+    ExplainSubject, Follow, Frame, FrameKind, OptionChanges, Outcomes, OutputChunk, OutputSource,
+    OutputUnavailable, PoolCapacity, Pools, ReadOutput, RetryChanged, RetryTasks, Status,
+    StatusReply, StopTasks, Watch, allowed,
 };
 use muster_proto::{Digest, MasterId, Peer, Role, SourceUrl, TaskId};
 use tokio::sync::{Mutex, mpsc, oneshot};
@@ -41,6 +42,7 @@ mod identity_check;
 mod inspect;
 mod local_store;
 mod master_address;
+mod outcome_digests;
 mod outcome_watch;
 mod receive_files;
 mod send_files;
@@ -63,6 +65,7 @@ pub use write_files::ResultFile;
 use files::FileTransfers;
 use identity_check::IdentityCheck;
 use master_address::MasterAddress;
+use outcome_digests::OutcomeDigests;
 use session::{ReplySender, Session, SessionRequest};
 use submits::SubmitSequence;
 
@@ -92,6 +95,7 @@ pub struct Client {
     reads: AtomicU64,
     failure: Arc<OnceLock<ClientError>>,
     identity: IdentityCheck,
+    outcome_digests: Arc<OutcomeDigests>,
     tasks: Tasks,
     /// Renews the certificate of a program that runs for weeks.
     _renewal: Tasks,
@@ -140,6 +144,7 @@ impl Client {
             Arc::clone(&failure),
             identity.clone(),
         );
+        let outcome_digests = session.outcome_digests();
         let mut tasks = Tasks::new();
         tasks.spawn("client", session.run(connected));
         let mut renewal = Tasks::new();
@@ -160,6 +165,7 @@ impl Client {
             reads: AtomicU64::new(0),
             failure,
             identity,
+            outcome_digests,
             tasks,
         };
         connected_receiver
@@ -173,6 +179,42 @@ impl Client {
             }
         }
         Ok(client)
+    }
+
+    /// Connects as [`Client::connect`] does, but waits for the first answer only until `timeout`.
+    ///
+    /// # Errors
+    /// The master does not answer in time, or refuses the connection.
+    pub async fn connect_within(
+        options: ClientOptions,
+        timeout: Duration,
+    ) -> Result<Client, ClientError> {
+        if options.reconnect_timeout <= timeout {
+            return Client::connect(options).await;
+        }
+        let first = ClientOptions {
+            reconnect_timeout: timeout,
+            ..options.clone()
+        };
+        let client = Client::connect(first).await?;
+        let address = client.address();
+        client.close().await;
+        Client::connect(ClientOptions { address, ..options }).await
+    }
+
+    /// Returns a warning if tasks have come again with other outputs since the last call.
+    pub fn take_restore_warning(&self) -> Option<String> {
+        let changed = self.outcome_digests.take_changed();
+        let mut tasks = changed.ranges().flat_map(muster_proto::task_set::tasks_of);
+        let first = tasks.next()?;
+        let others = match tasks.count() {
+            0 => String::new(),
+            count => format!(" and {count} other task(s)"),
+        };
+        Some(format!(
+            "the master was restored and has run {first}{others} again; the outputs differ from \
+             those that you have received, and later tasks have read the new ones"
+        ))
     }
 
     /// The address at which the master has first answered.
@@ -294,10 +336,38 @@ impl Client {
         &self,
         tasks: &[(TaskId, Option<TaskId>)],
     ) -> Result<Option<Vec<(TaskId, TaskId)>>, ClientError> {
+        self.retry_changed(tasks, &TaskSet::default(), OptionChanges::default())
+            .await
+    }
+
+    /// Does the same, and gives the `changed` tasks other options. That needs [`Client::keeps_keys`].
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub async fn retry_changed(
+        &self,
+        tasks: &[(TaskId, Option<TaskId>)],
+        changed: &TaskSet,
+        changes: OptionChanges,
+    ) -> Result<Option<Vec<(TaskId, TaskId)>>, ClientError> {
         let mut retried = Vec::new();
         for part in tasks.chunks(BATCH_MAX) {
             let tasks = part.to_vec();
-            let reply = self.request(RetryTasks { tasks }.into(), ReplySender::Retried);
+            let kept = part
+                .iter()
+                .filter(|(task, new)| new.is_none() && changed.contains(*task));
+            let changed = Vec::from_iter(kept.map(|(task, _)| *task));
+            let frame = if changed.is_empty() {
+                Frame::from(RetryTasks { tasks })
+            } else {
+                RetryChanged {
+                    tasks,
+                    changed,
+                    changes,
+                }
+                .into()
+            };
+            let reply = self.request(frame, ReplySender::Retried);
             match reply.await? {
                 Some(tasks) => retried.extend(tasks),
                 None => return Ok(None),
@@ -436,7 +506,17 @@ impl Client {
         root: &Path,
         targets: &[DownloadTarget],
     ) -> Result<(), ClientError> {
-        self.files.get(root, targets).await
+        let files = Vec::from_iter(targets.iter().map(ResultFile::plain));
+        self.replace_files(root, &files).await
+    }
+
+    /// Does the same with their permissions and times. Each replaces the file of its name.
+    pub(crate) async fn replace_files(
+        &self,
+        root: &Path,
+        files: &[ResultFile],
+    ) -> Result<(), ClientError> {
+        self.files.get(root, files).await
     }
 
     /// Downloads results of tasks below `root`, as `places` allows. Those that cannot be written are noted there.

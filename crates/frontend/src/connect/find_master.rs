@@ -172,21 +172,10 @@ impl MasterLocation {
                 self.relocation()
             },
             credentials,
-            reconnect_timeout: CONNECT_TIMEOUT,
+            reconnect_timeout: reconnect_timeout.max(CONNECT_TIMEOUT),
             share_dir: ShareDir::PerUser,
         };
-        let client = Client::connect(options.clone()).await?;
-        if reconnect_timeout <= CONNECT_TIMEOUT {
-            return Ok(client);
-        }
-        let address = client.address();
-        client.close().await;
-        let options = ClientOptions {
-            address,
-            reconnect_timeout,
-            ..options
-        };
-        Ok(Client::connect(options).await?)
+        Ok(Client::connect_within(options, CONNECT_TIMEOUT).await?)
     }
 }
 

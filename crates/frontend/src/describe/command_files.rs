@@ -24,6 +24,7 @@ pub use declared_outputs::DeclaredOutputs;
 pub(crate) use listings::Listings;
 pub use local_entries::{LocalEntries, LocalEntry};
 pub use sent_files::SentFiles;
+pub(crate) use sent_files::{normalize, with_directories};
 
 /// A file or directory that goes along.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,7 +162,8 @@ impl CommandFiles {
         }
     }
 
-    fn warn(&self, warning: String) {
+    /// Adds a warning, unless it was given before.
+    pub(crate) fn warn(&self, warning: String) {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         if warnings.given.len() < WARNINGS_MAX && warnings.given.insert(warning.clone()) {
             warnings.pending.push(warning);
@@ -331,7 +333,7 @@ impl Search<'_, '_> {
 }
 
 /// Returns what follows each of the first `=` of a word, and the items of a list at its end.
-fn parts_of(word: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn parts_of(word: &str) -> impl Iterator<Item = &str> {
     let equals = word.match_indices('=').take(2);
     let values = equals.map(|(at, _)| &word[at + 1..]);
     let last = word.split_once('=').map_or(word, |(_, value)| value);

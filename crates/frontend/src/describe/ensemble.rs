@@ -15,8 +15,10 @@ mod input;
 mod input_files;
 pub(crate) mod made_inputs;
 mod options;
+mod passed_files;
 mod planned_files;
 mod sandbox_files;
+mod saved_files;
 mod spec;
 mod task_identities;
 mod task_versions;
@@ -41,10 +43,12 @@ use crate::describe::sandbox_name::{parse_name, relative_name};
 use crate::describe::sandbox_path::{is_pattern, local_path};
 use crate::describe::task_options::default_category;
 use crate::receive::notes::Syntax;
+use crate::records::deliveries::Deliveries;
 use crate::records::signer::Signer;
 
 pub use error::EnsembleError;
 pub use in_submit::TaskDigests;
+pub(crate) use in_submit::is_of_session;
 pub(crate) use input::{split_input, strip_archive_extension};
 pub use input_files::InputFiles;
 pub use made_inputs::TaskDependency;
@@ -86,6 +90,9 @@ pub struct Ensemble {
     /// Tasks that a master has, behind the others.
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
+    passed_files: passed_files::PassedFiles,
+    /// The working directory and what earlier runs have delivered, if the tasks have checkpoints.
+    deliveries: Option<(PathBuf, Deliveries)>,
     /// The directory of each task, if they differ, with the working directory and its signer.
     own_output_dirs: Option<(PlaceholderText, PathBuf, Signer)>,
 }
@@ -157,6 +164,8 @@ impl Ensemble {
             },
             command_pattern: command.pattern,
             dependencies: Vec::new(),
+            passed_files: passed_files::PassedFiles::default(),
+            deliveries: None,
             own_output_dirs: None,
             submitted_count: 0,
             sources,
@@ -364,7 +373,8 @@ impl Ensemble {
         let argv = Argv::new(&words);
         let argv = argv.map_err(|source| EnsembleError::Argv { number: 0, source })?;
         let software = sandbox_files.software.take();
-        let inputs = self.local_inputs(sandbox_files, input_files)?;
+        let passed = self.shared_passed_files()?;
+        let inputs = self.local_inputs(sandbox_files, &passed, input_files)?;
         let shared = self.shared_inputs.lock();
         shared
             .unwrap_or_else(PoisonError::into_inner)
@@ -451,7 +461,8 @@ impl Ensemble {
             })?
         };
         let software = sandbox_files.software.take();
-        let mut inputs = self.local_inputs(sandbox_files, input_files)?;
+        let passed = self.own_passed_files(&sandbox_row)?;
+        let mut inputs = self.local_inputs(sandbox_files, &passed, input_files)?;
         // An argument may be a file that all tasks have.
         let shared = self
             .shared_inputs
@@ -463,7 +474,7 @@ impl Ensemble {
             argv,
             inputs: inputs.into(),
             outputs: outputs.into(),
-            dependencies: self.dependencies_of(row.number).collect(),
+            dependencies: self.dependencies_of(row.number).chain(passed).collect(),
             software,
             output_dir: self.output_dir_of(row, &sandbox_row),
             progress: None,
@@ -517,6 +528,18 @@ impl Ensemble {
         rows.map_or_else(String::new, |(row, sandbox_row)| {
             text.fill_local(&row, &sandbox_row)
         })
+    }
+
+    /// Returns the names and patterns of the outputs that the task at `at`, counted from 0, leaves at
+    /// `location` if it succeeds.
+    pub fn results_of(&self, at: u64, location: OutputLocation) -> Vec<String> {
+        let outputs = self.outputs.iter().filter(|it| it.location == location);
+        let outputs =
+            outputs.filter(|it| matches!(it.when, ReturnWhen::Always | ReturnWhen::Success));
+        let row = || self.sandbox_row(at).unwrap_or_else(Row::empty);
+        outputs
+            .map(|it| it.name.fill_with(&row(), escape_pattern))
+            .collect()
     }
 
     /// Returns the name or pattern that an output option has for the task at `at`, counted from 0.

@@ -1,9 +1,10 @@
 //! Downloads the outputs of a queue's tasks to the paths that the program chose.
 
+use std::collections::HashMap;
 use std::io;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use muster_executor::glob::{PathPattern, SEARCH_STEPS_MAX, SearchError};
 use muster_proto::os_text;
@@ -14,15 +15,17 @@ use muster_transfer::store_handle::blocking;
 
 use super::outcome::{DownloadedFiles, EndedTask, OutputDestination, ReturnedOutput, TaskRecord};
 use crate::describe::sandbox_path::{is_pattern, local_path};
-use crate::receive::download::DownloadList;
+use crate::receive::download::{DownloadList, result_file};
 use crate::receive::unpack_results::unpack_results;
-use crate::{Client, ClientError, DownloadTarget, StreamContents};
+use crate::{Client, ClientError, ResultFile, StreamContents};
 
 /// Downloads the files of outcomes.
 #[derive(Debug)]
 pub(super) struct Downloader {
     /// The directory for long standard streams.
     streams_dir: PathBuf,
+    /// The task whose output was last written to each path: its number, and the time of that.
+    written: Mutex<HashMap<PathBuf, (u64, u64)>>,
 }
 
 /// An outcome and what the queue knows of its task.
@@ -34,7 +37,10 @@ pub(super) struct OutcomeToDownload {
 
 impl Downloader {
     pub(super) fn new(streams_dir: PathBuf) -> Downloader {
-        Downloader { streams_dir }
+        Downloader {
+            streams_dir,
+            written: Mutex::default(),
+        }
     }
 
     /// Downloads the files of outcomes. If a task's files cannot be written here, its ended task has the error.
@@ -92,9 +98,45 @@ impl Downloader {
                     }
                 }
             }
-            ended.push(EndedTask::with_outcome(task.record, &task.outcome, files));
+            let mut task = EndedTask::with_outcome(task.record, &task.outcome, files);
+            let replaced = self.note_written(&task);
+            let warnings = [task.warning.take(), client.take_restore_warning(), replaced];
+            task.warning = warnings
+                .into_iter()
+                .flatten()
+                .reduce(|all, next| all + "; " + &next);
+            ended.push(task);
         }
         Ok(ended)
+    }
+
+    /// Notes the outputs of a task. Returns a warning if one has replaced that of a task which was
+    /// open at the same time.
+    fn note_written(&self, task: &EndedTask) -> Option<String> {
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        if written.len() > WRITTEN_MAX {
+            written.clear();
+        }
+        let (record, mut warning) = (&task.record, None);
+        for path in task
+            .downloaded
+            .outputs
+            .iter()
+            .filter_map(|it| it.path.as_ref())
+        {
+            let other = written.insert(path.clone(), (record.number, record.finished_ms));
+            if let Some((other, _)) =
+                other.filter(|it| it.0 != record.number && it.1 > record.submitted_ms)
+            {
+                warning.get_or_insert_with(|| {
+                    format!(
+                        "its output {} has replaced that of task {other}; give each task its own output directory",
+                        path.display()
+                    )
+                });
+            }
+        }
+        warning
     }
 
     /// Returns the files to download for one outcome, and their description after the download.
@@ -296,15 +338,14 @@ fn split_path(name: &str) -> (&str, &str) {
 }
 
 /// Returns the directory of a download and its target there; `None` if the path has no valid file name.
-fn download_target<'a>(path: &'a Path, file: &ReturnedFile) -> Option<(&'a Path, DownloadTarget)> {
+fn download_target<'a>(path: &'a Path, file: &ReturnedFile) -> Option<(&'a Path, ResultFile)> {
     let name = RelPath::of_bytes(path.file_name()?.as_encoded_bytes()).ok()?;
-    let target = DownloadTarget {
-        name,
-        file: file.file,
-        executable: file.executable,
-    };
-    Some((path.parent()?, target))
+    // As the result of no particular task, it replaces any other.
+    Some((path.parent()?, result_file(TaskId(0), file, name)))
 }
+
+/// Paths whose last task is known.
+const WRITTEN_MAX: usize = 100_000;
 
 /// See [`DownloadedFiles::site_layout`].
 fn site_layout(ran: &RunResult) -> Vec<String> {

@@ -19,6 +19,7 @@ use super::{
     QueueConnection, QueueOptions, QueueRequest, QueueState, RemoteMaster, ReplySender,
     WatchedOutput, check_template, parse_command, parse_name,
 };
+use crate::connect::find_master::RECONNECT_TIMEOUT;
 use crate::local::local_sites::{LocalSites, LocalSitesPlan, StopMode};
 use crate::local::scratch::Scratch;
 use crate::{ClientOptions, EmbeddedMaster, MasterUse, ShareDir, issue_user_credentials};
@@ -64,7 +65,8 @@ pub(super) struct QueueParts {
     /// The project, if the master was found by its name.
     pub project: Option<String>,
     pub relocation: crate::Relocation,
-    pub reconnect_timeout: Duration,
+    /// The time that the master may be unreachable, if the program has set one.
+    pub reconnect_timeout: Option<Duration>,
     pub submission_log: Option<PathBuf>,
     /// Where the master's store is registered, if it is on this host.
     pub share_dir: ShareDir,
@@ -106,6 +108,11 @@ impl QueueHandle {
         let credentials = issue_user_credentials(&parts.keys, program).map_err(CallError::Keys)?;
         let inputs = TaskInputs::new(&parts.scratch)?;
         let state = Arc::new(QueueState::default());
+        // A master in this process is never away.
+        let patience = parts
+            .master
+            .as_ref()
+            .map_or(RECONNECT_TIMEOUT, |_| FIRST_ANSWER_TIMEOUT);
         let options = QueueOptions {
             client: ClientOptions {
                 role: Role::Master,
@@ -113,9 +120,10 @@ impl QueueHandle {
                 project: parts.project,
                 relocation: parts.relocation,
                 credentials: Arc::new(credentials),
-                reconnect_timeout: parts.reconnect_timeout,
+                reconnect_timeout: parts.reconnect_timeout.unwrap_or(patience),
                 share_dir: parts.share_dir,
             },
+            connect_timeout: parts.reconnect_timeout.unwrap_or(FIRST_ANSWER_TIMEOUT),
             master_use: match parts.master {
                 Some(_) => MasterUse::Exclusive,
                 None => MasterUse::Shared,
@@ -388,5 +396,7 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
     Ok(())
 }
 
+/// The time that a master may take by default to answer for the first time.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Templates that are remembered.
 const TEMPLATES_MAX: usize = 256;

@@ -30,8 +30,8 @@ pub struct NewTask {
     pub dependencies: Vec<Dependency>,
     /// A note that a later process receives with the outcome.
     pub note: Option<String>,
-    /// Names the work. If an earlier process has submitted the same command with this key, and its
-    /// result has not been taken, that task is continued instead.
+    /// Names the work. The master continues the earlier task of this key if it is the same. The key
+    /// holds until the result is taken and the queue is closed.
     pub key: Option<String>,
 }
 

@@ -3,7 +3,6 @@
 use std::env;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use muster_proto::peer::is_name;
 use muster_store::HostShare;
@@ -109,7 +108,7 @@ impl MasterSettings {
             address,
             project: None,
             relocation: crate::Relocation::None,
-            reconnect_timeout: RECONNECT_TIMEOUT,
+            reconnect_timeout: None,
             submission_log,
             share_dir,
             is_private: self.keys.is_none(),
@@ -186,6 +185,3 @@ pub(super) fn resolve(text: &str) -> Result<SocketAddr, CallError> {
     resolve_address(text)
         .map_err(|_| CallError::invalid(format!("{text:?} is not an address: give HOST:PORT")))
 }
-
-/// The time that a master may be unreachable by default.
-pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@ use std::path::{self, Path, PathBuf};
 use std::time::Duration;
 
 use super::handle::QueueParts;
-use super::own_master::{RECONNECT_TIMEOUT, check_project, resolve};
+use super::own_master::{check_project, resolve};
 use super::{CallError, catalog_addresses, queues_dir};
 use crate::Relocation;
 use crate::connect::find_master::{find_on_this_host, find_project, local_keys_of};
@@ -22,7 +22,8 @@ pub struct RemoteMaster {
     pub catalog: Option<String>,
     /// The directory that contains the directories of queues; by default [`queues_dir`].
     pub base: Option<PathBuf>,
-    /// The time that the master may be unreachable; by default a minute.
+    /// The time that the master may be unreachable; by default as long as for a command, and a
+    /// minute for its first answer.
     pub reconnect_timeout: Option<Duration>,
 }
 
@@ -54,7 +55,7 @@ impl RemoteMaster {
             address,
             project: name,
             relocation: Relocation::by(catalog.unwrap_or_default()),
-            reconnect_timeout: self.reconnect_timeout.unwrap_or(RECONNECT_TIMEOUT),
+            reconnect_timeout: self.reconnect_timeout,
             submission_log: None,
             share_dir: crate::ShareDir::PerUser,
             is_private: false,

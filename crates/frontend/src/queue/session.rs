@@ -1,28 +1,29 @@
 //! Serves a queue at its master, with four concurrent loops over one client.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use muster_proto::limits::{BATCH_MAX, RANGES_MAX};
-use muster_proto::task::Template;
+use muster_proto::limits::RANGES_MAX;
 use muster_proto::task_record::TaskState;
 use muster_proto::task_set::tasks_of;
-use muster_proto::wire::ExplainSubject;
+use muster_proto::wire::{ExplainSubject, ReleaseKeys, TaskGroup};
 use muster_proto::{Digest, TaskId};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::awaited::awaited_by;
+use super::batches::{Templates, has_same_template, into_batches};
 use super::download::{Downloader, OutcomeToDownload};
-use super::keyed_tasks::{Earlier, KeyedTasks};
+use super::legacy_keys::{Earlier, LegacyKeys};
 use super::live_output::LiveOutputReader;
 use super::submission_log::SubmissionLog;
+use super::task_keys::{TaskKeys, in_keyed_submit, work_key};
 use super::{
     PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, ReplySender,
 };
 use crate::describe::url_inputs::UrlInputs;
-use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, to_ranges};
+use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, TaskRange, to_ranges};
 
 /// A connected queue.
 pub(super) struct QueueSession<'a> {
@@ -31,15 +32,18 @@ pub(super) struct QueueSession<'a> {
     inputs: Arc<Mutex<QueueInputs>>,
     url_inputs: Arc<UrlInputs>,
     master_use: MasterUse,
+    has_dormant_tasks: bool,
     downloader: Downloader,
 }
 
 /// The position at which the next submit continues.
+#[derive(Default)]
 pub(super) struct SubmitPosition {
     pub(super) log: SubmissionLog,
     /// The id that the next task gets. Only known, and only needed for the log, if the queue has the master to itself.
     pub(super) next_task: TaskId,
-    pub(super) keyed: KeyedTasks,
+    pub(super) keys: TaskKeys,
+    legacy_keys: LegacyKeys,
 }
 
 impl QueueSession<'_> {
@@ -48,32 +52,46 @@ impl QueueSession<'_> {
         state: &QueueState,
         options: QueueOptions,
     ) -> QueueSession<'_> {
+        let has_dormant_tasks = state.has_dormant_tasks();
         QueueSession {
             client,
             state,
             inputs: options.inputs,
             url_inputs: options.url_inputs,
             master_use: options.master_use,
+            has_dormant_tasks,
             downloader: Downloader::new(options.streams_dir),
         }
     }
 
     /// Serves the queue until it is closed.
-    pub(super) async fn run(self, position: SubmitPosition) -> Result<(), QueueError> {
+    pub(super) async fn run(self, mut position: SubmitPosition) -> Result<(), QueueError> {
         let ended = tokio::select! {
-            ended = self.handle_requests(position) => ended,
+            ended = self.handle_requests(&mut position) => ended,
             ended = self.receive_outcomes() => ended,
             ended = self.acknowledge_outcomes() => ended,
             ended = self.read_live_output() => ended,
         };
         ended?;
-        self.acknowledge_accepted().await?;
-        self.client.close().await;
-        Ok(())
+        let released = ReleaseKeys {
+            tasks: position.keys.released(self.state.taken_tasks()),
+            // No other program has keys at this master.
+            includes_delivered: self.master_use == MasterUse::Exclusive,
+        };
+        let close = async {
+            self.acknowledge_accepted().await?;
+            if self.client.keeps_keys() {
+                self.client.release_keys(released).await?;
+            }
+            self.client.close().await;
+            Ok(())
+        };
+        // All tasks are durable. A master that is away sends the last outcomes again.
+        timeout(CLOSE_TIMEOUT, close).await.unwrap_or(Ok(()))
     }
 
     /// Handles the program's requests until it closes the queue.
-    async fn handle_requests(&self, mut position: SubmitPosition) -> Result<(), QueueError> {
+    async fn handle_requests(&self, position: &mut SubmitPosition) -> Result<(), QueueError> {
         let mut cancelled = BTreeSet::new();
         loop {
             let requests = self.state.take_requests();
@@ -87,22 +105,22 @@ impl QueueSession<'_> {
                 match request {
                     QueueRequest::Submit(task) => pending.push(*task),
                     QueueRequest::Cancel(numbers, reply) => {
-                        self.submit(&mut pending, &mut position).await?;
+                        self.submit(&mut pending, position).await?;
                         self.cancel((&numbers, &reply), &mut cancelled).await?;
                     }
                     QueueRequest::Flush(reply) => {
-                        self.submit(&mut pending, &mut position).await?;
+                        self.submit(&mut pending, position).await?;
                         reply.send(()).ok();
                     }
                     QueueRequest::Status(reply) => {
-                        self.submit(&mut pending, &mut position).await?;
+                        self.submit(&mut pending, position).await?;
                         reply.send(self.client.status().await?).ok();
                     }
                     QueueRequest::Events(position, reply) => {
                         reply.send(self.client.events(position).await?).ok();
                     }
                     QueueRequest::Explain(number, reply) => {
-                        self.submit(&mut pending, &mut position).await?;
+                        self.submit(&mut pending, position).await?;
                         let lines = match self.state.task_id(number) {
                             Some(task) => self.client.explain(ExplainSubject::Task(task)).await?,
                             None => Vec::new(),
@@ -110,7 +128,7 @@ impl QueueSession<'_> {
                         reply.send(lines).ok();
                     }
                     QueueRequest::FindRunning(numbers, reply) => {
-                        self.submit(&mut pending, &mut position).await?;
+                        self.submit(&mut pending, position).await?;
                         reply.send(self.find_running(&numbers).await?).ok();
                     }
                     QueueRequest::Drain(change, windows, reply) => {
@@ -118,12 +136,12 @@ impl QueueSession<'_> {
                         reply.send(drained.is_some()).ok();
                     }
                     QueueRequest::Close => {
-                        self.submit(&mut pending, &mut position).await?;
+                        self.submit(&mut pending, position).await?;
                         return Ok(());
                     }
                 }
             }
-            self.submit(&mut pending, &mut position).await?;
+            self.submit(&mut pending, position).await?;
         }
     }
 
@@ -184,13 +202,17 @@ impl QueueSession<'_> {
                 self.release_buffers(task.buffers);
                 continue;
             }
-            if let Some(detail) = position.keyed.check(&self.client, self.state, &task) {
+            if let Some(detail) = self.check_key(&task, &mut position.keys) {
                 self.state
                     .fail_task(task.number, "refused", detail.to_owned());
                 self.release_buffers(task.buffers);
                 continue;
             }
-            match position.keyed.take_earlier(&self.client, &task).await? {
+            match position
+                .legacy_keys
+                .take_earlier(&self.client, &task)
+                .await?
+            {
                 Earlier::Continued(id) if self.state.continue_earlier(task.number, id) => {
                     self.client.rely_on(&[(id, id)].into_iter().collect());
                     self.release_buffers(task.buffers);
@@ -206,7 +228,17 @@ impl QueueSession<'_> {
         self.submit_part(&mut part, position).await
     }
 
-    /// Cancels tasks of an earlier process that others replace. A queue with a master of its own
+    /// Returns why a task is refused because of its key, if it is.
+    fn check_key(&self, task: &PendingTask, keys: &mut TaskKeys) -> Option<&'static str> {
+        let key = work_key(task)?;
+        if !self.client.keeps_submits() {
+            return Some("the master is of an earlier release, which keeps no keys of tasks");
+        }
+        let is_free = keys.claim(&key, task.number, |other| self.state.has_open_task(other));
+        (!is_free).then_some("another open task of this queue has the same key")
+    }
+
+    /// Cancels tasks with legacy keys that others replace. A queue with a master of its own
     /// returns their outcomes, as all of an earlier process; otherwise they are dropped.
     async fn discard(&self, mut tasks: Vec<TaskId>) -> Result<(), QueueError> {
         tasks.sort_unstable();
@@ -219,55 +251,79 @@ impl QueueSession<'_> {
         Ok(())
     }
 
-    /// Submits tasks in groups with the same template.
+    /// Submits tasks that wait for none of each other.
     async fn submit_part(
         &self,
         pending: &mut Vec<PendingTask>,
         position: &mut SubmitPosition,
     ) -> Result<(), QueueError> {
-        for group in group_by_template(std::mem::take(pending)) {
-            let mut group = group.into_iter().peekable();
-            while group.peek().is_some() {
-                let mut batch: Vec<PendingTask> = group.by_ref().take(BATCH_MAX).collect();
-                self.send_files(&mut batch).await?;
-                if let Some(first) = batch.first() {
-                    let template = Arc::clone(&first.template);
-                    self.submit_batch(&template, batch, position).await?;
-                }
+        let templates = if self.client.keeps_keys() {
+            Templates::Several
+        } else {
+            Templates::One
+        };
+        for mut batch in into_batches(std::mem::take(pending), templates) {
+            self.send_files(&mut batch).await?;
+            if !batch.is_empty() {
+                self.submit_batch(&batch, position).await?;
             }
         }
         Ok(())
     }
 
+    /// Sends a batch that is not empty, and returns its tasks.
+    async fn send_batch(
+        &self,
+        batch: &[PendingTask],
+        legacy_keys: &mut LegacyKeys,
+    ) -> Result<Vec<TaskRange>, ClientError> {
+        let bodies = |tasks: &[PendingTask]| tasks.iter().map(|task| task.body.clone()).collect();
+        if !self.client.keeps_keys() {
+            let own = || (self.client.in_own_submit(&batch[0].template), Vec::new());
+            let (template, rows) = legacy_keys.rows_of(batch).unwrap_or_else(own);
+            let tasks = NewTasks {
+                bodies: bodies(batch),
+                rows,
+                ..NewTasks::default()
+            };
+            return self.client.submit_rows(&template, tasks).await;
+        }
+        let groups = batch.chunk_by(has_same_template).map(|tasks| TaskGroup {
+            template: Arc::new(match tasks[0].key {
+                Some(_) => in_keyed_submit(&tasks[0].template),
+                None => self.client.in_own_submit(&tasks[0].template),
+            }),
+            tasks: bodies(tasks),
+            keys: tasks.iter().filter_map(work_key).collect(),
+        });
+        self.client.submit_groups(groups.collect()).await
+    }
+
     async fn submit_batch(
         &self,
-        template: &Template,
-        batch: Vec<PendingTask>,
+        batch: &[PendingTask],
         position: &mut SubmitPosition,
     ) -> Result<(), QueueError> {
-        position.log.write(position.next_task, &batch)?;
+        position.log.announce(position.next_task, batch)?;
         let numbers: Vec<u64> = batch.iter().map(|task| task.number).collect();
         let buffers: Vec<Digest> = batch.iter().flat_map(|task| task.buffers.clone()).collect();
-        let bodies = batch.iter().map(|task| task.body.clone()).collect();
-        let keyed = position.keyed.rows_of(&batch);
-        let (template, rows) =
-            keyed.unwrap_or_else(|| (self.client.in_own_submit(template), Vec::new()));
-        let tasks = NewTasks {
-            bodies,
-            rows,
-            ..NewTasks::default()
-        };
-        match self.client.submit_rows(&template, tasks).await {
+        if batch[0].key.is_some() {
+            // The master sends the result of a key again only after it was acknowledged.
+            self.acknowledge_accepted().await?;
+        }
+        match self.send_batch(batch, &mut position.legacy_keys).await {
             Ok(ranges) => {
-                if let Some((_, last)) = ranges.last() {
-                    position.next_task = TaskId(last.0 + 1);
+                let tasks = ranges.iter().copied().flat_map(tasks_of).zip(batch);
+                let tasks = Vec::from_iter(tasks);
+                position.log.add_keyed(tasks.iter().copied())?;
+                for (id, task) in &tasks {
+                    position.next_task = position.next_task.max(TaskId(id.0 + 1));
+                    position.keys.add(*id, task);
                 }
-                let tasks = numbers
-                    .iter()
-                    .zip(ranges.iter().copied().flat_map(tasks_of));
-                let ids =
-                    tasks.filter_map(|(number, task)| Some((*number, self.client.identify(task)?)));
-                self.state.add_new_ids(ids);
+                let identify = |(id, task): &(TaskId, &PendingTask)| {
+                    Some((task.number, self.client.identify(*id)?))
+                };
+                self.state.add_new_ids(tasks.iter().filter_map(identify));
                 self.state.register(&numbers, &ranges);
             }
             Err(
@@ -321,7 +377,13 @@ impl QueueSession<'_> {
 
     /// Receives outcomes and downloads their files. Returns only with an error.
     async fn receive_outcomes(&self) -> Result<(), QueueError> {
-        let mut watch = OutcomeWatch::new(&self.client, self.master_use);
+        // Outcomes of dormant tasks would fill the window of a watch of all tasks.
+        let watched = if self.has_dormant_tasks {
+            MasterUse::Shared
+        } else {
+            self.master_use
+        };
+        let mut watch = OutcomeWatch::new(&self.client, watched);
         loop {
             let arrivals = tokio::select! {
                 arrivals = watch.next() => arrivals?,
@@ -344,6 +406,9 @@ impl QueueSession<'_> {
                 .download(&self.client, ended.collect())
                 .await?;
             self.state.add_ended(ended);
+            if !arrivals.taken.is_empty() {
+                self.state.wake_waiters();
+            }
         }
     }
 
@@ -378,21 +443,6 @@ impl QueueSession<'_> {
     }
 }
 
-/// Groups tasks by template and by whether they have keys, in the order of their first tasks.
-fn group_by_template(tasks: Vec<PendingTask>) -> Vec<Vec<PendingTask>> {
-    let mut indexes: HashMap<(*const Template, bool), usize> = HashMap::new();
-    let mut groups: Vec<Vec<PendingTask>> = Vec::new();
-    for task in tasks {
-        let kind = (Arc::as_ptr(&task.template), task.key.is_some());
-        let index = *indexes.entry(kind).or_insert(groups.len());
-        if index == groups.len() {
-            groups.push(Vec::new());
-        }
-        groups[index].push(task);
-    }
-    groups
-}
-
 /// Returns the files that tasks need, each once.
 fn unique_files(tasks: &[PendingTask]) -> Vec<(Digest, PathBuf)> {
     let files = tasks.iter().flat_map(|task| task.files.iter().cloned());
@@ -409,5 +459,7 @@ fn is_file_error(error: &ClientError) -> bool {
 
 /// The time that an accepted outcome waits for others. A program killed meanwhile receives it again, as if killed earlier.
 const ACKNOWLEDGE_DELAY: Duration = Duration::from_millis(5);
+/// The time that a queue which is closed waits for its master.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Interval between reads of live output; people perceive it as immediate.
 const LIVE_OUTPUT_INTERVAL: Duration = Duration::from_millis(300);

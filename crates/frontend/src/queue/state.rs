@@ -1,7 +1,7 @@
 //! The state that the program's threads share with the thread of the connection.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
+use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::mpsc::{Sender, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -118,11 +118,15 @@ struct StateFields {
     last_number: u64,
     /// The last task that an earlier process submitted.
     last_earlier: TaskId,
-    /// Number of earlier tasks without an outcome here.
-    earlier_open: u64,
-    /// Number of earlier tasks whose outcome the program has not taken.
+    /// Number of earlier tasks whose outcome the program has not taken, without the dormant ones.
     earlier_untaken: u64,
-    logged: BTreeMap<TaskId, LoggedTask>,
+    /// The earlier tasks that are awaited.
+    earlier: BTreeMap<TaskId, LoggedTask>,
+    /// Earlier tasks with keys. They are awaited only if the program waits for any result before
+    /// it has submitted a key.
+    dormant: BTreeMap<TaskId, LoggedTask>,
+    /// The tasks whose results the program has taken. None if its keys outlast the queue.
+    taken: Option<TaskSet>,
     awaited: AwaitedTasks,
     /// Numbers that got their ids since these were last taken. None if nobody takes them.
     new_ids: Option<Vec<(u64, TaskIdentity)>>,
@@ -147,9 +151,10 @@ impl Default for StateFields {
             failure: None,
             last_number: 0,
             last_earlier: TaskId(0),
-            earlier_open: 0,
             earlier_untaken: 0,
-            logged: BTreeMap::new(),
+            earlier: BTreeMap::new(),
+            dormant: BTreeMap::new(),
+            taken: Some(TaskSet::default()),
             awaited: AwaitedTasks::default(),
             new_ids: None,
             unwatched: Vec::new(),
@@ -201,20 +206,49 @@ impl QueueState {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Continues a project: an earlier process submitted the tasks up to `last_earlier`, of which `open` have no
-    /// delivered outcome.
-    pub fn resume(&self, last_earlier: TaskId, open: u64, logged: BTreeMap<TaskId, LoggedTask>) {
+    /// Continues a project: an earlier process submitted the tasks up to `last_earlier`, of which
+    /// the `pending` ones have no delivered outcome.
+    pub fn resume(&self, last_earlier: TaskId, pending: BTreeMap<TaskId, LoggedTask>) {
         let mut state = self.lock();
         state.last_number = last_earlier.0;
         state.last_earlier = last_earlier;
         state.awaited = AwaitedTasks::with_earlier(last_earlier);
-        state.earlier_open = open;
-        state.earlier_untaken = open;
-        state.logged = logged;
-        if open > 0 {
-            state.unwatched.push((TaskId(1), last_earlier));
+        let (dormant, others) = pending.into_iter().partition(|(_, it)| it.has_key);
+        state.dormant = dormant;
+        state.await_earlier(others);
+        self.tasks_registered.notify_one();
+    }
+
+    /// Whether earlier tasks have keys, and are not awaited.
+    pub(super) fn has_dormant_tasks(&self) -> bool {
+        !self.lock().dormant.is_empty()
+    }
+
+    /// Awaits the earlier tasks with keys, unless the program has submitted a key.
+    pub fn await_dormant_tasks(&self) {
+        let mut state = self.lock();
+        if !state.dormant.is_empty() {
+            let dormant = std::mem::take(&mut state.dormant);
+            state.await_earlier(dormant);
             self.tasks_registered.notify_one();
         }
+    }
+
+    /// Notes that the program has taken the result of a task, so that its key ends with the queue.
+    pub fn mark_taken(&self, task: TaskId) {
+        if let Some(taken) = &mut self.lock().taken {
+            taken.insert(task);
+        }
+    }
+
+    /// Lets all keys outlast the queue, because the program has failed.
+    pub fn keep_keys(&self) {
+        self.lock().taken = None;
+    }
+
+    /// Returns the tasks whose results the program has taken, unless it has failed.
+    pub(super) fn taken_tasks(&self) -> TaskSet {
+        self.lock().taken.clone().unwrap_or_default()
     }
 
     /// Reserves the number of the next task.
@@ -241,6 +275,9 @@ impl QueueState {
                 task: None,
             };
             state.tasks.insert(pending.number, open_task);
+            if pending.key.is_some() {
+                state.dormant.clear();
+            }
         }
         let is_first = state.requests.is_empty();
         state.requests.push(request);
@@ -277,8 +314,7 @@ impl QueueState {
         let mut state = self.lock();
         if task > state.last_earlier {
             state.unwatched.push((task, task));
-        } else if state.logged.remove(&task).is_some() {
-            state.earlier_open -= 1;
+        } else if state.earlier.remove(&task).is_some() {
             state.earlier_untaken -= 1;
         } else {
             return false;
@@ -301,7 +337,10 @@ impl QueueState {
     /// Ends tasks whose outcomes another command has taken.
     pub(super) fn end_taken(&self, taken: &TaskSet) {
         for task in taken.ranges().flat_map(tasks_of) {
-            let number = self.lock().numbers.remove(&task);
+            let mut state = self.lock();
+            let number = state.numbers.remove(&task);
+            state.earlier_untaken -= u64::from(state.earlier.remove(&task).is_some());
+            drop(state);
             if let Some(number) = number {
                 self.fail_task(number, "delivered", String::new());
             }
@@ -319,6 +358,8 @@ impl QueueState {
         let tasks = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
         for (number, task) in numbers.iter().zip(tasks.map(TaskId)) {
             state.numbers.insert(task, *number);
+            // Its key may name an earlier task.
+            state.earlier_untaken -= u64::from(state.earlier.remove(&task).is_some());
             state.awaited.register(*number, task);
             if let Some(open_task) = state.tasks.get_mut(number) {
                 open_task.task = Some(task);
@@ -443,12 +484,8 @@ impl QueueState {
         let (number, open_task) = if let Some(number) = state.numbers.remove(&task) {
             state.watched.remove(&number);
             (number, state.tasks.remove(&number)?)
-        } else if task <= state.last_earlier && state.earlier_open > 0 {
-            state.earlier_open -= 1;
-            let entry = state.logged.remove(&task).unwrap_or_default();
-            (task.0, entry.into())
         } else {
-            return None;
+            (task.0, state.earlier.remove(&task)?.into())
         };
         let record = TaskRecord {
             number,
@@ -575,6 +612,22 @@ impl QueueState {
         self.outcomes_accepted.notify_one();
     }
 
+    /// Accepts the outcome of a task that the program takes now, and prints its warning.
+    pub fn accept_taken(&self, ended: &EndedTask) {
+        if let Some(warning) = &ended.warning {
+            writeln!(
+                io::stderr(),
+                "muster: warning: task {}: {warning}",
+                ended.record.number
+            )
+            .ok();
+        }
+        if ended.task > 0 {
+            self.mark_taken(TaskId(ended.task));
+            self.accept_outcomes([TaskId(ended.task)]);
+        }
+    }
+
     /// Removes and returns the accepted outcomes that are not acknowledged yet.
     pub fn take_accepted(&self) -> Vec<TaskId> {
         std::mem::take(&mut self.lock().accepted)
@@ -587,7 +640,8 @@ impl QueueState {
 
     /// Returns the number of tasks of earlier processes whose outcome has not been taken.
     pub fn untaken_earlier(&self) -> u64 {
-        self.lock().earlier_untaken
+        let state = self.lock();
+        state.earlier_untaken + state.dormant.len() as u64
     }
 
     /// Records that the connection has ended, for this reason.
@@ -608,6 +662,12 @@ impl QueueState {
 }
 
 impl StateFields {
+    fn await_earlier(&mut self, tasks: BTreeMap<TaskId, LoggedTask>) {
+        self.earlier_untaken += tasks.len() as u64;
+        self.unwatched.extend(to_ranges(tasks.keys().copied()));
+        self.earlier.extend(tasks);
+    }
+
     fn take_ended(&mut self) -> Option<EndedTask> {
         let ended = self.ready.pop_front()?;
         self.earlier_untaken -= u64::from(ended.is_earlier());

@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use muster_proto::TaskId;
+use muster_proto::task_set::{TaskSet, tasks_of};
 use serde_json::{Value, json};
 
 use super::{OutputDestination, PendingTask};
@@ -20,66 +21,87 @@ pub struct LoggedTask {
     pub destinations: Vec<OutputDestination>,
     /// The program's note.
     pub note: Option<String>,
+    /// Whether it has a key.
+    pub has_key: bool,
 }
 
 /// The open log, or none.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SubmissionLog(Option<File>);
 
 impl SubmissionLog {
-    /// Records nothing.
-    pub fn none() -> SubmissionLog {
-        SubmissionLog(None)
-    }
-
-    /// Opens the log at `path` and reads it. If no task is `open`, it starts empty.
+    /// Opens the log at `path`, and returns what it says of the `pending` tasks. If there are none,
+    /// it starts empty.
     ///
     /// # Errors
     /// It cannot be read or written.
     pub fn open(
         path: &Path,
-        open: u64,
+        pending: &TaskSet,
     ) -> io::Result<(SubmissionLog, BTreeMap<TaskId, LoggedTask>)> {
-        let text = match fs::read_to_string(path) {
-            Ok(text) if open > 0 => text,
-            Ok(_) => String::new(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(error),
-        };
-        let mut options = OpenOptions::new();
-        let file = match open {
-            0 => options.write(true).create(true).truncate(true).open(path)?,
-            _ => options.append(true).create(true).open(path)?,
-        };
-        Ok((
-            SubmissionLog(Some(file)),
-            text.lines().filter_map(parse_line).collect(),
-        ))
+        let file = OpenOptions::new().append(true).create(true).open(path)?;
+        if pending.is_empty() {
+            file.set_len(0)?;
+        }
+        let (text, mut tasks) = (fs::read_to_string(path)?, without_entries(pending));
+        tasks.extend(
+            text.lines()
+                .filter_map(parse_line)
+                .filter(|(task, _)| pending.contains(*task)),
+        );
+        Ok((SubmissionLog(Some(file)), tasks))
     }
 
-    /// Records tasks that are about to be submitted, with ids from `first` on.
+    /// Records tasks that are about to be submitted, and get ids from `first` on. Of tasks with
+    /// keys only that is known, because some may continue earlier ones.
     ///
     /// # Errors
     /// The file cannot be written.
-    pub fn write(&mut self, first: TaskId, tasks: &[PendingTask]) -> io::Result<()> {
+    pub fn announce(&mut self, first: TaskId, tasks: &[PendingTask]) -> io::Result<()> {
+        let tasks = (first.0..).map(TaskId).zip(tasks);
+        self.write(tasks.map(|(id, task)| match task.key {
+            Some(_) => json!({"task": id, "outputs": [], "has_key": true}),
+            None => to_line(id, task),
+        }))
+    }
+
+    /// Records those of the submitted tasks that have keys.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn add_keyed<'a>(
+        &mut self,
+        tasks: impl Iterator<Item = (TaskId, &'a PendingTask)>,
+    ) -> io::Result<()> {
+        let keyed = tasks.filter(|(_, task)| task.key.is_some());
+        self.write(keyed.map(|(id, task)| to_line(id, task)))
+    }
+
+    fn write(&mut self, lines: impl Iterator<Item = Value>) -> io::Result<()> {
         let Some(file) = &mut self.0 else {
             return Ok(());
         };
-        let mut text = String::new();
-        for (task, number) in tasks.iter().zip(first.0..) {
-            let destinations: Vec<Value> = task
-                .destinations
-                .iter()
-                .map(|destination| {
-                    json!([destination.name, destination.path, destination.required])
-                })
-                .collect();
-            text +=
-                &json!({"task": number, "outputs": destinations, "note": task.note}).to_string();
-            text.push('\n');
-        }
-        file.write_all(text.as_bytes())
+        file.write_all(String::from_iter(lines.map(|line| format!("{line}\n"))).as_bytes())
     }
+}
+
+/// Returns tasks of which nothing is recorded.
+pub fn without_entries(tasks: &TaskSet) -> BTreeMap<TaskId, LoggedTask> {
+    let tasks = tasks.ranges().flat_map(tasks_of);
+    tasks.map(|task| (task, LoggedTask::default())).collect()
+}
+
+fn to_line(id: TaskId, task: &PendingTask) -> Value {
+    let outputs = task
+        .destinations
+        .iter()
+        .map(|it| json!([it.name, it.path, it.required]));
+    json!({
+        "task": id,
+        "outputs": Vec::from_iter(outputs),
+        "note": task.note,
+        "has_key": task.key.is_some(),
+    })
 }
 
 /// Parses a line; `None` if it is incomplete. Later lines replace earlier ones of the same task.
@@ -99,6 +121,7 @@ fn parse_line(line: &str) -> Option<(TaskId, LoggedTask)> {
             .filter_map(destination)
             .collect(),
         note: line["note"].as_str().map(str::to_owned),
+        has_key: line["has_key"] == true,
     };
     Some((TaskId(line["task"].as_u64()?), logged))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, ReturnedFile};
-use muster_proto::task::{FileAttributes, FileRef, OutputLocation};
+use muster_proto::task::{FileRef, OutputLocation};
 use muster_proto::{RelPath, TaskId, os_text};
 use muster_transfer::store_handle::blocking;
 use muster_transport::clock::wall_ms;
@@ -59,12 +59,8 @@ pub async fn download(
         for output in &ran.outputs {
             let mut dir = || dir.get_or_insert_with(|| output_dir(outcome.task)).clone();
             match output.location {
-                OutputLocation::Master => {
-                    let file = result_file(outcome.task, output, None);
-                    results.entry(dir()).or_default().push(file);
-                }
-                OutputLocation::Attributed(attributes) => {
-                    let file = result_file(outcome.task, output, Some(attributes));
+                OutputLocation::Master | OutputLocation::Attributed(_) => {
+                    let file = result_file(outcome.task, output, output.name.clone());
                     results.entry(dir()).or_default().push(file);
                 }
                 OutputLocation::Packed => {
@@ -157,14 +153,16 @@ pub async fn keep_unplaced(
     })
 }
 
-fn result_file(
-    task: TaskId,
-    output: &ReturnedFile,
-    attributes: Option<FileAttributes>,
-) -> ResultFile {
+/// Returns the file that an output is written to as `name`, with its permissions and time.
+pub(crate) fn result_file(task: TaskId, output: &ReturnedFile, name: RelPath) -> ResultFile {
+    let attributes = if let OutputLocation::Attributed(attributes) = output.location {
+        Some(attributes)
+    } else {
+        None
+    };
     ResultFile {
         target: DownloadTarget {
-            name: output.name.clone(),
+            name,
             file: output.file,
             executable: output.executable,
         },
@@ -201,12 +199,12 @@ fn note_special_files(places: &ResultPlaces, outputs: &[ReturnedFile]) {
 
 /// Files to download, by target directory.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct DownloadList(BTreeMap<PathBuf, Vec<DownloadTarget>>);
+pub(crate) struct DownloadList(BTreeMap<PathBuf, Vec<ResultFile>>);
 
 impl DownloadList {
     /// Adds a file that goes below `dir`.
-    pub(crate) fn add(&mut self, dir: &Path, target: DownloadTarget) {
-        self.0.entry(dir.to_owned()).or_default().push(target);
+    pub(crate) fn add(&mut self, dir: &Path, file: ResultFile) {
+        self.0.entry(dir.to_owned()).or_default().push(file);
     }
 
     /// Adds the file of a stream, if it has one, and returns the stream's contents. They can be read after the download.
@@ -241,7 +239,7 @@ impl DownloadList {
             file,
             executable: false,
         };
-        self.add(dir, target);
+        self.add(dir, ResultFile::plain(&target));
         Some(path)
     }
 
@@ -256,7 +254,7 @@ impl DownloadList {
     /// Downloads all files.
     pub(crate) async fn download(&self, client: &Client) -> Result<(), ClientError> {
         for (dir, targets) in &self.0 {
-            client.get_files(dir, targets).await?;
+            client.replace_files(dir, targets).await?;
         }
         Ok(())
     }

@@ -1,4 +1,7 @@
 //! Where the results of one command go. No result overwrites another, nor what the user has changed meanwhile.
+//!
+//! The records say which task a file has come from. The file of an unsuccessful task gives way to
+//! that of its repeat, and the result of a later run stays.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
@@ -13,6 +16,9 @@ use muster_proto::{Digest, TaskId};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat};
 
 use crate::ResultFile;
+use crate::records::deliveries::{Deliveries, Delivery, ResultSource};
+use crate::records::dirs;
+use crate::records::run_record::short_contents;
 
 /// The results that a command has placed so far, and those that it could not place as asked.
 #[derive(Debug, Default)]
@@ -20,6 +26,8 @@ pub struct ResultPlaces {
     /// The time of the file system when the command began: seconds and nanoseconds. Files that changed later are the
     /// user's.
     since: Option<FileTime>,
+    /// Whether the placed files are listed for a record.
+    is_recorded: bool,
     inner: Mutex<Placed>,
 }
 
@@ -28,13 +36,33 @@ pub type FileTime = (i64, i64);
 
 #[derive(Debug, Default)]
 struct Placed {
-    /// When the tasks whose results come next were submitted, if that was before the command.
-    submit_times: HashMap<TaskId, FileTime>,
+    /// The tasks whose results come next, if an earlier command has submitted them.
+    origins: HashMap<TaskId, TaskOrigin>,
+    /// The deliveries since a time in milliseconds since 1970, once they are needed.
+    deliveries: Option<(u64, Deliveries)>,
     /// The results that were placed or met last.
-    written: HashMap<PlaceKey, (TaskId, Digest)>,
+    written: HashMap<PlaceKey, Written>,
     /// The generation before `written`. Files of still older ones are protected by their times.
-    older: HashMap<PlaceKey, (TaskId, Digest)>,
+    older: HashMap<PlaceKey, Written>,
+    /// The paths of each task's results since these were last taken, each with its short digest.
+    files: HashMap<TaskId, Vec<(PathBuf, u64)>>,
     notes: ResultNotes,
+}
+
+/// What is known of a task that an earlier command has submitted.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TaskOrigin {
+    /// The time of its submit. Its results replace no file that the user has changed since.
+    pub submitted: Option<FileTime>,
+    /// Its place in a recorded run, and the start of that in milliseconds since 1970.
+    pub recorded: Option<(ResultSource, u64)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Written {
+    task: TaskId,
+    digest: Digest,
+    source: Option<ResultSource>,
 }
 
 /// A directory's device and inode, and a name in it.
@@ -63,6 +91,8 @@ pub enum ApartReason {
     SameName,
     /// The user has changed the file of this name since the command began, or since the submit.
     ChangedMeanwhile,
+    /// The file of this name is the result of a later run.
+    LaterRun,
 }
 
 /// A result that could not be placed.
@@ -83,14 +113,26 @@ impl ResultPlaces {
     pub fn begin(dir: &Path) -> ResultPlaces {
         ResultPlaces {
             since: file_system_time(dir).ok(),
+            is_recorded: true,
             inner: Mutex::default(),
         }
     }
 
-    /// Sets when the tasks whose results come next were submitted. A result replaces no file that
-    /// has changed since the submit of its task.
-    pub fn set_submit_times(&self, times: HashMap<TaskId, FileTime>) {
-        self.lock().submit_times = times;
+    /// Sets the origins of the tasks whose results come next.
+    pub fn set_origins(&self, origins: HashMap<TaskId, TaskOrigin>) {
+        self.lock().origins = origins;
+    }
+
+    /// Removes and returns the paths of a task's results, each with its short digest.
+    pub fn take_files(&self, task: TaskId) -> Vec<(PathBuf, u64)> {
+        self.lock().files.remove(&task).unwrap_or_default()
+    }
+
+    /// Notes a directory that a task has returned. Its digest is 0.
+    pub(crate) fn add_directory(&self, task: TaskId, path: PathBuf) {
+        if self.is_recorded {
+            self.lock().files.entry(task).or_default().push((path, 0));
+        }
     }
 
     /// Changes what the user is told.
@@ -116,40 +158,107 @@ impl ResultPlaces {
         if self.since.is_some() && placed.written.len() >= GENERATION_RESULTS_MAX {
             placed.older = std::mem::take(&mut placed.written);
         }
+        let origin = placed.origins.get(&task).copied().unwrap_or_default();
+        let source = origin.recorded.map(|(source, _)| source);
         let own = key(name);
         let reason = match placed.written.get(&own).or_else(|| placed.older.get(&own)) {
-            Some((other, same)) if *other == task || *same == digest => None,
-            Some(_) => Some(ApartReason::SameName),
+            Some(other) => {
+                let gives_way = other
+                    .source
+                    .zip(source)
+                    .is_some_and(|(it, next)| it.gives_way_to(next));
+                (other.task != task && other.digest != digest && !gives_way)
+                    .then_some(ApartReason::SameName)
+            }
             None => {
-                let there = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW);
-                let submitted = placed.submit_times.get(&task).copied();
-                let since = submitted.into_iter().chain(self.since).min();
-                let is_changed = there.is_ok_and(|there| {
-                    since.is_some_and(|since| change_time(&there) > since)
-                        && !has_contents((dir, name), &there, digest)
-                });
-                is_changed.then_some(ApartReason::ChangedMeanwhile)
+                let origin = TaskOrigin {
+                    submitted: origin.submitted.into_iter().chain(self.since).min(),
+                    ..origin
+                };
+                placed.protects((dir, name), path, origin, digest)
             }
         };
-        let Some(reason) = reason else {
-            placed.written.insert(own, (task, digest));
-            return Ok(name.to_vec());
-        };
-        let beside = [name, b".", task.to_string().as_bytes()].concat();
-        let is_new = placed
-            .written
-            .insert(key(&beside), (task, digest))
-            .is_none();
-        let path = path.with_file_name(OsStr::from_bytes(&beside));
-        if is_new {
-            placed.notes.apart.push((path, reason));
+        let mut name = name.to_vec();
+        let mut path = path.to_owned();
+        if reason.is_some() {
+            name.extend(format!(".{task}").bytes());
+            path.set_file_name(OsStr::from_bytes(&name));
         }
-        Ok(beside)
+        let before = placed.written.insert(
+            key(&name),
+            Written {
+                task,
+                digest,
+                source,
+            },
+        );
+        if let Some(reason) = reason.filter(|_| before.is_none()) {
+            placed.notes.apart.push((path.clone(), reason));
+        }
+        if self.is_recorded {
+            placed
+                .files
+                .entry(task)
+                .or_default()
+                .push((path, short_contents(digest)));
+        }
+        Ok(name)
     }
 
     fn lock(&self) -> MutexGuard<'_, Placed> {
         // Each change is complete when the lock is released, so a poisoned lock is still consistent.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Placed {
+    /// Returns why a file that this command has not written stays, if there is one and it does.
+    fn protects(
+        &mut self,
+        (dir, name): (BorrowedFd<'_>, &[u8]),
+        path: &Path,
+        origin: TaskOrigin,
+        digest: Digest,
+    ) -> Option<ApartReason> {
+        let there = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
+        let is_changed = origin
+            .submitted
+            .is_some_and(|since| change_time(&there) > since);
+        let source = origin.recorded.map(|(source, _)| source);
+        let earlier = origin
+            .recorded
+            .map_or(&[][..], |(_, ms)| self.deliveries_to(path, ms));
+        let is_later = |it: &Delivery| {
+            it.source.has_succeeded && source.is_some_and(|own| own.run < it.source.run)
+        };
+        if !is_changed && !earlier.iter().any(is_later) {
+            return None;
+        }
+        let contents = read_digest((dir, name), &there);
+        let delivery = earlier
+            .iter()
+            .rfind(|it| contents.map(short_contents) == Some(it.digest));
+        match delivery.zip(source) {
+            _ if contents == Some(digest) => None,
+            Some((delivery, _)) if is_later(delivery) => Some(ApartReason::LaterRun),
+            Some((delivery, own)) if delivery.source.gives_way_to(own) => None,
+            Some(_) | None => is_changed.then_some(ApartReason::ChangedMeanwhile),
+        }
+    }
+
+    /// Returns what the records that have grown since a time say of a path. Without them, files are
+    /// still protected by their times.
+    fn deliveries_to(&mut self, path: &Path, since_ms: u64) -> &[Delivery] {
+        self.deliveries.take_if(|(read_ms, _)| since_ms < *read_ms);
+        let (_, deliveries) = self.deliveries.get_or_insert_with(|| {
+            let read =
+                |state: PathBuf| Deliveries::read(&state, |it| it.has_grown_since(since_ms)).ok();
+            (
+                since_ms,
+                dirs::state().ok().and_then(read).unwrap_or_default(),
+            )
+        });
+        std::path::absolute(path).map_or(&[], |path| deliveries.to(&path))
     }
 }
 
@@ -170,13 +279,16 @@ fn change_time(found: &Stat) -> FileTime {
     (found.st_ctime, found.st_ctime_nsec as i64)
 }
 
-/// Whether `name` is a regular file with these contents, such as a result that comes again.
-fn has_contents((dir, name): (BorrowedFd<'_>, &[u8]), found: &Stat, digest: Digest) -> bool {
+/// Returns the digest of `name`, if that is a regular file which can be read.
+fn read_digest((dir, name): (BorrowedFd<'_>, &[u8]), found: &Stat) -> Option<Digest> {
     let hash = || -> io::Result<Digest> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::openat(dir, name, flags, Mode::empty())?);
         let hash = blake3::Hasher::new().update_reader(file)?.finalize();
         Ok(Digest(*hash.as_bytes()))
     };
-    FileType::from_raw_mode(found.st_mode).is_file() && hash().is_ok_and(|it| it == digest)
+    FileType::from_raw_mode(found.st_mode)
+        .is_file()
+        .then(hash)?
+        .ok()
 }

@@ -4,6 +4,7 @@ mod spool;
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
 use spool::SpooledStream;
@@ -67,6 +68,28 @@ impl StreamContents {
             StreamContents::Memory(bytes) => sink.write_all(bytes),
             StreamContents::File(path) => io::copy(&mut File::open(path)?, sink).map(|_| ()),
             StreamContents::Spooled(stream) => stream.write_to(sink),
+        }
+    }
+
+    /// Reads at most the last `bytes_max` bytes. Returns them, and the length of the whole.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn read_end(&self, bytes_max: u64) -> io::Result<(Vec<u8>, u64)> {
+        let end_of = |all: &[u8]| {
+            let start = all.len().saturating_sub(bytes_max as usize);
+            (all[start..].to_vec(), all.len() as u64)
+        };
+        match self {
+            StreamContents::Memory(bytes) => Ok(end_of(bytes)),
+            StreamContents::Spooled(stream) => Ok(end_of(&stream.read()?)),
+            StreamContents::File(path) => {
+                let file = File::open(path)?;
+                let length = file.metadata()?.len();
+                let mut end = vec![0; length.min(bytes_max) as usize];
+                file.read_exact_at(&mut end, length.saturating_sub(bytes_max))?;
+                Ok((end, length))
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use muster_proto::task::{FileAttributes, FileRef};
 use muster_proto::{Digest, RelPath, TaskId};
 use tar::{Archive, Entry, EntryType};
 
-use crate::connect::client::write_files::{OutputDir, WriteResult};
+use crate::connect::client::write_files::{OutputDir, WriteResult, path_of};
 use crate::receive::result_places::{ResultPlaces, UnplacedResult};
 use crate::{DownloadTarget, ResultFile};
 
@@ -60,9 +60,7 @@ pub(crate) fn unpack_results(
             task,
             attributes: Some(attributes_of(&mut entry)?),
         };
-        let path = dir.join(crate::connect::client::write_files::path_of(
-            &file.target.name,
-        ));
+        let path = dir.join(path_of(&file.target.name));
         match place_entry(&mut entry, &dir, &file, places) {
             Ok(()) if is_file => unpacked.push(UnpackedFile {
                 name,
@@ -91,10 +89,12 @@ fn place_entry(
     file: &ResultFile,
     places: &Arc<ResultPlaces>,
 ) -> io::Result<()> {
+    let path = dir.join(path_of(&file.target.name));
     let dir = OutputDir::open(dir, places)?;
     let attributes = file.attributes.unwrap_or_default();
     let kind = entry.header().entry_type();
     if kind.is_dir() {
+        places.add_directory(file.task, path);
         return dir.create_directory(&file.target.name, attributes);
     }
     if kind.is_symlink() {

@@ -62,7 +62,7 @@ impl EarlierRuns {
 
     fn add_run(&mut self, mut record: RunRecord) -> Result<(), FileError> {
         let run = self.runs.len();
-        if record.start.replaces_earlier {
+        if record.start.replaces_earlier && !record.start.job_log.is_empty() {
             let is_replaced =
                 |it: &&mut RecordedTask| self.runs[it.run].start.job_log == record.start.job_log;
             for task in self.tasks.values_mut().filter(is_replaced) {
@@ -77,6 +77,10 @@ impl EarlierRuns {
                         .map(|it| (it, RecordedTask { run, end: None }));
                     self.tasks.extend(open);
                 }
+                Entry::Planned(task) => drop(
+                    self.tasks
+                        .insert(task.identity, RecordedTask { run, end: None }),
+                ),
                 Entry::Task(task) => self.add_task(run, task),
                 Entry::Exit(_) => {}
             }
@@ -91,15 +95,15 @@ impl EarlierRuns {
     }
 
     fn add_task(&mut self, run: usize, mut task: TaskEntry) {
-        self.commands.insert(
-            short_digest(&std::mem::take(&mut task.command)),
-            task.failure.is_none(),
-        );
-        self.numbers.insert(task.number);
         let delivered = task.delivered.iter();
         self.contents
             .extend(delivered.map(|(path, digest)| (short_digest(path), (*digest, run))));
-        let (identity, end) = (task.identity, Some(task));
+        let command = short_digest(&std::mem::take(&mut task.command));
+        if !task.is_cancelled {
+            self.commands.insert(command, task.failure.is_none());
+            self.numbers.insert(task.number);
+        }
+        let (identity, end) = (task.identity, Some(task).filter(|it| !it.is_cancelled));
         self.tasks.insert(identity, RecordedTask { run, end });
     }
 

@@ -7,16 +7,20 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
+use muster_proto::{Digest, TaskId, os_text};
 use serde::{Deserialize, Serialize};
 
 use crate::FileError;
+use crate::describe::sandbox_path::local_path;
 use crate::receive::result_places::FileTime;
 use crate::records::dirs;
+use crate::records::stream_store::StreamPlace;
 
 /// What a run is. Texts are as [`muster_proto::os_text`] says.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct RunStart {
     /// Milliseconds since 1970.
     pub started_ms: u64,
@@ -26,12 +30,35 @@ pub struct RunStart {
     pub directory: String,
     /// The command line, without the path of this program.
     pub words: Vec<String>,
-    /// The job log.
+    /// The job log; empty for a submit.
     pub job_log: String,
     /// The number of tasks that it runs.
     pub tasks: u64,
     /// Whether it runs all its tasks anew, and these are too many for an [`Entry::Open`].
     pub replaces_earlier: bool,
+    /// Whether its tasks run in its directory.
+    pub is_in_place: bool,
+    /// Whether it writes their streams to files, which no other command does for it.
+    pub has_stream_files: bool,
+}
+
+impl RunStart {
+    /// Returns the absolute form of a path in its record.
+    pub fn locate(&self, path: &str) -> PathBuf {
+        local_path(&self.directory)
+            .join(local_path(path))
+            .components()
+            .collect()
+    }
+
+    /// Returns the form that a path of this process has in its record.
+    pub fn recorded_path(&self, path: &Path) -> String {
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let path = path
+            .strip_prefix(local_path(&self.directory))
+            .unwrap_or(&path);
+        os_text::encode(path.as_os_str().as_encoded_bytes()).into_owned()
+    }
 }
 
 /// Something that a run has done.
@@ -40,14 +67,38 @@ pub struct RunStart {
 pub enum Entry {
     /// It is going to run the tasks with these identities.
     Open(Vec<u64>),
+    /// It is going to submit this task to a running master.
+    Planned(PlannedTask),
     /// A task has ended.
     Task(TaskEntry),
     /// The run has ended with this exit code.
     Exit(i32),
 }
 
-/// A task that has ended, and was not cancelled.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// A task whose result another command may receive.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlannedTask {
+    /// Its number in the run, counted from 1.
+    pub number: u64,
+    /// The digest of its identity.
+    pub identity: u64,
+    /// Its command line.
+    pub command: String,
+    /// The directory for its outputs.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub place: String,
+    /// The names and patterns of the outputs that it returns if it succeeds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub outputs: Vec<String>,
+    /// Those that stay at its site.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub site_outputs: Vec<String>,
+}
+
+/// A task that has ended.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct TaskEntry {
     /// Its number in the run, counted from 1.
     pub number: u64,
@@ -58,8 +109,27 @@ pub struct TaskEntry {
     /// The cause of its failure; `None` for a success whose outputs are here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// Whether it was cancelled. Then it counts as open.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_cancelled: bool,
+    /// Its number at the master.
+    pub task: TaskId,
+    /// The worker that ran it.
+    pub worker: String,
+    /// The time of its delivery in milliseconds since 1970.
+    pub delivered_ms: u64,
     /// Its run time.
     pub wall_ms: u64,
+    /// Its processor time.
+    pub cpu_ms: u64,
+    /// The most memory that it had.
+    pub memory_bytes: u64,
+    /// The ends of its streams, unless these are empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub streams: Option<StreamPlace>,
+    /// The time at which its inputs were read, if another command has received it and knows no version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inputs_at: Option<FileTime>,
     /// The digest of its inputs; `None` if they changed during the run.
     pub version: Option<u64>,
     /// The files that the commands of all tasks name, and that have changed during the run.
@@ -70,9 +140,19 @@ pub struct TaskEntry {
     pub delivered: Vec<(String, u64)>,
 }
 
-/// The record of this command's run.
+/// Returns the part of a file's digest that records keep.
+pub fn short_contents(digest: Digest) -> u64 {
+    digest
+        .0
+        .first_chunk()
+        .map_or(0, |it| u64::from_le_bytes(*it))
+}
+
+/// A record that this command holds.
 #[derive(Debug)]
 pub struct RecordWriter {
+    /// The number of its run.
+    pub number: u64,
     file: File,
     path: PathBuf,
 }
@@ -105,7 +185,7 @@ impl RecordWriter {
         let mut writer = loop {
             let path = dir.join(number.to_string());
             match options.open(&path) {
-                Ok(file) => break RecordWriter { file, path },
+                Ok(file) => break RecordWriter { number, file, path },
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
                 Err(source) => return Err(FileError::new(&path, source)),
             }
@@ -115,6 +195,29 @@ impl RecordWriter {
         writer.write(std::slice::from_ref(start))?;
         remove_expired(&dir, &earlier, &writer.file);
         Ok(writer)
+    }
+
+    /// Opens the record of an earlier command. If another command holds it, each write of either
+    /// still appends whole lines.
+    ///
+    /// # Errors
+    /// The record cannot be written.
+    pub fn reopen(state: &Path, number: u64) -> Result<RecordWriter, FileError> {
+        let path = state.join(RECORDS).join(number.to_string());
+        let open = || {
+            let mut file = OpenOptions::new().append(true).open(&path)?;
+            file.try_lock().ok();
+            // It ends a line that a crash has cut.
+            file.write_all(b"\n").map(|()| file)
+        };
+        let file = open().map_err(|source| FileError::new(&path, source))?;
+        Ok(RecordWriter { number, file, path })
+    }
+
+    /// Removes the record.
+    pub fn discard(self) {
+        // One that stays only lists tasks without an end.
+        drop(fs::remove_file(self.path));
     }
 
     /// Appends entries.
@@ -165,6 +268,13 @@ impl RunRecord {
         &self.path
     }
 
+    /// Whether it has got an entry after a time in milliseconds since 1970, as far as is known.
+    pub fn has_grown_since(&self, ms: u64) -> bool {
+        let modified = self.rest.get_ref().metadata().and_then(|it| it.modified());
+        let since = UNIX_EPOCH + Duration::from_millis(ms).saturating_sub(CLOCK_SKEW_MAX);
+        modified.ok().is_none_or(|modified| modified > since)
+    }
+
     /// Returns the next entry.
     ///
     /// # Errors
@@ -212,6 +322,8 @@ fn remove_expired(dir: &Path, numbers: &[u64], newest: &File) {
 
 /// The directory of the records, below the state directory.
 const RECORDS: &str = "records";
+/// The difference between the clocks of this host and of a file server that is borne.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
 /// The time that a record stays after its last entry.
 const LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 

@@ -6,7 +6,7 @@
 
 mod history;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::path::{self, Path, PathBuf};
@@ -15,6 +15,7 @@ use std::time::Duration;
 use muster_executor::glob::is_pattern;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
+use muster_proto::submit::RowRun;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{Incarnation, MasterId, TaskId, os_text};
 use serde::{Deserialize, Serialize};
@@ -37,6 +38,24 @@ enum Line {
     Reported(Incarnation, Vec<TaskRange>),
     /// Outputs of these tasks could not be placed, and were kept in this directory.
     Unplaced(Vec<TaskIdentity>, String),
+    /// These tasks are rows of a recorded run.
+    InRun(Incarnation, RunPart, Vec<RowRun>),
+}
+
+/// The recorded run that some tasks belong to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RunPart {
+    /// Its number.
+    pub run: u64,
+    /// The time at which a retry has read their inputs again, if one has.
+    pub read_at: Option<FileTime>,
+}
+
+impl RunPart {
+    /// Returns the tasks that the command of a run has submitted.
+    pub fn of(run: u64) -> RunPart {
+        RunPart { run, read_at: None }
+    }
 }
 
 /// Consecutive tasks of one submit.
@@ -63,9 +82,6 @@ pub struct SubmitDescription {
     /// Whether its commands are lines for the default shell.
     #[serde(default)]
     pub prefers_bash: bool,
-    /// The directory in which it was given. Earlier releases record none.
-    #[serde(default)]
-    pub origin: Option<String>,
     /// Its directory, with the inputs and outputs of all its tasks; none if these are too many.
     #[serde(default)]
     pub files: Option<(String, SentFiles)>,
@@ -221,6 +237,8 @@ pub struct SubmittedTasks {
     /// By incarnation and first task.
     parts: BTreeMap<(Incarnation, TaskId), Part>,
     reported: BTreeMap<Incarnation, TaskSet>,
+    /// The run of consecutive tasks, by incarnation and first task.
+    in_runs: BTreeMap<(Incarnation, TaskId), (RunPart, RowRun)>,
     unplaced: Vec<(Vec<TaskIdentity>, String)>,
     /// The files of output directories that were read last, by their names.
     listed: BTreeMap<String, Vec<String>>,
@@ -337,6 +355,16 @@ impl SubmittedTasks {
             .map(|dir| local_path(dir)))
     }
 
+    /// Returns a task's recorded run, and the number of the task there.
+    pub fn place_in_run(&self, client: &Client, task: TaskId) -> Option<(RunPart, u64)> {
+        let incarnation = client.identify(task)?.incarnation;
+        let ((found, _), (run, rows)) = self.in_runs.range(..=(incarnation, task)).next_back()?;
+        Some((
+            *run,
+            rows.row_of(task).filter(|_| *found == incarnation)? + 1,
+        ))
+    }
+
     /// Returns the first task of a task's submit, and the description of that.
     pub fn description(
         &self,
@@ -347,20 +375,13 @@ impl SubmittedTasks {
         Some((part.submit, &part.description))
     }
 
-    /// Returns the directories in which the submits of `tasks` were given.
-    pub fn origins(&self, client: &Client, tasks: &TaskSet) -> BTreeSet<String> {
-        let is_meant = |part: &&Part| {
-            let mut present = tasks.present_in(part.range);
-            present.any(|(task, _)| {
-                client
-                    .identify(task)
-                    .is_some_and(|it| it.incarnation == part.incarnation)
-            })
-        };
-        let parts = self.parts.values().filter(is_meant);
-        parts
-            .filter_map(|part| part.description.origin.clone())
-            .collect()
+    /// Returns at least one of `tasks` for each recorded run that has some.
+    pub fn samples_of_runs(&self, tasks: &TaskSet) -> Vec<TaskId> {
+        let present = self
+            .in_runs
+            .values()
+            .filter_map(|(_, rows)| tasks.present_in(rows.range()).next());
+        present.map(|(first, _)| first).collect()
     }
 
     /// Returns the time at which a task's submit began, by the clock of this computer's files.
@@ -421,6 +442,12 @@ impl SubmittedTasks {
                 Ok(Line::Reported(incarnation, ranges)) => {
                     self.reported.entry(incarnation).or_default().extend(ranges);
                 }
+                Ok(Line::InRun(incarnation, run, rows)) => {
+                    let rows = rows
+                        .into_iter()
+                        .map(|it| ((incarnation, it.first), (run, it)));
+                    self.in_runs.extend(rows);
+                }
                 Ok(Line::Unplaced(tasks, dir)) => self.unplaced.push((tasks, dir)),
                 // It is empty, was cut by a crash, or is of a later release.
                 Err(_) => {}
@@ -443,6 +470,40 @@ impl Part {
         let same = issued.filter(|issued| issued.incarnation == self.incarnation);
         same.map(|issued| issued.range())
     }
+}
+
+/// Notes that tasks belong to a recorded run. Each has its number there.
+///
+/// # Errors
+/// The state directory cannot be written.
+pub fn add_to_run(
+    client: &Client,
+    run: RunPart,
+    tasks: impl IntoIterator<Item = (TaskId, u64)>,
+) -> Result<(), CommandError> {
+    let mut by_incarnation: BTreeMap<Incarnation, Vec<RowRun>> = BTreeMap::new();
+    for (task, number) in tasks {
+        let Some(identity) = client.identify(task) else {
+            continue;
+        };
+        let rows = by_incarnation.entry(identity.incarnation).or_default();
+        let row = RowRun {
+            first: task,
+            row: number - 1,
+            count: 1,
+            digest: 0,
+        };
+        if !rows.last_mut().is_some_and(|last| last.join(row)) {
+            rows.push(row);
+        }
+    }
+    let dir = dir_of(client.master_id())?;
+    for (incarnation, rows) in by_incarnation {
+        let written = open_for_append(&dir)
+            .and_then(|file| append(&file, &Line::InRun(incarnation, run, rows)));
+        written.map_err(|source| FileError::new(&dir, source))?;
+    }
+    Ok(())
 }
 
 fn dir_of(master: MasterId) -> Result<PathBuf, CommandError> {

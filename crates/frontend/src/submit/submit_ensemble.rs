@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use muster_proto::limits::{BATCH_MAX, UNNEEDED_GRACE};
 use muster_proto::task::Template;
+use muster_proto::task_set::tasks_of;
 use muster_proto::{Digest, Span, TaskId};
 use muster_transport::clock::Clock;
 use tokio::sync::{mpsc, watch};
@@ -27,6 +28,16 @@ pub struct SubmittedPart {
     pub ranges: Vec<TaskRange>,
     /// Rows whose files cannot be read, and why. They are not submitted.
     pub unreadable: Vec<(u64, String)>,
+}
+
+impl SubmittedPart {
+    /// Returns its tasks, each with its number in the ensemble.
+    pub fn numbered(&self, ensemble: &Ensemble) -> Vec<(TaskId, u64)> {
+        let tasks = self.ranges.iter().copied().flat_map(tasks_of);
+        tasks
+            .zip((self.at..).map(|at| ensemble.number_of(at)))
+            .collect()
+    }
 }
 
 /// What the master keeps of an ensemble's tasks, if they have the key of a submit.

@@ -71,7 +71,9 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
             attempt_no: attempt_no(1, 2),
             awaited: vec![TaskId(1), TaskId(299)],
         })),
-        MasterEvent::LeasedAhead(_) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::LeasedAhead(_) => Some(MasterEvent::KeysReclaimed(vec![TaskId(300)])),
+        MasterEvent::KeysReclaimed(_) => Some(MasterEvent::KeysReleased(vec![TaskId(300)])),
+        MasterEvent::KeysReleased(_) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {
@@ -85,7 +87,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 45] = [
+const NAMES: [&str; 48] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -112,6 +114,8 @@ const NAMES: [&str; 45] = [
     "25-data-read.1",
     "26-outdated.1",
     "27-leased-ahead.1",
+    "28-keys-reclaimed.1",
+    "29-keys-released.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",
@@ -131,6 +135,7 @@ const NAMES: [&str; 45] = [
     "11-restored-cached-outputs.9",
     "11-restored-readers.9",
     "11-restored-recomputed.9",
+    "11-restored-keys.9",
 ];
 
 fn saved_submit() -> SavedSubmit {
@@ -152,6 +157,20 @@ fn saved_submit() -> SavedSubmit {
         next_row: 302,
         sweep_bytes: 0,
     }
+}
+
+fn keys() -> StatePart {
+    let entry = muster_master::KeyEntry {
+        person: Some("carol".to_owned()),
+        key: muster_proto::wire::WorkKey {
+            name: [7; 16],
+            identity: 300,
+            options: 1,
+        },
+        inputs: Some(5),
+        held: None,
+    };
+    StatePart::Keys(vec![(TaskId(300), entry)])
 }
 
 fn counters() -> StatePart {
@@ -231,7 +250,8 @@ fn next_part(part: &StatePart) -> Option<StatePart> {
                 reader: Some(TaskId(300)),
             },
         ),
-        StatePart::Recomputed(..) => return None,
+        StatePart::Recomputed(..) => keys(),
+        StatePart::Keys(_) => return None,
     })
 }
 
@@ -264,6 +284,7 @@ fn checkpointed() -> MasterEvent {
         run_time: Span::secs(300),
         charged_time: Span::secs(60),
         empty_stops: 2,
+        is_final: false,
     };
     MasterEvent::Checkpointed(TaskId(300), Box::new(checkpoint))
 }
@@ -285,6 +306,7 @@ fn submitted() -> MasterEvent {
         first: TaskId(10),
         tasks: vec![TaskBody::default(); 2],
         part: None,
+        keys: Vec::new(),
     })
 }
 

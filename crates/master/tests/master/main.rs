@@ -14,6 +14,7 @@ mod drains;
 mod earlier_releases;
 mod golden;
 mod harness;
+mod keys;
 mod leases_ahead;
 mod long_runs;
 mod output_cache;

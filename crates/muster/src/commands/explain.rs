@@ -15,8 +15,13 @@ use muster_report::escape::escape_control;
 use muster_report::outcome::describe_failure;
 
 use crate::args::MasterAddressArgs;
+use crate::args::RecordedRunArgs;
+use crate::output::local_time;
 use crate::output::{print, shell_quote};
 use crate::task_list::TaskFilter;
+use muster_frontend::records::recorded_tasks::RecordedTasks;
+use muster_frontend::records::run_record::TaskEntry;
+use muster_proto::{Span, os_text};
 
 /// The pages about errors, by code.
 static ERROR_PAGES: Dir<'_> = include_dir!("$CARGO_MANIFEST_DIR/../../docs/errors");
@@ -29,6 +34,8 @@ pub struct ExplainArgs {
     subject: String,
     #[command(flatten)]
     master: MasterAddressArgs,
+    #[command(flatten)]
+    run: RecordedRunArgs,
 }
 
 /// The subject.
@@ -50,6 +57,19 @@ pub fn explain(args: &ExplainArgs) -> Result<ExitCode, CommandError> {
             format!("{digest}\n{}", to_text(&lines))
         }
         Subject::Tasks => {
+            if let Some((run, end)) = args.run.find(&args.subject, &master)? {
+                let outcome = end.failure.as_deref().unwrap_or("done");
+                let outcome = format!(
+                    "{outcome} at {} after {}",
+                    end.worker,
+                    Span::millis(end.wall_ms)
+                );
+                return print(&to_text(&[
+                    end.command.clone(),
+                    describe_delivery(run, &end),
+                    outcome,
+                ]));
+            }
             let tasks = TaskFilter::parse(&args.subject, &master)?;
             master.with_client(async |client| {
                 let ranges = tasks.ranges(client).await?;
@@ -86,6 +106,13 @@ async fn explain_tasks(client: &Client, ranges: &[TaskRange]) -> Result<String, 
             // The last line says where it stands.
             let last = lines.len().saturating_sub(1);
             lines.insert(last, format!("{}{again}", describe_end(record)));
+        }
+        let mut records = RecordedTasks::open(client.master_id())?;
+        if let Some((run, end)) = records
+            .find(client, *first)?
+            .and_then(|it| Some((it.run.number, it.end?)))
+        {
+            lines.insert(lines.len().saturating_sub(1), describe_delivery(run, end));
         }
         return Ok(to_text(&lines));
     }
@@ -139,6 +166,22 @@ async fn explain_records(client: &Client, ranges: &[TaskRange]) -> Result<String
         text += &to_text(&[format!("{state}: {}", shell_quote(&record.command))]);
     }
     Ok(text)
+}
+
+/// Says when the results of a task have come to this computer, and where they are.
+fn describe_delivery(run: u64, end: &TaskEntry) -> String {
+    let files = match &end.delivered[..] {
+        [] => String::new(),
+        [(path, _)] => format!(" to {}", os_text::display(path)),
+        [(path, _), others @ ..] => {
+            format!(" to {} and {} more", os_text::display(path), others.len())
+        }
+    };
+    format!(
+        "is task {} of run {run}, delivered {}{files}",
+        end.number,
+        local_time(end.delivered_ms)
+    )
 }
 
 /// Says how and where a task ended.

@@ -8,6 +8,9 @@ use std::time::Duration;
 use clap::Args;
 use muster_frontend::FileError;
 use muster_frontend::local::scratch::{Cleanup, command_scratch};
+use muster_frontend::records::dirs;
+use muster_frontend::records::recorded_tasks::RecordedTasks;
+use muster_frontend::records::run_record::TaskEntry;
 use muster_frontend::{Client, DownloadTarget, OutcomeStream};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::OUTPUT_CHUNK_BYTES_MAX;
@@ -19,19 +22,24 @@ use muster_proto::{AttemptNo, RelPath, TaskId};
 use tokio::time::sleep;
 
 use crate::args::{
-    BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, TaskSelector, existing_tasks,
+    BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, RecordedRunArgs, TaskSelector,
+    existing_tasks,
 };
-use crate::output::stdout_error;
+use crate::output::{print, stdout_error};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
 /// Print what a task has written so far, or all of it when it has ended
+///
+/// After its result was delivered, the record on this computer has the last 64 KiB of each stream.
 #[derive(Args, Debug)]
 pub struct LogsArgs {
     /// Task: 17 or t17, or last if the last submit was one task
     task: String,
     #[command(flatten)]
     master: MasterAddressArgs,
+    #[command(flatten)]
+    run: RecordedRunArgs,
     /// Print standard error instead of standard output
     #[arg(long, conflicts_with = "file")]
     stderr: bool,
@@ -51,6 +59,10 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         None if args.stderr => OutputSource::Stderr,
         None => OutputSource::Stdout,
     };
+    if let Some((run, end)) = args.run.find(&args.task, &master)? {
+        return print_recorded(TaskId(end.number), &source, (run, &end), 0)
+            .map(|()| ExitCode::Success);
+    }
     let name = master.name()?;
     let ranges = TaskSelector::parse_at(&args.task, &master)?.ranges(&name)?;
     let [(task, last)] = ranges[..] else {
@@ -100,6 +112,46 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         client.close().await;
         Ok(ExitCode::Success)
     })
+}
+
+/// Prints what the record of a run has of a task's stream, from byte `from` on.
+fn print_recorded(
+    task: TaskId,
+    source: &OutputSource,
+    (run, end): (u64, &TaskEntry),
+    from: u64,
+) -> Result<(), CommandError> {
+    let no_output = |why| CommandError::from(NoOutput { task, why });
+    let stream = match source {
+        OutputSource::Stdout => 0,
+        OutputSource::Stderr => 1,
+        OutputSource::File(_) => {
+            return Err(no_output(
+                "its files were delivered; muster runs RUN --json lists them",
+            ));
+        }
+    };
+    let Some(place) = &end.streams else {
+        return Ok(());
+    };
+    let Some(kept) = place.read(&dirs::state()?) else {
+        return Err(no_output(
+            "it was removed to make room for the output of later tasks",
+        ));
+    };
+    let (kept, written) = (&kept[stream], place.written[stream]);
+    let start = written - kept.len() as u64;
+    if start > from {
+        eprintln!(
+            "muster: {task} wrote {written} bytes; the record of run {run} has the last {}",
+            kept.len()
+        );
+    }
+    print(
+        kept.get(from.saturating_sub(start) as usize..)
+            .unwrap_or_default(),
+    )
+    .map(drop)
 }
 
 fn not_one(text: &str) -> BadSelector {
@@ -200,7 +252,14 @@ impl Reader<'_> {
     /// Prints the rest from the task's outcome, which stays undelivered.
     async fn print_rest(&mut self) -> Result<(), CommandError> {
         let Some(outcome) = self.outcome().await? else {
-            return Err(self.no_output("its outcome was delivered, and with it what it wrote"));
+            let mut records = RecordedTasks::open(self.client.master_id())?;
+            let found = records.find(self.client, self.task)?;
+            return match found.and_then(|it| Some((it.run.number, it.end?))) {
+                Some(end) => print_recorded(self.task, &self.source, end, self.from),
+                None => Err(self.no_output(
+                    "its result was delivered to a program or another computer, or discarded",
+                )),
+            };
         };
         let OutcomeKind::Ran { attempt_no, ran } = &outcome.kind else {
             return Err(self.no_output("it has ended without a run"));

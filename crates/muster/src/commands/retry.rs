@@ -1,39 +1,48 @@
-//! `muster retry`: submits tasks again, under new numbers. Each task keeps its one outcome.
+//! `muster retry`: runs tasks again, under new numbers. Each task keeps its one outcome.
 //!
 //! The master repeats a failed task as it has recorded it. On the host that submitted the task, its
 //! files are read again first, so that a corrected script counts. A task that the master has not
-//! kept is submitted again from here, with the variables and predecessors that its submit had.
+//! kept is submitted again from here, as the row of its submit that it was.
 
+mod predecessors;
+mod read_again;
+mod selection;
+
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::env;
-use std::io;
-use std::process::{Command, Stdio};
+use std::fs::File;
 
 use clap::Args;
-use muster_frontend::describe::sandbox_path::local_path;
-use muster_frontend::records::submitted_tasks::{SubmitRecorder, SubmittedTasks};
+use muster_frontend::describe::task_options::values::{parse_memory, parse_time};
+use muster_frontend::records::recorded_tasks::RecordedTasks;
+use muster_frontend::records::submitted_tasks::{RunPart, SubmitRecorder, add_to_run};
 use muster_frontend::{Client, to_ranges};
-use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::limits::RANGES_MAX;
-use muster_proto::numbering::Numbering;
-use muster_proto::outcome::Failure;
+use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::TaskSet;
-use muster_proto::wire::QueueSize;
-use muster_proto::{MasterId, TaskId};
+use muster_proto::wire::{OptionChanges, QueueSize};
+use muster_proto::{Span, TaskId};
 use muster_report::escape::escape_control;
+use tokio::runtime::Runtime;
 
-use crate::args::{MasterAddressArgs, TaskSelector, describe_tasks, existing_tasks, format_ranges};
+use crate::args::values::parse_cores;
+use crate::args::{MasterAddressArgs, RECONNECT_TIMEOUT, describe_tasks, format_ranges};
+use crate::error::SystemError;
 use crate::output::{print, shell_quote};
-use crate::submitted::LastSubmit;
-use crate::submitted::{AgainTasks, RememberedSubmit, RememberedSubmits};
+use crate::recorder::file_time_now;
+use crate::runtime::runtime;
+use crate::submitted::{LastSubmit, RememberedSubmit, RememberedSubmits};
 use crate::task_list::TaskFilter;
+use muster_frontend::receive::result_places::FileTime;
+use read_again::Reading;
+use selection::{Selection, prevented_by};
 
 /// Submit tasks again, such as those that have failed
 ///
 /// They keep their variables and predecessors, and tasks that have failed because of them run again too. On the computer that
 /// submitted them, their files are read again, so that corrections count. From elsewhere, they get the files that the master has
-/// kept for a week. Prints the new ids.
+/// kept for a week. Unless tasks are named by their numbers, only your own are taken, and none whose command or output has
+/// succeeded in a later run. Prints the new ids.
 #[derive(Args, Debug)]
 pub struct RetryArgs {
     /// failed (without those that run again already), cancelled, or tasks such as 17, 1-10, last or @fold
@@ -41,67 +50,30 @@ pub struct RetryArgs {
     tasks: Vec<String>,
     #[command(flatten)]
     master: MasterAddressArgs,
+    /// Start from the last checkpoint instead of the beginning
+    #[arg(long = "continue")]
+    continues: bool,
+    /// Cores of each task
+    #[arg(long, value_parser = parse_cores, help_heading = OPTIONS)]
+    cores: Option<u32>,
+    /// Memory of each task
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = OPTIONS)]
+    memory: Option<u64>,
+    /// Disk of each task, beyond its inputs
+    #[arg(long, value_name = "SIZE", value_parser = parse_memory, help_heading = OPTIONS)]
+    disk: Option<u64>,
+    /// Run time limit
+    #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = OPTIONS)]
+    time_limit: Option<Span>,
+    /// Priority; greater numbers run first
+    #[arg(long, allow_negative_numbers = true, help_heading = OPTIONS)]
+    priority: Option<i32>,
+    /// How often to retry a failed task
+    #[arg(long, help_heading = OPTIONS)]
+    retries: Option<u16>,
 }
 
-/// Submits the selected tasks again.
-pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
-    let name = args.master.name()?;
-    let text = args.tasks.join(",");
-    let filter = TaskFilter::parse(&text, &args.master)?;
-    let (retry, mut tasks) = args.master.with_client(async |client| {
-        let numbering = client.numbering().await?;
-        let (mut submits, submitted_again) = RememberedSubmits::of_master(&name).read(&numbering);
-        let mut tasks = select(client, (&text, &filter), &name, &numbering).await?;
-        if filter.is_by_state() {
-            tasks.retain(|task, record| {
-                record.retried_as.is_none() && !submitted_again.contains(task)
-            });
-        }
-        follow_retries(client, &mut tasks).await?;
-        tasks.retain(|task, record| {
-            if is_open(record) {
-                eprintln!(" {task} has not ended, so it is not submitted again");
-            }
-            !is_open(record)
-        });
-        let followers = if text == "failed" || tasks.is_empty() {
-            Vec::new()
-        } else {
-            add_followers(client, &args.master, &mut tasks).await?
-        };
-        client
-            .check_room(QueueSize::of(tasks.len() as u64, 0))
-            .await?;
-        let selected = tasks.keys().map(|task| (*task, *task)).collect();
-        submits.extend(RememberedSubmit::at_master(client, &selected).await?);
-        let (address, master, can_amend) = (&args.master, numbering.master, client.keeps_submits());
-        Ok((
-            Retry {
-                address,
-                name: &name,
-                master,
-                submits,
-                can_amend,
-                followers,
-            },
-            tasks,
-        ))
-    })?;
-    if tasks.is_empty() {
-        eprintln!(" no such tasks");
-        return Ok(ExitCode::Success);
-    }
-    let retried = retry.run(&tasks)?;
-    for follower in retry
-        .followers
-        .iter()
-        .filter(|task| !retried.contains_key(task))
-    {
-        tasks.remove(follower);
-    }
-    args.master
-        .with_client(async |client| report((client, retry.master), &name, tasks, &retried))
-}
+const OPTIONS: &str = "Options that replace those of the tasks";
 
 type Records = BTreeMap<TaskId, TaskRecord>;
 /// Tasks with their new numbers.
@@ -109,332 +81,341 @@ type NewNumbers = BTreeMap<TaskId, TaskId>;
 
 /// A retry at one master.
 struct Retry<'a> {
+    runtime: &'a Runtime,
+    client: &'a Client,
     address: &'a MasterAddressArgs,
     name: &'a str,
-    master: MasterId,
+    records: RefCell<RecordedTasks>,
     /// The submits that this computer has made of the tasks.
     submits: Vec<RememberedSubmit>,
-    /// Whether the master takes new files for the tasks that it has kept.
-    can_amend: bool,
-    /// The tasks that were not selected, and have failed because of those that were.
-    followers: Vec<TaskId>,
+    changes: OptionChanges,
+    /// The tasks that get the changes.
+    changed: TaskSet,
+    /// The time before it has read any file.
+    began: FileTime,
+}
+
+/// Submits the selected tasks again.
+pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
+    // A submit that has read its arguments from a pipe must not read those of this command.
+    let nothing = File::open("/dev/null").map_err(SystemError)?;
+    rustix::stdio::dup2_stdin(nothing).map_err(|error| SystemError(error.into()))?;
+    let (name, text) = (args.master.name()?, args.tasks.join(","));
+    let filter = TaskFilter::parse(&text, &args.master)?;
+    let runtime = runtime()?;
+    let client = runtime.block_on(args.master.connect(RECONNECT_TIMEOUT))?;
+    if args.changes() != OptionChanges::default() && !client.keeps_keys() {
+        return Err(NoChanges.into());
+    }
+    let numbering = runtime.block_on(client.numbering())?;
+    let (mut submits, submitted_again) = RememberedSubmits::of_master(&name).read(&numbering);
+    let mut records = RecordedTasks::open(numbering.master)?;
+    let selection = Selection::find(
+        &client,
+        (&text, &filter),
+        &name,
+        &submitted_again,
+        &mut records,
+    );
+    let mut selection = runtime.block_on(selection)?;
+    let count = selection.tasks.len() as u64;
+    if count == 0 {
+        eprintln!(" no tasks to repeat");
+    }
+    runtime.block_on(client.check_room(QueueSize::of(count, 0)))?;
+    let selected = selection.tasks.keys().map(|task| (*task, *task)).collect();
+    submits.extend(runtime.block_on(RememberedSubmit::at_master(&client, &selected))?);
+    let retry = Retry {
+        runtime: &runtime,
+        client: &client,
+        address: &args.master,
+        name: &name,
+        records: RefCell::new(records),
+        submits,
+        changes: args.changes(),
+        changed: args.changed_tasks(&selection),
+        began: file_time_now(),
+    };
+    let retried = retry.run(&selection.tasks)?;
+    selection
+        .tasks
+        .retain(|task, _| !selection.followers.contains(*task) || retried.contains_key(task));
+    let is_complete = retry.report(selection.tasks, &retried)? && !selection.has_gaps;
+    runtime.block_on(client.close());
+    Ok(if is_complete {
+        ExitCode::Success
+    } else {
+        ExitCode::Failed
+    })
+}
+
+impl RetryArgs {
+    fn changes(&self) -> OptionChanges {
+        OptionChanges {
+            cores_milli: self.cores,
+            memory_bytes: self.memory,
+            disk_bytes: self.disk,
+            time_limit: self.time_limit,
+            retries: self.retries,
+            priority: self.priority,
+            continues: self.continues,
+        }
+    }
+
+    /// Returns the tasks that get other options: not those that have only failed because of others,
+    /// unless they are named. Says which cannot be continued.
+    fn changed_tasks(&self, selection: &Selection) -> TaskSet {
+        let is_meant = |it: &&TaskRecord| {
+            self.changes() != OptionChanges::default()
+                && !selection.followers.contains(it.task)
+                && (selection.is_by_number || prevented_by(it).is_none())
+        };
+        let changed = selection.tasks.values().filter(is_meant);
+        let fresh = changed
+            .clone()
+            .filter(|it| self.continues && !it.has_checkpoints && it.retried_as.is_none());
+        let fresh = to_ranges(fresh.map(|it| it.task));
+        if !fresh.is_empty() {
+            eprintln!(
+                " {}: the master has no checkpoint to continue from",
+                describe_tasks(&fresh)
+            );
+        }
+        changed.map(|it| (it.task, it.task)).collect()
+    }
 }
 
 impl Retry<'_> {
     /// Runs the tasks again, and those that have failed because of them.
     fn run(&self, tasks: &Records) -> Result<NewNumbers, CommandError> {
-        let is_kept = |record: &TaskRecord| {
-            self.can_amend && record.state == TaskState::Failed && record.retried_as.is_none()
+        let is_kept = |it: &&TaskRecord| {
+            self.client.keeps_submits()
+                && (it.state == TaskState::Failed || it.has_checkpoints)
+                && it.retried_as.is_none()
         };
-        let (kept, others): (Records, Records) = tasks
-            .clone()
-            .into_iter()
-            .partition(|(_, record)| is_kept(record));
+        let (kept, mut others): (Vec<&TaskRecord>, Vec<_>) = tasks.values().partition(is_kept);
+        let amended = self.read_again(&kept, None);
         let mut retried = NewNumbers::new();
         // Predecessors have the smaller numbers, and come first.
-        let is_kept_first = tasks
-            .keys()
-            .next()
-            .is_some_and(|first| kept.contains_key(first));
-        let amended = self.read_again(&kept, Reading::Files);
-        if !is_kept_first {
-            self.submit_again(&others, &amended, &mut retried)?;
+        if others.first().map(|it| it.task) == tasks.keys().next().copied() {
+            retried = self.submit_again(&std::mem::take(&mut others), &amended)?;
         }
-        self.repeat(&kept, (&NewNumbers::new(), &amended), &mut retried)?;
-        let mut rest = if is_kept_first {
-            others
-        } else {
-            Records::new()
-        };
-        rest.extend(
+        retried.extend(self.repeat(&kept, &NewNumbers::new(), &amended)?);
+        others.extend(
             kept.into_iter()
-                .filter(|(task, _)| !retried.contains_key(task)),
+                .filter(|it| !retried.contains_key(&it.task)),
         );
-        self.submit_again(&rest, &amended, &mut retried)?;
+        others.sort_by_key(|it| it.task);
+        retried.extend(self.submit_again(&others, &amended)?);
         Ok(retried)
     }
 
     /// Submits tasks from here, and leaves those to the master for which that is impossible.
     fn submit_again(
         &self,
-        tasks: &Records,
+        tasks: &[&TaskRecord],
         amended: &NewNumbers,
-        retried: &mut NewNumbers,
-    ) -> Result<(), CommandError> {
-        let submitted = self.read_again(tasks, Reading::Tasks);
-        self.repeat(tasks, (&submitted, amended), retried)
+    ) -> Result<NewNumbers, CommandError> {
+        let submitted = self.read_again(
+            tasks,
+            Some(&tasks.iter().map(|it| (it.task, it.task)).collect()),
+        );
+        self.repeat(tasks, &submitted, amended)
     }
 
-    fn repeat(
-        &self,
-        tasks: &Records,
-        read: (&NewNumbers, &NewNumbers),
-        retried: &mut NewNumbers,
-    ) -> Result<(), CommandError> {
-        if !tasks.is_empty() {
-            let repeat = async |client: &Client| {
-                retry_at_master((client, self.master), self.name, tasks, read).await
-            };
-            retried.extend(self.address.with_client(repeat)?);
-        }
-        Ok(())
-    }
-
-    /// Runs the commands of the submits for those tasks that were submitted here. Returns the tasks
-    /// for which that has worked, with their new numbers if they have got any.
-    fn read_again(&self, tasks: &Records, reading: Reading) -> NewNumbers {
+    /// Reads the submits of those tasks that were submitted here. Sends their files, or with
+    /// `as_new` the tasks of that set themselves. Returns the tasks for which that has worked, with
+    /// their new numbers if they have got any.
+    fn read_again(&self, tasks: &[&TaskRecord], as_new: Option<&TaskSet>) -> NewNumbers {
         // A number is used anew by a new master, so the last submit counts.
-        let submit_of = |task: TaskId| self.submits.iter().rposition(|it| it.row(task).is_some());
-        let known = tasks
-            .keys()
-            .filter_map(|task| Some((submit_of(*task)?, *task)));
-        let known: Vec<(usize, TaskId)> = known.collect();
-        let (are_kept, mut read) = (reading == Reading::Files, NewNumbers::new());
+        let group_of = |it: &TaskRecord| {
+            let submit = self
+                .submits
+                .iter()
+                .rposition(|submit| submit.row(it.task).is_some())?;
+            Some((submit, as_new.is_some() && self.changed.contains(it.task)))
+        };
+        let known = Vec::from_iter(tasks.iter().filter_map(|it| Some((group_of(it)?, *it))));
+        let mut read = NewNumbers::new();
         // In the order of their numbers, so that a task follows those for which it waits.
-        for group in known
-            .chunk_by(|a, b| a.0 == b.0)
-            .flat_map(|it| it.chunks(RANGES_MAX))
-        {
-            let submit = &self.submits[group[0].0];
-            let mut again = AgainTasks {
-                are_kept,
-                ..AgainTasks::default()
+        for group in known.chunk_by(|a, b| a.0 == b.0) {
+            let ((submit, is_changed), _) = group[0];
+            // The master runs a task again together with the one that has prevented it.
+            let follows = |it: &&TaskRecord| {
+                let first = prevented_by(it).filter(|first| !read.contains_key(first));
+                first
+                    .zip(as_new)
+                    .is_some_and(|(first, all)| all.contains(first))
             };
-            for (_, task) in group {
-                // The master runs it again together with the task that has prevented it.
-                let follows = matches!(tasks[task].failure, Some(Failure::Dependency(first)) if tasks.contains_key(&first) && !read.contains_key(&first));
-                if are_kept || !follows {
-                    again.tasks.insert(*task);
+            let group = Vec::from_iter(group.iter().map(|it| it.1).filter(|it| !follows(it)));
+            let reading = as_new.map_or(Reading::Files, |_| Reading::Tasks {
+                replaced: &read,
+                changes: if is_changed {
+                    self.changes
+                } else {
+                    OptionChanges::default()
+                },
+            });
+            match (!group.is_empty())
+                .then(|| self.read_submit(&self.submits[submit], &group, reading))
+            {
+                Some(Ok(sent)) => read.extend(sent),
+                Some(Err(error)) => {
+                    let tasks = describe_tasks(&to_ranges(group.iter().map(|it| it.task)));
+                    eprintln!(
+                        " {tasks}: the files cannot be read again: {}",
+                        escape_control(&error.to_string())
+                    );
                 }
-            }
-            let waits =
-                |word: &String| word.starts_with("--after") || word.starts_with("--input-from");
-            if !are_kept && submit.arguments.iter().any(waits) {
-                again.replaced.clone_from(&read);
-            }
-            if !again.tasks.is_empty() {
-                read.extend(parse_pairs(&run_submit(
-                    submit,
-                    &again,
-                    self.address,
-                    self.name,
-                )));
+                None => {}
             }
         }
         read
     }
-}
 
-/// What the command of a submit sends again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reading {
-    /// Only the files, for tasks that the master has kept.
-    Files,
-    /// New tasks.
-    Tasks,
-}
-
-/// Adds the tasks that have failed because of the selected ones, and returns them.
-async fn add_followers(
-    client: &Client,
-    master: &MasterAddressArgs,
-    tasks: &mut Records,
-) -> Result<Vec<TaskId>, CommandError> {
-    let mut prevented = Records::new();
-    let add = |record: &TaskRecord| {
-        if matches!(record.failure, Some(Failure::Dependency(_))) && record.retried_as.is_none() {
-            prevented.insert(record.task, record.clone());
+    /// Lets the master run those of `tasks` again that are not `submitted` under a new number, and
+    /// the tasks that have failed because of any. Returns the new numbers of all.
+    fn repeat(
+        &self,
+        tasks: &[&TaskRecord],
+        submitted: &NewNumbers,
+        amended: &NewNumbers,
+    ) -> Result<NewNumbers, CommandError> {
+        if tasks.is_empty() {
+            return Ok(NewNumbers::new());
         }
-        Ok(())
-    };
-    TaskFilter::parse("failed", master)?
-        .for_each(client, add)
-        .await?;
-    let mut followers = Vec::new();
-    for (task, record) in prevented {
-        if matches!(record.failure, Some(Failure::Dependency(first)) if tasks.contains_key(&first))
-            && tasks.insert(task, record).is_none()
-        {
-            followers.push(task);
-        }
-    }
-    Ok(followers)
-}
-
-/// Replaces each task whose last retry has failed too by that retry, which its followers wait for.
-async fn follow_retries(client: &Client, tasks: &mut Records) -> Result<(), CommandError> {
-    let retry_of = |(task, record): (&TaskId, &TaskRecord)| Some((record.retried_as?, *task));
-    // The selected task that each retry stands for.
-    let mut open: NewNumbers = tasks.iter().filter_map(retry_of).collect();
-    while !open.is_empty() {
-        let mut next = NewNumbers::new();
-        let follow = |record: &TaskRecord| {
-            match (open.get(&record.task), record.retried_as) {
-                (Some(selected), Some(new)) if new > record.task => {
-                    next.insert(new, *selected);
-                }
-                (Some(selected), None) if record.state == TaskState::Failed => {
-                    tasks.remove(selected);
-                    tasks.insert(record.task, record.clone());
-                }
-                _ => {}
-            }
-            Ok(())
+        let mut recorder = SubmitRecorder::begin(self.client, self.name, self.client.master_id())?;
+        recorder.hold_results();
+        // The master must know the replaced tasks before it runs those that wait for them.
+        let mut selected = Vec::from_iter(submitted.iter().map(|(task, new)| (*task, Some(*new))));
+        let others = tasks.iter().filter(|it| !submitted.contains_key(&it.task));
+        selected.extend(others.map(|it| (it.task, None)));
+        let retried = self
+            .client
+            .retry_changed(&selected, &self.changed, self.changes);
+        let Some(retried) = self.runtime.block_on(retried)? else {
+            // A master of wire version 1 has only those that were submitted from here.
+            return Ok(submitted.clone());
         };
-        let retries = open.keys().map(|task| (*task, *task)).collect();
-        TaskFilter::of(retries).for_each(client, follow).await?;
-        open = next;
-    }
-    Ok(())
-}
-
-fn is_open(record: &TaskRecord) -> bool {
-    matches!(record.state, TaskState::Waiting | TaskState::Running)
-}
-
-/// Returns the records of the selected tasks.
-async fn select(
-    client: &Client,
-    (text, filter): (&str, &TaskFilter),
-    name: &str,
-    numbering: &Numbering,
-) -> Result<BTreeMap<TaskId, TaskRecord>, CommandError> {
-    if TaskSelector::parse(text).is_ok() {
-        existing_tasks(text, name, numbering)?;
-    }
-    let mut tasks = BTreeMap::new();
-    let add = |record: &TaskRecord| {
-        tasks.insert(record.task, record.clone());
-        Ok(())
-    };
-    filter.for_each(client, add).await?;
-    Ok(tasks)
-}
-
-/// Lets the master run those of `tasks` again that are not `submitted` under a new number, and the
-/// tasks that have failed because of any. Returns the new numbers of all.
-async fn retry_at_master(
-    (client, master): (&Client, MasterId),
-    name: &str,
-    tasks: &BTreeMap<TaskId, TaskRecord>,
-    (submitted, amended): (&NewNumbers, &NewNumbers),
-) -> Result<NewNumbers, CommandError> {
-    let mut earlier = SubmittedTasks::read(master)?;
-    let mut recorder = SubmitRecorder::begin(client, name, master)?;
-    recorder.hold_results();
-    // The master must know the replaced tasks before it runs those that wait for them.
-    let mut selected: Vec<_> = submitted
-        .iter()
-        .map(|(task, new)| (*task, Some(*new)))
-        .collect();
-    let others = tasks.keys().filter(|task| !submitted.contains_key(task));
-    selected.extend(others.map(|task| (*task, None)));
-    let Some(retried) = client.retry(&selected).await? else {
-        // A master of wire version 1 has only those that were submitted from here.
-        return Ok(submitted.clone());
-    };
-    let (mut added, mut kept) = (TaskSet::default(), TaskSet::default());
-    for &(task, new) in &retried {
-        let is_known = tasks.get(&task).is_some_and(|it| it.retried_as.is_some());
-        if !is_known && !submitted.contains_key(&task) && added.insert(new) {
-            if !amended.contains_key(&task) {
-                kept.insert(new);
-            }
-            let dir = earlier.output_dir(client, task)?;
-            let described = earlier.description(client, task);
-            recorder.describe(described.map(|(_, it)| it.clone()).unwrap_or_default());
-            recorder.add(client, (new, new), |_| dir.clone())?;
-        }
-    }
-    if !kept.is_empty() {
-        let kept = format_ranges(&Vec::from_iter(kept.ranges()));
-        eprintln!(" {kept}: with the files that the master has kept");
-    }
-    // It may be asked for one task twice: by its number, and as one that waited for another.
-    Ok(BTreeMap::from_iter(retried))
-}
-
-/// Prints the new numbers, and what to send for tasks that the master has not kept.
-fn report(
-    (client, master): (&Client, MasterId),
-    name: &str,
-    mut tasks: BTreeMap<TaskId, TaskRecord>,
-    retried: &NewNumbers,
-) -> Result<ExitCode, CommandError> {
-    let (mut before, mut new) = (BTreeSet::new(), BTreeSet::new());
-    for (task, again) in retried {
-        let record = tasks.remove(task);
-        if record.and_then(|record| record.retried_as) == Some(*again) {
-            eprintln!(" {task} runs again as {again} already");
-            continue;
-        }
-        // A task may have failed at once, before its predecessor was submitted again.
-        if !new.remove(task) {
-            before.insert(*task);
-        }
-        new.insert(*again);
-    }
-    let partial = tasks.values().filter(|record| record.is_partial);
-    let partial = to_ranges(partial.map(|record| record.task));
-    if !partial.is_empty() {
-        eprintln!(
-            " {}: the master has kept neither command nor files",
-            describe_tasks(&partial)
+        // It may be asked for one task twice: by its number, and as one that waited for another.
+        let retried = NewNumbers::from_iter(retried);
+        let known = BTreeSet::from_iter(tasks.iter().filter_map(|it| it.retried_as));
+        let new = retried
+            .iter()
+            .filter(|(task, new)| !known.contains(new) && !submitted.contains_key(task));
+        let new = NewNumbers::from_iter(new.map(|(task, new)| (*new, *task)));
+        self.record_new(&mut recorder, &new, amended)?;
+        let kept = to_ranges(
+            new.iter()
+                .filter(|(_, task)| !amended.contains_key(task))
+                .map(|it| *it.0),
         );
-    }
-    for (task, record) in tasks.iter().filter(|(_, record)| !record.is_partial) {
-        let command = escape_control(&shell_quote(&record.command));
-        let inputs = match &record.inputs[..] {
-            [] => String::new(),
-            inputs => format!("; its files were {}", escape_control(&inputs.join(", "))),
-        };
-        eprintln!(" {task} is not kept any more: submit it again, as {command}{inputs}");
-    }
-    if !new.is_empty() {
-        let (before, new) = (to_ranges(before), to_ranges(new));
-        LastSubmit::write(client, (name, master), &new)?;
-        let new = format_ranges(&new);
-        eprintln!(" {new} run again what {} ran", format_ranges(&before));
-        print(&format!("{new}\n"))?;
-    }
-    Ok(match tasks.is_empty() {
-        true => ExitCode::Success,
-        false => ExitCode::Failed,
-    })
-}
-
-/// Parses what `muster submit --again` prints: tasks with their new numbers.
-fn parse_pairs(printed: &str) -> BTreeMap<TaskId, TaskId> {
-    let pairs = printed.lines().filter_map(|line| {
-        let (task, new) = line.split_once(' ')?;
-        Some((TaskId(task.parse().ok()?), TaskId(new.parse().ok()?)))
-    });
-    pairs.collect()
-}
-
-/// Runs the command of a submit for some of its tasks, and returns what it printed. What it does not submit is left to the
-/// master.
-fn run_submit(
-    submit: &RememberedSubmit,
-    again: &AgainTasks,
-    master: &MasterAddressArgs,
-    name: &str,
-) -> String {
-    let directory = local_path(&submit.directory);
-    let run = || -> io::Result<String> {
-        let mut command = Command::new(env::current_exe()?);
-        command.args(["submit", "--again", &again.to_argument()]);
-        command.args(submit.arguments.iter().map(|word| local_path(word)));
-        command.current_dir(&directory);
-        command.stdin(Stdio::null()).stderr(Stdio::null());
-        if master.master.is_none() {
-            command.env("MUSTER_PROJECT", name);
+        if !kept.is_empty() {
+            eprintln!(
+                " {}: with the files that the master has kept",
+                format_ranges(&kept)
+            );
         }
-        let output = command.output()?;
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
-    };
-    run().unwrap_or_else(|error| {
-        tracing::debug!(%error, directory = %directory.display(), "the files are not read anew");
-        String::new()
-    })
+        Ok(retried)
+    }
+
+    /// Returns the part of a run whose inputs this retry has read.
+    fn read_now(&self, run: RunPart) -> RunPart {
+        RunPart {
+            read_at: Some(self.began),
+            ..run
+        }
+    }
+
+    /// Gives new tasks the descriptions and the runs of those that they repeat.
+    fn record_new(
+        &self,
+        recorder: &mut SubmitRecorder,
+        new: &NewNumbers,
+        amended: &NewNumbers,
+    ) -> Result<(), CommandError> {
+        let (client, earlier) = (self.client, &mut self.records.borrow_mut().submitted);
+        let (mut parts, mut runs) = (Vec::new(), BTreeMap::<RunPart, Vec<_>>::new());
+        for (new, task) in new {
+            let submit = earlier.description(client, *task).map(|(first, _)| first);
+            parts.push((*new, *task, (submit, earlier.output_dir(client, *task)?)));
+            if let Some((run, number)) = earlier.place_in_run(client, *task) {
+                let run = if amended.contains_key(task) {
+                    self.read_now(run)
+                } else {
+                    run
+                };
+                runs.entry(run).or_default().push((*new, number));
+            }
+        }
+        for (run, tasks) in runs {
+            add_to_run(client, run, tasks)?;
+        }
+        for part in parts.chunk_by(|a, b| a.0.0 + 1 == b.0.0 && a.2 == b.2) {
+            let (first, task, (_, dir)) = &part[0];
+            let described = earlier.description(client, *task);
+            recorder.describe(described.map(|(_, it)| it.clone()).unwrap_or_default());
+            recorder.add(client, (*first, part[part.len() - 1].0), |_| dir.clone())?;
+        }
+        Ok(())
+    }
+
+    /// Prints the new numbers, and what to send for tasks that the master has not kept. Returns
+    /// whether all run again.
+    fn report(&self, mut tasks: Records, retried: &NewNumbers) -> Result<bool, CommandError> {
+        let (mut before, mut new) = (BTreeSet::new(), BTreeSet::new());
+        for (task, again) in retried {
+            let record = tasks.remove(task);
+            if record.and_then(|record| record.retried_as) == Some(*again) {
+                eprintln!(" {task} runs again as {again} already");
+                continue;
+            }
+            // A task may have failed at once, before its predecessor was submitted again.
+            if !new.remove(task) {
+                before.insert(*task);
+            }
+            new.insert(*again);
+        }
+        let partial = tasks.values().filter(|record| record.is_partial);
+        let partial = to_ranges(partial.map(|record| record.task));
+        if !partial.is_empty() {
+            eprintln!(
+                " {}: the master has kept neither command nor files",
+                describe_tasks(&partial)
+            );
+        }
+        for (task, record) in tasks.iter().filter(|(_, record)| !record.is_partial) {
+            let command = escape_control(&shell_quote(&record.command));
+            let inputs = match &record.inputs[..] {
+                [] => String::new(),
+                inputs => format!("; its files were {}", escape_control(&inputs.join(", "))),
+            };
+            eprintln!(" {task} is not kept any more: submit it again, as {command}{inputs}");
+        }
+        if !new.is_empty() {
+            let (before, new) = (to_ranges(before), to_ranges(new));
+            LastSubmit::write(self.client, (self.name, self.client.master_id()), &new)?;
+            let new = format_ranges(&new);
+            eprintln!(" {new} run again what {} ran", format_ranges(&before));
+            print(&format!("{new}\n"))?;
+        }
+        Ok(tasks.is_empty())
+    }
+}
+
+/// The master is of an earlier release, which repeats tasks only as they were.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the master is of an earlier release, which takes no other options for a retry: restart it with this one"
+)]
+struct NoChanges;
+
+impl Diagnostic for NoChanges {
+    fn code(&self) -> &'static str {
+        "MU0303"
+    }
+
+    fn exit_code(&self) -> ExitCode {
+        ExitCode::VersionMismatch
+    }
 }

@@ -6,7 +6,6 @@ mod failure_limit;
 mod job_log;
 mod plan;
 mod progress;
-mod recorder;
 mod result_files;
 mod resume;
 mod resume_file;
@@ -17,13 +16,11 @@ mod window;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use clap::Args;
 use muster_frontend::describe::arguments::PlaceholderText;
-use muster_frontend::describe::ensemble::{
-    Ensemble, EnsembleSpec, TaskDependency, TaskIdentities, TaskVersions,
-};
+use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities, TaskVersions};
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::embedded::{Federation, FederationPlan};
@@ -52,6 +49,7 @@ use crate::output::{
     UnmatchedPatterns, UnreadPipe, describe_notes, describe_unplaced, hint_at_expanded_input,
     print_warnings, run_on_done, warn_of_variables,
 };
+use crate::recorder::{EndRecorder, Recorder, describe_start};
 use crate::runtime::{Interrupt, runtime};
 
 use crate::output::Tally;
@@ -63,11 +61,11 @@ use job_log::{JobLog, JobLogPath};
 use muster_frontend::OutcomeWatch;
 use muster_frontend::records::comparison::Resumed;
 use muster_frontend::records::earlier_runs::EarlierRuns;
+use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::run_record::RunStart;
 use muster_frontend::records::signer::Signer;
 use plan::{KeptTasks, Plan};
 use progress::Progress;
-use recorder::{Recorder, describe_start};
 use result_files::ResultFiles;
 use resume::Resumption;
 use std::env;
@@ -192,7 +190,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         return dry_run(&ensemble, args.files.then_some((&spec, &output_dir)));
     }
     let job_log = JobLogPath::new(args.joblog.as_deref(), &spec.command)?;
-    let start = describe_start(&job_log.path);
+    let start = describe_start(Some(&job_log.path));
     let plan = args.plan(&spec, (&mut ensemble, &output_dir), (&start, &job_log))?;
     let (kept, takes_up) = (plan.kept, plan.takes_up);
     if args.dry_run {
@@ -205,8 +203,8 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         }
         return Ok(kept.report(ExitCode::Success));
     }
-    ensemble.wait_for(args.dependencies()?)?;
-    let recorder = Recorder::begin(start, (&ensemble, args.resumed()), plan)?;
+    args.find_earlier_files(&mut ensemble)?;
+    let recorder = args.begin_record(start, (&ensemble, &output_dir), plan)?;
     let job_log = job_log.open(args.resumed())?;
     let recorder = Arc::new(Mutex::new(recorder));
     if args.shuf {
@@ -226,10 +224,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     // Does not wait for a file that is still being hashed.
     runtime.shutdown_background();
     let exit = kept.report(exit?);
-    recorder
-        .lock()
-        .unwrap_or_else(PoisonError::into_inner)
-        .end(exit)?;
+    execution::lock(&recorder).end(exit)?;
     // The next command may resume this run.
     drop(recorder);
     run_on_done(args.on_done.as_deref(), exit);
@@ -256,10 +251,10 @@ async fn execute(
         begun = args.begin_submit(client, (&job_log, takes_up), ensemble) => begun?,
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
-    let rows: TaskRows = resumption.taken_up.into_iter().collect();
     let left = left.unwrap_or_default().match_tasks(&mut ensemble);
     let ensemble = Arc::new(ensemble);
     let total = ensemble.task_count();
+    let (run, start) = execution::lock(recorder).describe();
     let mut execution = Execution {
         client,
         master_use,
@@ -274,6 +269,9 @@ async fn execute(
         failures_max: args.halt_condition().map(|halt| halt.limit.of(total)),
         job_log,
         recorder: Arc::clone(recorder),
+        run,
+        start,
+        ends: EndRecorder::new(),
         resume_file: resumption.file,
         watch: OutcomeWatch::new(client, master_use),
         format: args.format(),
@@ -281,11 +279,11 @@ async fn execute(
         streams: args.streams(&scratch),
         progress: args.progress(clock),
         tally: Tally::new(total),
-        rows,
+        rows: TaskRows::default(),
         taken: Vec::new(),
         waiting_hint: args.waiting_hint(),
     };
-    execution.watch.add(execution.rows.ranges());
+    execution.take_up(resumption.taken_up)?;
     let end = match execution.deliver_left(left).await {
         Ok(()) => execution.run(&mut interrupt).await,
         Err(error) => Err(error),
@@ -543,16 +541,42 @@ impl RunArgs {
         }
     }
 
-    /// What the tasks wait for at the running master.
-    fn dependencies(&self) -> Result<Vec<TaskDependency>, CommandError> {
+    /// Makes the tasks wait for their predecessors, and finds the files that these or unsuccessful
+    /// earlier tasks leave for them.
+    fn find_earlier_files(&self, ensemble: &mut Ensemble) -> Result<(), CommandError> {
+        ensemble.find_saved_files()?;
         if self.after.is_empty() {
-            return Ok(Vec::new());
+            return Ok(());
         }
-        if self.on.is_none() && self.master.is_none() {
+        if self.is_embedded() {
             return Err(BadSelector::NoMaster.into());
         }
         let master = self.running_master();
-        self.after.dependencies(&master, &master.name()?)
+        ensemble.wait_for(self.after.dependencies(&master, &master.name()?)?)?;
+        master.with_client(async |client| {
+            let mut records = RecordedTasks::open(client.numbering().await?.master)?;
+            ensemble.find_passed_files(client, &mut records)
+        })
+    }
+
+    /// Begins the record, in which the tasks of the ensemble are open.
+    fn begin_record(
+        &self,
+        mut start: RunStart,
+        (ensemble, output_dir): (&Ensemble, &PlaceholderText),
+        plan: Plan,
+    ) -> Result<Recorder, CommandError> {
+        let is_large = ensemble.task_count() > Recorder::LISTED_TASKS_MAX;
+        start.replaces_earlier = is_large && self.resumed() == Resumed::Nothing;
+        start.has_stream_files = self.results.is_some();
+        let mut recorder = Recorder::begin(start, ensemble, plan.identities)?;
+        recorder.earlier_start = plan.last_start;
+        if self.is_embedded() {
+            recorder.list_open(ensemble)?;
+        } else {
+            recorder.list_planned(ensemble, output_dir)?;
+        }
+        Ok(recorder)
     }
 
     /// Starts the embedded federation, or connects to the running master.

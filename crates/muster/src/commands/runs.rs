@@ -1,14 +1,12 @@
 //! `muster runs`: lists the recorded runs, or shows one.
 
-use std::io;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::Args;
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
-use muster_frontend::FileError;
 use muster_frontend::records::dirs;
-use muster_frontend::records::run_record::{Entry, RunRecord, TaskEntry, run_numbers};
+use muster_frontend::records::recorded_tasks::RecordedRun;
+use muster_frontend::records::run_record::{TaskEntry, run_numbers};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::os_text;
 use muster_report::escape::escape_control;
@@ -16,41 +14,27 @@ use muster_report::text_table::Align::{Left, Right};
 use muster_report::text_table::TextTable;
 use serde_json::{Value, json};
 
-use crate::output::{print, shell_quote};
+use crate::args::RunName;
+use crate::output::{local_time, print, shell_quote};
 
-/// List what `muster run` has run on this computer, or show one run with its tasks
+/// List the runs and submits of this computer, or show one with its tasks
 #[derive(Args, Debug)]
 pub struct RunsArgs {
     /// Number of a run, or last
-    #[arg(value_name = "RUN", value_parser = parse_run)]
+    #[arg(value_name = "RUN", value_parser = RunName::parse)]
     run: Option<RunName>,
     /// Print JSON
     #[arg(long)]
     json: bool,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum RunName {
-    Number(u64),
-    Last,
-}
-
-fn parse_run(text: &str) -> Result<RunName, &'static str> {
-    match text {
-        "last" => Ok(RunName::Last),
-        _ => text
-            .parse()
-            .map(RunName::Number)
-            .map_err(|_| "give a number, or last"),
-    }
-}
-
 /// A record with the sums of its entries.
-struct RunSummary {
-    record: RunRecord,
+struct RunSummary<'a> {
+    run: &'a RecordedRun,
+    /// The last end of each task, by its number.
+    ends: BTreeMap<u64, &'a TaskEntry>,
     ok: u64,
     failed: u64,
-    exit: Option<i32>,
 }
 
 /// Prints the runs, or one of them.
@@ -58,8 +42,7 @@ pub fn runs(args: &RunsArgs) -> Result<ExitCode, CommandError> {
     let state = dirs::state()?;
     match args.run {
         None => list(&state, args),
-        Some(RunName::Number(number)) => show(&state, number, args),
-        Some(RunName::Last) => show(&state, run_numbers(&state).pop().unwrap_or(1), args),
+        Some(name) => show(&RunSummary::of(&name.read(&state)?), args),
     }
 }
 
@@ -77,17 +60,18 @@ fn list(state: &Path, args: &RunsArgs) -> Result<ExitCode, CommandError> {
         &"command",
     ]);
     for number in run_numbers(state) {
-        let Some(run) = RunSummary::read(state, number, drop)? else {
+        let Some(run) = RecordedRun::read(state, number)? else {
             continue;
         };
-        let (start, mut command) = (&run.record.start, shown(&run.command_line()));
+        let (start, run) = (&run.start, RunSummary::of(&run));
+        let mut command = shown(&run.command_line());
         if let Some((end, _)) = command.char_indices().nth(COMMAND_CHARS_MAX) {
             command.replace_range(end.., " ...");
         }
-        let directory = shown(&start.directory);
+        let (started, directory) = (local_time(start.started_ms), shown(&start.directory));
         table.row([
             &number,
-            &run.started(),
+            &started,
             &run.state(),
             &start.tasks,
             &run.ok,
@@ -97,58 +81,76 @@ fn list(state: &Path, args: &RunsArgs) -> Result<ExitCode, CommandError> {
         ]);
         runs.extend(args.json.then(|| run.to_json()));
     }
-    match args.json {
-        true => print(&format!(
+    if args.json {
+        return print(&format!(
             "{}\n",
             json!({ "schema": "muster.runs/1", "runs": runs })
-        )),
-        false => print(&table.to_string()),
+        ));
     }
+    print(&table.to_string())
 }
 
-fn show(state: &Path, number: u64, args: &RunsArgs) -> Result<ExitCode, CommandError> {
-    let mut tasks = Vec::new();
-    let Some(run) = RunSummary::read(state, number, |task| tasks.push(task))? else {
-        let cause = format!("run {number} has no record here; muster runs lists those that have");
-        return Err(FileError::new(state, io::Error::new(io::ErrorKind::NotFound, cause)).into());
-    };
-    tasks.sort_by_key(|task| task.number);
+fn show(summary: &RunSummary<'_>, args: &RunsArgs) -> Result<ExitCode, CommandError> {
+    let (run, start) = (summary.run, &summary.run.start);
     if args.json {
-        let mut shown = run.to_json();
+        let mut shown = summary.to_json();
         shown["schema"] = json!("muster.runs/1");
-        shown["ended"] = tasks.iter().map(task_json).collect();
+        shown["ended"] = summary.ends.values().map(|it| task_json(run, it)).collect();
         return print(&format!("{shown}\n"));
     }
-    let start = &run.record.start;
-    let mut table = TextTable::new([Right, Left, Right, Left]);
-    table.row([&"task", &"outcome", &"seconds", &"command"]);
-    for task in &tasks {
-        let outcome = escape_control(task.failure.as_deref().unwrap_or("ok"));
-        let seconds = format!("{:.1}", task.wall_ms as f64 / 1e3);
-        table.row([&task.number, &outcome, &seconds, &shown(&task.command)]);
+    let planned = run
+        .planned
+        .values()
+        .map(|it| (it.number, (&it.command, None)));
+    let ended = summary
+        .ends
+        .iter()
+        .map(|(number, it)| (*number, (&it.command, Some(*it))));
+    let mut table = TextTable::new([Right, Left, Right, Right, Left]);
+    table.row([&"task", &"outcome", &"seconds", &"MB", &"command"]);
+    for (number, (command, end)) in BTreeMap::from_iter(planned.chain(ended)) {
+        let outcome = end.map_or("not delivered", |it| it.failure.as_deref().unwrap_or("ok"));
+        let seconds = end
+            .map(|it| format!("{:.1}", it.wall_ms as f64 / 1e3))
+            .unwrap_or_default();
+        let memory = end
+            .map(|it| format!("{:.0}", it.memory_bytes as f64 / 1e6))
+            .unwrap_or_default();
+        table.row([
+            &number,
+            &escape_control(outcome),
+            &seconds,
+            &memory,
+            &shown(command),
+        ]);
     }
     print(&format!(
-        "run {number}, started {}, {}: {} ok and {} failed of {}\n\ncd {}\n{}\n\n{table}",
-        run.started(),
-        run.state(),
-        run.ok,
-        run.failed,
+        "run {}, started {}, {}: {} ok and {} failed of {}\n\ncd {}\n{}\n\n{table}",
+        run.number,
+        local_time(start.started_ms),
+        summary.state(),
+        summary.ok,
+        summary.failed,
         start.tasks,
         shell_quote(std::slice::from_ref(&start.directory)),
-        run.command_line(),
+        summary.command_line(),
     ))
 }
 
-fn task_json(task: &TaskEntry) -> Value {
+fn task_json(run: &RecordedRun, task: &TaskEntry) -> Value {
     let files = task
         .delivered
         .iter()
         .map(|(path, _)| os_text::display(path));
     json!({
         "task": task.number,
+        "task_at_master": (!run.planned.is_empty()).then_some(task.task),
         "command": task.command,
         "failure": task.failure,
+        "worker": task.worker,
         "wall_ms": task.wall_ms,
+        "cpu_ms": task.cpu_ms,
+        "memory_bytes": task.memory_bytes,
         "files": Vec::from_iter(files),
     })
 }
@@ -157,63 +159,40 @@ fn shown(text: &str) -> String {
     escape_control(&os_text::display(text))
 }
 
-impl RunSummary {
-    /// Reads the record of a run, and passes its tasks to `visit`.
-    fn read(
-        state: &Path,
-        number: u64,
-        mut visit: impl FnMut(TaskEntry),
-    ) -> Result<Option<RunSummary>, FileError> {
-        let Some(record) = RunRecord::open(state, number)? else {
-            return Ok(None);
+impl RunSummary<'_> {
+    fn of(run: &RecordedRun) -> RunSummary<'_> {
+        let ends = BTreeMap::from_iter(run.ended.values().map(|it| (it.number, it)));
+        let count = |is_meant: fn(&TaskEntry) -> bool| {
+            ends.values().filter(|it| is_meant(it)).count() as u64
         };
-        let mut run = RunSummary {
-            record,
-            ok: 0,
-            failed: 0,
-            exit: None,
-        };
-        while let Some(entry) = run.record.next_entry()? {
-            match entry {
-                Entry::Open(_) => {}
-                Entry::Exit(code) => run.exit = Some(code),
-                Entry::Task(task) => {
-                    run.ok += u64::from(task.failure.is_none());
-                    run.failed += u64::from(task.failure.is_some());
-                    visit(task);
-                }
-            }
+        RunSummary {
+            run,
+            ok: count(|it| it.failure.is_none()),
+            failed: count(|it| it.failure.is_some() && !it.is_cancelled),
+            ends,
         }
-        Ok(Some(run))
     }
 
     fn state(&self) -> &'static str {
         match self.ok + self.failed {
-            _ if self.record.is_running => "running",
-            ended if ended == self.record.start.tasks => "ended",
+            ended if ended == self.run.start.tasks => "ended",
+            _ if self.run.is_running => "running",
+            _ if self.run.start.job_log.is_empty() => "submitted",
             _ => "incomplete",
         }
     }
 
-    fn started(&self) -> String {
-        let ms = i64::try_from(self.record.start.started_ms).unwrap_or_default();
-        let at = Timestamp::from_millisecond(ms).unwrap_or_default();
-        at.to_zoned_datetime(TimeZone::system())
-            .strftime("%Y-%m-%d %H:%M")
-            .to_string()
-    }
-
     fn command_line(&self) -> String {
-        format!("muster {}", shell_quote(&self.record.start.words))
+        format!("muster {}", shell_quote(&self.run.start.words))
     }
 
     fn to_json(&self) -> Value {
-        let start = &self.record.start;
+        let start = &self.run.start;
         json!({
-            "run": self.record.number,
+            "run": self.run.number,
             "started_ms": start.started_ms,
             "state": self.state(),
-            "exit_code": self.exit,
+            "exit_code": self.run.exit,
             "directory": os_text::display(&start.directory),
             "command": self.command_line(),
             "tasks": start.tasks,

@@ -1,4 +1,4 @@
-//! Formats durations for tables.
+//! Formats durations and times for tables.
 
 /// Rounds milliseconds up to minutes and formats them in two units, such as `2h05m`.
 pub fn format_minutes(ms: u64) -> String {
@@ -9,4 +9,13 @@ pub fn format_minutes(ms: u64) -> String {
         (0, hours) => format!("{hours}h{:02}m", minutes % 60),
         (days, hours) => format!("{days}d{hours:02}h"),
     }
+}
+
+/// Returns the local date and time of a moment in milliseconds since 1970.
+pub fn local_time(ms: u64) -> String {
+    let at = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or_default());
+    let at = at
+        .unwrap_or_default()
+        .to_zoned_datetime(jiff::tz::TimeZone::system());
+    at.strftime("%Y-%m-%d %H:%M").to_string()
 }

@@ -32,6 +32,10 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
     for (reason, why) in [
         (ApartReason::SameName, "had the name of another and"),
         (
+            ApartReason::LaterRun,
+            "would have replaced that of a later run and",
+        ),
+        (
             ApartReason::ChangedMeanwhile,
             "would have replaced what changed meanwhile and",
         ),

@@ -10,9 +10,11 @@ use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::download::{TaskStreams, download, keep_unplaced};
 use muster_frontend::receive::notes::{RunNotes, TaskFacts};
-use muster_frontend::receive::result_places::{FileTime, ResultPlaces};
+use muster_frontend::receive::result_places::{ResultPlaces, TaskOrigin};
+use muster_frontend::records::deliveries::ResultSource;
+use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::signer::{Signer, locate};
-use muster_frontend::records::submitted_tasks::{SubmitDescription, SubmittedTasks};
+use muster_frontend::records::submitted_tasks::SubmitDescription;
 use muster_frontend::{Client, OutcomeWatch};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::outcome::{Outcome, OutcomeKind, ReturnedFile};
@@ -26,6 +28,7 @@ use muster_report::outcome::describe_outcome;
 use muster_transport::clock::Clock;
 use tokio::time::{MissedTickBehavior, interval};
 
+use super::late_entries::{LateEntries, ReceivedTask};
 use super::selection::note_left_results;
 use super::{People, Selection, other_tasks, worse};
 use crate::args::{ReceiveArgs, describe_tasks};
@@ -45,7 +48,8 @@ pub struct Receiver<'a> {
     scratch: Scratch,
     /// The place where the outputs may go.
     places: Arc<ResultPlaces>,
-    submitted: SubmittedTasks,
+    records: RecordedTasks,
+    entries: LateEntries,
     signer: Option<Signer>,
     has_named_foreign_dir: bool,
     /// The directories in which the awaited tasks were submitted.
@@ -73,15 +77,16 @@ impl<'a> Receiver<'a> {
         places: ResultPlaces,
     ) -> Result<Receiver<'a>, CommandError> {
         let clock = Clock::start();
-        let submitted = SubmittedTasks::read(selection.master)?;
+        let mut records = RecordedTasks::open(selection.master)?;
         Ok(Receiver {
             args,
             client,
             scratch: command_scratch(Cleanup::Remove)?,
             places: Arc::new(places),
-            origins: submitted.origins(client, &selection.watched),
+            origins: records.origins(client, &selection.watched)?,
             has_named_origin: false,
-            submitted,
+            entries: LateEntries::new(records.state()),
+            records,
             signer: None,
             has_named_foreign_dir: false,
             people: selection.people,
@@ -142,7 +147,7 @@ impl<'a> Receiver<'a> {
     /// Waits for tasks whose results do not come here, reports them, and returns their exit code.
     pub async fn await_others(&self, tasks: &TaskSet) -> Result<ExitCode, CommandError> {
         let mut exit = other_tasks::await_ends(self.client, tasks, self.args).await?;
-        for (tasks, dir) in self.submitted.unplaced(self.client, tasks) {
+        for (tasks, dir) in self.records.submitted.unplaced(self.client, tasks) {
             let (tasks, dir) = (
                 describe_tasks(&Vec::from_iter(tasks.ranges())),
                 escape_control(dir),
@@ -170,7 +175,9 @@ impl<'a> Receiver<'a> {
         if is_for_people && tally.done() > 0 && (tally.failed > 0 || io::stderr().is_terminal()) {
             eprintln!("{}", tally.summary(self.clock.now().since(self.started)));
         }
-        self.submitted.note_received(self.client, &self.received);
+        self.records
+            .submitted
+            .note_received(self.client, &self.received);
     }
 
     async fn find_tasks_of_others(&self, outcomes: &[Outcome]) -> Result<TaskSet, CommandError> {
@@ -184,12 +191,15 @@ impl<'a> Receiver<'a> {
     /// Brings the outputs of `outcomes`, prints them, and tells the master that they are delivered.
     async fn receive(&mut self, outcomes: &[Outcome]) -> Result<(), CommandError> {
         let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
-        self.submitted.await_records(self.client, &tasks).await?;
+        self.records
+            .submitted
+            .await_records(self.client, &tasks)
+            .await?;
         let dirs = self.output_dirs(outcomes)?;
         let default = self.args.output_dir();
         let output_dir = |task| dirs.get(&task).map_or(default, PathBuf::as_path).to_owned();
-        let places = &self.places;
-        places.set_submit_times(self.submit_times(outcomes).await?);
+        let places = &Arc::clone(&self.places);
+        places.set_origins(self.origins_of(outcomes).await?);
         let written = download(
             self.client,
             self.scratch.path(),
@@ -198,18 +208,25 @@ impl<'a> Receiver<'a> {
             output_dir,
         )
         .await?;
-        let kept = keep_unplaced(self.client, places).await?;
-        let mut unplaced = Vec::new();
-        places.note(|notes| unplaced.append(&mut notes.unplaced));
-        eprint!("{}", describe_unplaced(&kept));
-        if kept.first.is_some() {
-            let unplaced = unplaced
-                .iter()
-                .filter_map(|result| self.client.identify(result.task));
-            self.submitted.note_unplaced(unplaced.collect(), &kept.dir);
+        let commands = self.commands_of(outcomes).await?;
+        for (outcome, written) in outcomes.iter().zip(&written) {
+            let task = ReceivedTask {
+                outcome,
+                written,
+                output_dir: &output_dir(outcome.task),
+                command: commands.get(&outcome.task).map(Vec::as_slice),
+            };
+            match self.records.find(self.client, outcome.task)? {
+                Some(found) => self.entries.add(found, task, places),
+                None => drop(places.take_files(outcome.task)),
+            }
+        }
+        self.entries.write();
+        self.keep_unplaced().await?;
+        if let Some(warning) = self.client.take_restore_warning() {
+            print_warnings([warning]);
             self.note_exit(ExitCode::Failed);
         }
-        let commands = self.commands_of(outcomes).await?;
         for (outcome, written) in outcomes.iter().zip(written) {
             if outcome.is_cancelled() {
                 self.note_exit(ExitCode::Cancelled);
@@ -237,6 +254,25 @@ impl<'a> Receiver<'a> {
         Ok(self.client.mark_delivered(&tasks).await?)
     }
 
+    /// Keeps the results that could not be placed in the state directory, and says so.
+    async fn keep_unplaced(&mut self) -> Result<(), CommandError> {
+        let kept = keep_unplaced(self.client, &self.places).await?;
+        let mut unplaced = Vec::new();
+        self.places
+            .note(|notes| unplaced.append(&mut notes.unplaced));
+        eprint!("{}", describe_unplaced(&kept));
+        if kept.first.is_some() {
+            let unplaced = unplaced
+                .iter()
+                .filter_map(|result| self.client.identify(result.task));
+            self.records
+                .submitted
+                .note_unplaced(unplaced.collect(), &kept.dir);
+            self.note_exit(ExitCode::Failed);
+        }
+        Ok(())
+    }
+
     /// Adds an outcome to the notes. Returns whether a missing program is its whole failure.
     fn add_notes(
         &mut self,
@@ -244,7 +280,10 @@ impl<'a> Receiver<'a> {
         written: &TaskStreams,
         command: Option<&[String]>,
     ) -> bool {
-        let description = self.submitted.description(self.client, outcome.task);
+        let description = self
+            .records
+            .submitted
+            .description(self.client, outcome.task);
         if let Some((submit, described)) = description {
             let unmatched = self.patterns.entry(submit);
             let unmatched =
@@ -273,7 +312,10 @@ impl<'a> Receiver<'a> {
             let dir = match &outcome.output_dir {
                 Some(given) => self.locate(given),
                 // A master of an earlier release has kept none.
-                None => self.submitted.output_dir(self.client, outcome.task)?,
+                None => self
+                    .records
+                    .submitted
+                    .output_dir(self.client, outcome.task)?,
             };
             let dir = dir.or_else(|| self.origin_as_place(outcome));
             dirs.extend(dir.map(|dir| (outcome.task, dir)));
@@ -284,8 +326,7 @@ impl<'a> Receiver<'a> {
     /// Returns the directory of a task's submit, if the wait has submits of several directories.
     /// Says once where outputs go, if that is not both the current directory and that of the submit.
     fn origin_as_place(&mut self, outcome: &Outcome) -> Option<PathBuf> {
-        let (_, submit) = self.submitted.description(self.client, outcome.task)?;
-        let origin = submit.origin.as_ref()?;
+        let origin = &self.records.origin_of(self.client, outcome.task).ok()??;
         if !self.origins.contains(origin) {
             self.origins.insert(origin.clone());
         }
@@ -355,18 +396,35 @@ impl<'a> Receiver<'a> {
         Ok(commands)
     }
 
-    /// Returns when tasks were submitted. The master knows it for those of other computers and of
-    /// programs, by its own clock.
-    async fn submit_times(
-        &self,
+    /// Returns when and in which runs tasks were submitted. The master knows the times for those of
+    /// other computers and of programs, by its own clock.
+    async fn origins_of(
+        &mut self,
         outcomes: &[Outcome],
-    ) -> Result<HashMap<TaskId, FileTime>, CommandError> {
-        let (mut times, mut unrecorded) = (HashMap::new(), Vec::new());
-        for task in outcomes.iter().map(|outcome| outcome.task) {
-            match self.submitted.submit_time(self.client, task) {
-                Some(time) => times.extend([(task, time)]),
-                None => unrecorded.push(task),
-            }
+    ) -> Result<HashMap<TaskId, TaskOrigin>, CommandError> {
+        let (mut origins, mut unrecorded) = (HashMap::new(), Vec::new());
+        for outcome in outcomes {
+            let task = outcome.task;
+            let submitted = self.records.submitted.submit_time(self.client, task);
+            let found = self.records.find(self.client, task)?;
+            let submitted = submitted.or(found.map(|it| it.run.start.file_time));
+            let recorded = found.map(|it| {
+                let source = ResultSource {
+                    run: it.run.number,
+                    number: it.number,
+                    task,
+                    has_succeeded: outcome.is_done(),
+                };
+                (source, it.run.start.started_ms)
+            });
+            unrecorded.extend(submitted.is_none().then_some(task));
+            origins.insert(
+                task,
+                TaskOrigin {
+                    submitted,
+                    recorded,
+                },
+            );
         }
         let add = |record: &TaskRecord| {
             if let Some(ms) = record.submitted_ms {
@@ -375,11 +433,13 @@ impl<'a> Receiver<'a> {
                     (ms / 1_000) as i64,
                     (ms % 1_000) as i64 * 1_000_000 + 999_999,
                 );
-                times.entry(record.task).or_insert(time);
+                origins
+                    .entry(record.task)
+                    .and_modify(|it| it.submitted = it.submitted.or(Some(time)));
             }
         };
         self.for_each_record(unrecorded, add).await?;
-        Ok(times)
+        Ok(origins)
     }
 
     /// Visits the records from the first to the last of `tasks`, unless the master cannot list them.

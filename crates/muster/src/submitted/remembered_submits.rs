@@ -198,8 +198,11 @@ impl RememberedSubmits {
     ///
     /// # Errors
     /// The disk.
-    pub fn add_retried(&self, tasks: impl Iterator<Item = TaskId>) -> io::Result<()> {
-        self.write(&Line::Retried(tasks.map(|task| task.0).collect()))
+    pub fn add_retried(&self, tasks: &[TaskId]) -> io::Result<()> {
+        if tasks.is_empty() {
+            return Ok(());
+        }
+        self.write(&Line::Retried(tasks.iter().map(|task| task.0).collect()))
     }
 
     fn write(&self, line: &Line) -> io::Result<()> {

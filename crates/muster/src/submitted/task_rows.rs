@@ -93,14 +93,6 @@ impl TaskRows {
     }
 }
 
-impl FromIterator<SubmittedPart> for TaskRows {
-    fn from_iter<I: IntoIterator<Item = SubmittedPart>>(parts: I) -> TaskRows {
-        let mut rows = TaskRows::default();
-        parts.into_iter().for_each(|part| rows.add(part));
-        rows
-    }
-}
-
 impl Run {
     fn is_followed_by(&self, task: TaskId, row: u64) -> bool {
         self.first_task.0 + self.count == task.0 && self.first_row + self.count == row

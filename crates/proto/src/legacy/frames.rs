@@ -134,6 +134,7 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
             begins: None,
             rows: Vec::new(),
             amends: Vec::new(),
+            groups: Vec::new(),
         }
         .into())
     } else if kind == FrameKind::Reports {

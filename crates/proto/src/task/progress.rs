@@ -78,12 +78,14 @@ pub struct Checkpoint {
     pub charged_time: Span,
     /// The periodic stops in a row that saved nothing. Each doubles the interval.
     pub empty_stops: u8,
+    /// Whether its task has ended without success, and a retry may continue from it. The master sets it.
+    pub is_final: bool,
 }
 
 tagged_fields!(Checkpoint {
     fixed: [files, layout, stdout, stderr, run_time],
     required: [],
-    ignorable: [withheld, charged_time, empty_stops],
+    ignorable: [withheld, charged_time, empty_stops, is_final],
 });
 
 impl TaskProgress {

@@ -15,7 +15,7 @@ use crate::peer::{Peer, is_name};
 use crate::protection::Protection;
 use crate::submit::{OutputDir, Rows};
 use crate::task::{BATCH_JOB_BYTES_MAX, InPlace, InputFile, OutputFile, TaskBody, Template};
-use crate::wire::frames::{Assign, ExplainSubject, Frame, Hello, Offer, Submit};
+use crate::wire::frames::{Assign, ExplainSubject, Frame, Hello, Offer, Submit, TaskGroup};
 use crate::wire::status::StatusReply;
 use crate::wire::{activity, pools};
 
@@ -52,6 +52,9 @@ impl Bounded for Frame {
             Frame::Delivered(frame) => all(&frame.tasks),
             Frame::CancelWaiting(frame) => frame.ranges.len() <= RANGES_MAX,
             Frame::RetryTasks(frame) => all(&frame.tasks),
+            Frame::RetryChanged(frame) => all(&frame.tasks) && all(&frame.changed),
+            Frame::KeyedTasks(frame) => all(&frame.tasks),
+            Frame::ReleaseKeys(frame) => all(&frame.tasks),
             Frame::Retried(frame) => all(&frame.tasks),
             Frame::ProjectInfo(frame) => frame.is_within(),
             Frame::Activity(frame) => frame.is_within(),
@@ -94,6 +97,7 @@ impl Bounded for Frame {
             | Frame::QueryStates(_)
             | Frame::Follow(_)
             | Frame::QuerySubmit(_)
+            | Frame::KeysReleased(_)
             | Frame::PoolCapacity(_)
             | Frame::CatalogCancel(_)
             | Frame::ReplicaHello(_) => true,
@@ -182,17 +186,23 @@ impl Bounded for Submit {
     fn within(&self) -> bool {
         let rows: u64 = self.rows.iter().map(|it| u64::from(it.count)).sum();
         let is_run = |it: &Rows| it.count > 0 && it.row < u64::MAX / 2;
+        let has_keys = self.has_keys();
+        let is_group = |it: &TaskGroup| {
+            !it.tasks.is_empty() && it.keys.len() == if has_keys { it.tasks.len() } else { 0 }
+        };
+        let mut tasks = self.templates().flat_map(|(_, tasks)| tasks);
         (self.rows.is_empty() || rows == self.tasks.len() as u64)
             && self.rows.iter().all(is_run)
             && (self.amends.is_empty() || self.amends.len() == self.tasks.len())
-            && self.tasks.iter().all(|task| task.progress.is_none())
             && self
                 .begins
                 .iter()
                 .all(|note| note.len() <= SUBMIT_NOTE_BYTES_MAX)
-            && all(&self.tasks)
-            && self.template.within()
-            && self.tasks.iter().all(Bounded::within)
+            && (self.groups.is_empty() || self.tasks.is_empty() && self.begins.is_none())
+            && self.groups.iter().all(is_group)
+            && tasks.clone().count() <= BATCH_MAX
+            && self.templates().all(|(template, _)| template.within())
+            && tasks.all(|task| task.progress.is_none() && task.within())
     }
 }
 

@@ -13,7 +13,7 @@ use crate::protection::ProtectionCounts;
 use crate::resources::Resources;
 use crate::submit::Rows;
 use crate::tagged::{self, DecodeError};
-use crate::task::{Basis, TaskBody, Template};
+use crate::task::{Basis, InputFile, TaskBody, Template};
 use crate::time::Span;
 use crate::wire::activity::Activity;
 use crate::wire::catalog::{
@@ -23,9 +23,11 @@ use crate::wire::demand::{Demand, PoolCapacity};
 use crate::wire::drains::Drains;
 use crate::wire::inspect::{Inspect, InspectReply};
 use crate::wire::interruptions::{Speculate, Vacate};
+use crate::wire::keys::{KeyedTasks, KeysReleased, ReleaseKeys, WorkKey};
 use crate::wire::live_output::{Follow, ReadOutput, ReadOutputReply};
 use crate::wire::pools::Pools;
 use crate::wire::project::ProjectInfo;
+use crate::wire::retry::RetryChanged;
 use crate::wire::site_data::{FindData, FoundData};
 use crate::wire::status::{Status, StatusReply};
 use crate::wire::submits::{QuerySubmit, SubmitInfo};
@@ -202,6 +204,12 @@ frames! {
     Inspect = 59,
     /// The reply to [`Frame::Inspect`].
     InspectReply = 60,
+    /// The reply to a [`Frame::Submit`] with keys. Since version 10.
+    KeyedTasks = 61,
+    /// Ends the keys of tasks. Since version 10.
+    ReleaseKeys = 62,
+    /// The reply to [`Frame::ReleaseKeys`].
+    KeysReleased = 63,
     /// A client wants something of the catalog.
     CatalogRequest = 64,
     /// Cancels a request to the catalog.
@@ -212,6 +220,8 @@ frames! {
     ReplicaHello = 67,
     /// A Raft message between replicas.
     RaftMessage = 68,
+    /// Runs ended tasks again with other options. Since version 10.
+    RetryChanged = 69,
 }
 
 /// The first frame each way: settles the version.
@@ -444,13 +454,51 @@ pub struct Submit {
     pub rows: Vec<Rows>,
     /// If not empty, no task is added. These failed tasks get the inputs of `tasks` for their retry.
     pub amends: Vec<TaskId>,
+    /// Tasks with several templates or with keys, instead of `tasks`. After a crash, the answer to
+    /// a repeated submit without keys may count only the first groups.
+    pub groups: Vec<TaskGroup>,
 }
 
 tagged_fields!(Submit {
     fixed: [session, sequence, template, tasks],
-    required: [amends],
+    required: [amends, groups],
     ignorable: [begins, rows],
 });
+
+/// Tasks of one template in a [`Submit`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskGroup {
+    /// Their common part.
+    pub template: Arc<Template>,
+    /// The tasks.
+    pub tasks: Vec<TaskBody>,
+    /// The key of each task, or none. If one task of a submit has a key, all have.
+    pub keys: Vec<WorkKey>,
+}
+
+impl Submit {
+    /// Iterates over its templates, each with its tasks.
+    pub fn templates(&self) -> impl Iterator<Item = (&Template, &[TaskBody])> + Clone {
+        let groups = self.groups.iter().map(|it| (&*it.template, &it.tasks[..]));
+        [(&*self.template, &self.tasks[..])]
+            .into_iter()
+            .chain(groups)
+    }
+
+    /// Iterates over the files that its tasks need.
+    pub fn files(&self) -> impl Iterator<Item = &InputFile> {
+        self.templates().flat_map(|(template, tasks)| {
+            template
+                .files()
+                .chain(tasks.iter().flat_map(TaskBody::files))
+        })
+    }
+
+    /// Whether its tasks have keys.
+    pub fn has_keys(&self) -> bool {
+        self.groups.iter().any(|group| !group.keys.is_empty())
+    }
+}
 
 /// The answer to a submit, when its tasks are durable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -42,6 +42,8 @@ fn senders(kind: FrameKind) -> &'static str {
         FrameKind::StopTasks => "    us ",
         FrameKind::RetryTasks => "    us ",
         FrameKind::CancelWaiting => "    us ",
+        FrameKind::RetryChanged | FrameKind::ReleaseKeys => "    us ",
+        FrameKind::KeyedTasks | FrameKind::KeysReleased => "m      ",
         FrameKind::Retried => "m      ",
         FrameKind::CopyStarted => "m      ",
         FrameKind::RaiseEpoch => " fw    ",

@@ -327,6 +327,7 @@ impl Draw {
             run_time: Span(self.number()),
             charged_time: Span(self.number()),
             empty_stops: self.small() as u8,
+            is_final: false,
         }
     }
 

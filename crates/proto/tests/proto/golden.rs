@@ -35,7 +35,7 @@ pub fn decoded(bytes: &[u8]) -> Option<Frame> {
     Frame::decode(Header::read(*head).ok()?, payload).ok()
 }
 
-fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
+pub fn golden(name: &str, lines: &[Vec<u8>], advice: &str) {
     let hex = |bytes: &Vec<u8>| {
         bytes
             .iter()
@@ -254,6 +254,7 @@ fn no_golden_file_is_without_its_kind() {
     known.extend(tagged.map(|kind| file_name(*kind, 9)));
     known.extend(earlier_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
     known.extend(["bulk", "origins", "proofs", "siblings"].map(|name| format!("{name}.2.hex")));
+    known.push(file_name(FrameKind::Submit, 10));
     known.sort();
     let entries = fs::read_dir(golden_dir()).expect("the folder").flatten();
     let mut found: Vec<String> = entries
@@ -382,7 +383,7 @@ fn proofs_are_asked_for_in_the_bytes_they_were() {
 
 #[test]
 fn numbers_that_are_contracts_stay() {
-    assert_eq!(VERSIONS, (1, 9));
+    assert_eq!(VERSIONS, (1, 10));
     assert_eq!((ABSENT, REQUEST_BYTES_MAX), (u64::MAX, 32_784));
     let codes = [
         (CloseCode::Done, 0),

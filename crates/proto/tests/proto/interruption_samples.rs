@@ -96,6 +96,7 @@ fn checkpoint() -> Checkpoint {
         run_time: Span::secs(300),
         charged_time: Span::secs(60),
         empty_stops: 2,
+        is_final: false,
     }
 }
 

@@ -9,6 +9,7 @@ mod golden;
 mod hostile;
 mod interruption_samples;
 mod json;
+mod key_samples;
 mod later_samples;
 mod samples;
 mod status_samples;

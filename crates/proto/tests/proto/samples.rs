@@ -130,6 +130,10 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::Activity | FrameKind::Inspect | FrameKind::InspectReply => {
             crate::view_samples::of(kind)
         }
+        FrameKind::KeyedTasks
+        | FrameKind::ReleaseKeys
+        | FrameKind::KeysReleased
+        | FrameKind::RetryChanged => crate::key_samples::of(kind),
         FrameKind::Drains => drains(),
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
         FrameKind::TimeLeft => time_left(),

@@ -129,6 +129,7 @@ class Mailbox:
         """The number of the oldest result that can be claimed, and whether there is one to wait for."""
         with self._lock:
             if wanted is None:
+                self._core.await_dormant()
                 number = next(iter(self._done), None)
                 is_open = bool(self.tasks) or self._core.untaken() > 0
             else:
@@ -146,6 +147,7 @@ class Mailbox:
         try:
             # One step, before and after which a signal may come.
             taken.extend(map(self._done.pop, (number,)))
+            self._core.mark_taken(taken[0].task_number)
             if self._keeps:
                 self._core.accept([taken[0].task_number])
             return taken[0]

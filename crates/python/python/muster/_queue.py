@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import json
+import sys
 import time
 import weakref
 from typing import (
@@ -106,6 +107,9 @@ class Queue:
             _files.await_in_place(task.inputs, awaited)
         inputs = _files.staged([] if task.in_place else task.inputs, awaited)
         self._mailbox.post(task, task._options(), (task.words, inputs, _files.landings(task.outputs, ""), awaited))
+        for source, _ in task.inputs:
+            if isinstance(source, _files.TaskOutput) and source.task.result is not None:
+                self._core.mark_taken(source.task.result.task_number)
         return task
 
     def submit_all(self, tasks: Iterable[Task]) -> list[Task]:
@@ -327,7 +331,10 @@ class Queue:
         return self._core.address[1]
 
     def close(self) -> None:
-        """Ends the queue. Tasks of a project are kept for the next program; others are cancelled."""
+        """Ends the queue. Tasks of a project are kept for the next program; others are cancelled.
+
+        The keys of results that were taken end here, unless an exception is ending the program.
+        """
         # At the end of a program a finalizer can be taken back, but does nothing any more.
         if self._end.detach() is not None:
             _close(self._core, not self._keeps)
@@ -350,7 +357,7 @@ def connect(
     *,
     keys: str | None = None,
     catalog: str | Sequence[str] | None = None,
-    patience: float = 60.0,
+    patience: float | None = None,
 ) -> Queue:
     """Connects to a running master and returns its queue.
 
@@ -358,7 +365,8 @@ def connect(
         master's address, ``HOST:PORT``.
     :param keys: The directory with the keys of the federation; by default your own.
     :param catalog: Addresses of the catalog's replicas; by default those of the environment's ``MUSTER_CATALOG``.
-    :param patience: Seconds after which the connection to an unreachable master fails.
+    :param patience: Seconds after which the connection to an unreachable master fails. By default a master may
+        be away for 15 minutes, as for a command, and has one minute for its first answer.
     :raises ConnectionError: if the master cannot be reached or refuses the connection.
     """
     keys = str(keys or _places.keys())
@@ -391,8 +399,20 @@ def start_master(project: str, **fields: Any) -> Core:
     return Core.open({"project": project, "base": str(_places.queues()), **defaults, **fields})
 
 
+def _has_failed() -> bool:
+    """Whether the program is handling an exception, or has ended with one."""
+    error = sys.exc_info()[1]
+    if error is None and not hasattr(sys, "ps1"):
+        error = getattr(sys, "last_value", None)
+    if isinstance(error, SystemExit):
+        return error.code not in (0, None)
+    return error is not None and not isinstance(error, GeneratorExit)
+
+
 def _close(core: Core, kill: bool) -> None:
     try:
+        if _has_failed():
+            core.keep_keys()
         core.close(kill)
     except (MusterError, OSError):
         # There is no way to handle it.

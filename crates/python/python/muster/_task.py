@@ -127,10 +127,11 @@ class Task(_files.Maker):
         task waits for them.
     :param tag: Anything that helps you to recognise the task.
     :param key: A unique name for this work, so that a program that is started again does not repeat it. If the master has your task of
-        the same key and category, and its result has not been taken, this task continues that one. The earlier task is cancelled and
-        replaced instead if it has failed, if its command, variables, output names, software or options differ, or if a task that this
-        one waits for runs again. Inputs, the directory of ``in_place`` and predecessors that you no longer name are not compared: put
-        their version into the key.
+        the same key and category, this task continues that one and gets its result. A key holds until you have taken its result, or that
+        of a successor, and closed the queue without an exception. The earlier task is replaced instead if it has failed, if its command,
+        variables, outputs, software or the contents of its inputs differ, or if a task that this one waits for runs again. One that
+        has not ended is also replaced if its options differ. Files that a task reads in place are not compared: put their version into
+        the key.
     :param inputs: Another name of ``input``, as ``outputs`` is of ``output``.
     """
 

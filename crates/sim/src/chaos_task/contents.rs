@@ -168,6 +168,7 @@ impl Written {
             run_time,
             charged_time: Span::ZERO,
             empty_stops: 0,
+            is_final: false,
         }
     }
 

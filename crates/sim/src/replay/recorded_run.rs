@@ -99,6 +99,8 @@ impl RecordedRun {
             | MasterEvent::LeasedAhead(_)
             | MasterEvent::Amended(_)
             | MasterEvent::OutputsDropped(_)
+            | MasterEvent::KeysReclaimed(_)
+            | MasterEvent::KeysReleased(_)
             | MasterEvent::DataRead(..)
             | MasterEvent::Ready(_)
             | MasterEvent::SubmittedBy(..)
@@ -139,6 +141,7 @@ impl RecordedRun {
             | StatePart::Ends(_)
             | StatePart::CachedOutputs(_)
             | StatePart::Readers(_)
+            | StatePart::Keys(_)
             | StatePart::Recomputed(..)
             | StatePart::Submit(_) => {}
         }

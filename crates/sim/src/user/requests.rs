@@ -195,6 +195,7 @@ impl User {
                 begins: None,
                 rows: Vec::new(),
                 amends,
+                groups: Vec::new(),
             },
             out,
         );

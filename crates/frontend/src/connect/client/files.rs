@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 use super::connect::check_dial_error;
 use super::local_store::LocalStore;
 use super::master_address::MasterAddress;
-use super::receive_files::{Download, DownloadTarget};
+use super::receive_files::Download;
 use super::send_files::send_missing;
 use super::write_files::{ResultFile, path_of};
 use super::{ClientError, ClientOptions};
@@ -147,14 +147,9 @@ impl FileTransfers {
     }
 
     /// See [`Client::get_files`](super::Client::get_files).
-    pub(super) async fn get(
-        &self,
-        root: &Path,
-        targets: &[DownloadTarget],
-    ) -> Result<(), ClientError> {
-        let files: Vec<ResultFile> = targets.iter().map(ResultFile::plain).collect();
+    pub(super) async fn get(&self, root: &Path, files: &[ResultFile]) -> Result<(), ClientError> {
         let places = Arc::default();
-        let mut download = Download::new(root, &places, &files).await?;
+        let mut download = Download::new(root, &places, files).await?;
         self.receive(&mut download).await
     }
 

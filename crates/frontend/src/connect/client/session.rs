@@ -11,9 +11,9 @@ use muster_proto::task::FileRef;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     Answer, CloseCode, DataUnavailable, Delivered, Demand, DescribeQueue, DrainWindow,
-    ExplainSubject, FoundData, Frame, InspectReply, Outcomes, OutputChunk, OutputUnavailable,
-    Pools, QueueInfo, ReadOutputReply, StateRange, Status, StatusReply, SubmitRecord,
-    SubmitRefusal, Submitted, VERSIONS,
+    ExplainSubject, FoundData, Frame, InspectReply, KeyedTasks, Outcomes, OutputChunk,
+    OutputUnavailable, Pools, QueueInfo, ReadOutputReply, StateRange, Status, StatusReply,
+    SubmitRecord, SubmitRefusal, Submitted, VERSIONS,
 };
 use muster_proto::{Role, TaskId};
 use quinn::SendStream;
@@ -23,7 +23,8 @@ use tokio::time::timeout;
 use super::connect::{Connection, FirstTry, check_ending, connect};
 use super::files::FileTransfers;
 use super::identity_check::IdentityCheck;
-use super::{ClientError, ClientOptions};
+use super::outcome_digests::OutcomeDigests;
+use super::{ClientError, ClientOptions, TaskRange, to_ranges};
 use muster_transport::endpoint::{CloseReason, Link};
 use muster_transport::frames::FrameReader;
 
@@ -45,7 +46,9 @@ pub(super) enum SessionRequest {
 #[derive(Debug)]
 pub(super) enum ReplySender {
     /// To the submit with this sequence number.
-    Submitted(u64, oneshot::Sender<Result<(TaskId, u32), SubmitRefusal>>),
+    Submitted(u64, oneshot::Sender<Result<Vec<TaskRange>, SubmitRefusal>>),
+    /// To a release of keys.
+    Released(oneshot::Sender<()>),
     /// To a cancellation.
     Cancelled(oneshot::Sender<u64>),
     /// New numbers of tasks that run again; none if the release of the master does not do it.
@@ -87,6 +90,7 @@ pub(super) struct Session {
     watch: Option<OutcomeWatch>,
     /// Tasks whose outcomes the user has. A restarted master may send them again; they are dropped.
     delivered: TaskSet,
+    outcome_digests: Arc<OutcomeDigests>,
 }
 
 /// The current subscription to outcomes.
@@ -126,7 +130,12 @@ impl Session {
             unanswered: VecDeque::new(),
             watch: None,
             delivered: TaskSet::default(),
+            outcome_digests: Arc::default(),
         }
+    }
+
+    pub(super) fn outcome_digests(&self) -> Arc<OutcomeDigests> {
+        Arc::clone(&self.outcome_digests)
     }
 
     /// Maintains the connection until the client is closed or an error is permanent.
@@ -330,14 +339,39 @@ impl Session {
         }
     }
 
-    fn answer_submit(&mut self, submitted: &Submitted) {
-        if let Ok((first, count @ 1..)) = submitted.result {
-            self.identity
-                .note_issued(TaskId(first.0.saturating_add(u64::from(count) - 1)));
+    fn answer_submit(&mut self, sequence: u64, result: Result<Vec<TaskRange>, SubmitRefusal>) {
+        if let Some(last) = result.iter().flatten().map(|(_, last)| *last).max() {
+            self.identity.note_issued(last);
         }
-        let is_submit = |reply: &ReplySender| matches!(reply, ReplySender::Submitted(number, _) if *number == submitted.sequence);
+        let is_submit = |reply: &ReplySender| matches!(reply, ReplySender::Submitted(number, _) if *number == sequence);
         if let Some(ReplySender::Submitted(_, sender)) = self.take_reply(is_submit) {
-            sender.send(submitted.result).ok();
+            sender.send(result).ok();
+        }
+    }
+
+    fn answer_new_tasks(&mut self, submitted: &Submitted) {
+        let result = submitted.result.map(|(first, count)| {
+            let after = u64::from(count).checked_sub(1);
+            Vec::from_iter(after.map(|after| (first, TaskId(first.0.saturating_add(after)))))
+        });
+        self.answer_submit(submitted.sequence, result);
+    }
+
+    /// Passes on the tasks of keys. Their outcomes are wanted, also if they have come before.
+    fn answer_keyed_tasks(&mut self, keyed: KeyedTasks) {
+        for task in &keyed.tasks {
+            self.delivered.remove(*task);
+            if let Some(watch) = &mut self.watch {
+                watch.seen.remove(*task);
+            }
+        }
+        self.answer_submit(keyed.sequence, Ok(to_ranges(keyed.tasks)));
+    }
+
+    fn answer_release(&mut self) {
+        let is_release = |reply: &ReplySender| matches!(reply, ReplySender::Released(_));
+        if let Some(ReplySender::Released(sender)) = self.take_reply(is_release) {
+            sender.send(()).ok();
         }
     }
 
@@ -432,7 +466,9 @@ impl Session {
     fn handle_frame(&mut self, frame: Frame, bytes: &mut Vec<u8>) -> Result<(), UnexpectedFrame> {
         // Sending a reply fails if the caller has stopped waiting.
         match frame {
-            Frame::Submitted(submitted) => self.answer_submit(&submitted),
+            Frame::Submitted(submitted) => self.answer_new_tasks(&submitted),
+            Frame::KeyedTasks(keyed) => self.answer_keyed_tasks(keyed),
+            Frame::KeysReleased(_) => self.answer_release(),
             Frame::SubmitInfo(info) => self.answer_record(info.record),
             Frame::TaskStates(states) => self.answer_states(states.ranges),
             Frame::Cancelled(cancelled) => self.answer_cancel(cancelled.count),
@@ -486,6 +522,8 @@ impl Session {
             | Frame::CancelTasks(_)
             | Frame::StopTasks(_)
             | Frame::RetryTasks(_)
+            | Frame::RetryChanged(_)
+            | Frame::ReleaseKeys(_)
             | Frame::CancelWaiting(_)
             | Frame::Status(_)
             | Frame::Explain(_)
@@ -526,6 +564,7 @@ impl Session {
         let was_empty = outcomes.outcomes.is_empty();
         outcomes.outcomes.retain(|outcome| {
             let task = outcome.task;
+            self.outcome_digests.add(outcome);
             if self.delivered.contains(task) {
                 repeated.push(task);
                 return false;

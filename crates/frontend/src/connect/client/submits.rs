@@ -6,7 +6,7 @@ use muster_proto::legacy::{LAST_VERSION, capabilities_of};
 use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
 use muster_proto::submit::{Rows, SubmitKey};
 use muster_proto::task::{TaskBody, Template};
-use muster_proto::wire::{QuerySubmit, Submit, SubmitRecord};
+use muster_proto::wire::{KEYS_VERSION, QuerySubmit, ReleaseKeys, Submit, SubmitRecord, TaskGroup};
 use muster_proto::{Capabilities, TaskId};
 
 use crate::describe::task_options::identity_of;
@@ -68,15 +68,60 @@ impl Client {
         self.check_release(template, &tasks.bodies)?;
         let mut ranges: Vec<TaskRange> = Vec::new();
         for frame in split_into_frames(&Arc::new(template.clone()), tasks)? {
-            let (first, count) = self.submit_frame(frame).await?;
-            let last = TaskId(first.0 + u64::from(count).saturating_sub(1));
-            match ranges.last_mut() {
-                _ if count == 0 => {}
-                Some((_, before)) if before.0 + 1 == first.0 => *before = last,
-                Some(_) | None => ranges.push((first, last)),
+            for (first, last) in self.submit_frame(frame).await? {
+                match ranges.last_mut() {
+                    Some((_, before)) if before.0 + 1 == first.0 => *before = last,
+                    Some(_) | None => ranges.push((first, last)),
+                }
             }
         }
         Ok(ranges)
+    }
+
+    /// Submits groups that fit one frame, and returns their tasks in order. That needs
+    /// [`Client::keeps_keys`].
+    pub(crate) async fn submit_groups(
+        &self,
+        mut groups: Vec<TaskGroup>,
+    ) -> Result<Vec<TaskRange>, ClientError> {
+        let mut ranges = Vec::new();
+        while !groups.is_empty() {
+            let frame = Submit {
+                groups: groups.clone(),
+                ..Submit::default()
+            };
+            let accepted = self.submit_frame(frame).await?;
+            // A master that has crashed may have recorded only the first groups.
+            let mut count: u64 = accepted
+                .iter()
+                .map(|(first, last)| last.0 - first.0 + 1)
+                .sum();
+            groups.retain(|group| {
+                let is_left = count == 0;
+                count = count.saturating_sub(group.tasks.len() as u64);
+                is_left
+            });
+            ranges.extend(accepted);
+        }
+        Ok(ranges)
+    }
+
+    /// Ends the keys of ended tasks, and with `includes_delivered` those of all delivered ones.
+    pub(crate) async fn release_keys(&self, frame: ReleaseKeys) -> Result<(), ClientError> {
+        for tasks in frame.tasks.chunks(BATCH_MAX) {
+            let part = ReleaseKeys {
+                tasks: tasks.to_vec(),
+                includes_delivered: frame.includes_delivered,
+            };
+            self.request(part.into(), ReplySender::Released).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the master looks up keys, takes several templates at once, and changes the options
+    /// of a retry. Earlier releases do not.
+    pub fn keeps_keys(&self) -> bool {
+        self.identity.version() >= KEYS_VERSION
     }
 
     /// Returns a template as a part of this client's submit. Tasks with limits have a submit for
@@ -163,7 +208,7 @@ impl Client {
         }
     }
 
-    async fn submit_frame(&self, frame: Submit) -> Result<(TaskId, u32), ClientError> {
+    async fn submit_frame(&self, frame: Submit) -> Result<Vec<TaskRange>, ClientError> {
         // The lock keeps the frames of a session in order, as the master requires.
         let mut submits = self.submits.lock().await;
         submits.sequence += 1;
@@ -173,10 +218,7 @@ impl Client {
             sequence,
             ..frame
         };
-        let inputs = frame
-            .template
-            .files()
-            .chain(frame.tasks.iter().flat_map(TaskBody::files));
+        let inputs = frame.files();
         let named = self
             .files
             .unsubmitted_among(inputs.map(|input| input.file.digest));

@@ -9,7 +9,7 @@ use muster_proto::wire::{
     DescribeQueue, Explain, ExplainSubject, KnownState, QueryStates, QueueInfo, QueueSize,
     StateRange,
 };
-use muster_proto::{Role, TaskId};
+use muster_proto::{MasterId, Role, TaskId};
 use tokio::sync::oneshot;
 
 use super::session::{ReplySender, SessionRequest};
@@ -40,6 +40,13 @@ impl Client {
     pub fn identify(&self, task: TaskId) -> Option<TaskIdentity> {
         self.identity
             .with_numbering(|numbering| numbering.identify(task))?
+    }
+
+    /// Returns the master's id, once it has answered a request.
+    pub fn master_id(&self) -> MasterId {
+        self.identity
+            .with_numbering(|numbering| numbering.master)
+            .unwrap_or_default()
     }
 
     /// Returns the incarnations of such tasks.

@@ -77,7 +77,7 @@ impl ResultFile {
     }
 
     /// A file that belongs to no task and gets the permissions of a new file.
-    pub(super) fn plain(target: &DownloadTarget) -> ResultFile {
+    pub(crate) fn plain(target: &DownloadTarget) -> ResultFile {
         ResultFile {
             target: target.clone(),
             task: TaskId(0),

@@ -19,7 +19,7 @@ pub struct CommandWord {
 
 impl CommandWord {
     /// Creates a word that no shell reads.
-    pub(super) fn literal(text: String) -> CommandWord {
+    pub(crate) fn literal(text: String) -> CommandWord {
         CommandWord {
             text,
             pattern: None,

@@ -54,7 +54,7 @@ impl<T: AsRef<str>> FromIterator<T> for SentFiles {
 }
 
 /// Returns a path without `.`, repeated slashes, a slash at its end, and needless escapes.
-pub(super) fn normalize(path: &str) -> String {
+pub(crate) fn normalize(path: &str) -> String {
     let parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
     let root = if path.starts_with('/') { "/" } else { "" };
     let plain = format!("{root}{}", Vec::from_iter(parts).join("/"));
@@ -62,7 +62,7 @@ pub(super) fn normalize(path: &str) -> String {
 }
 
 /// Iterates over the directories above a path, and the path itself.
-pub(super) fn with_directories(path: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn with_directories(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/')
         .map(|(at, _)| &path[..at])
         .chain([path])

@@ -60,6 +60,22 @@ pub enum EnsembleError {
         "--in-place copies no files, so it cannot be used with --input-from; use --after, and let both tasks run in place"
     )]
     MadeInPlace,
+    /// A task in place names a file that a predecessor returns from a sandbox.
+    #[error(
+        "{name} is an output of {task} that is not here yet, and --in-place copies no files: wait for that task first, or let both steps run in place"
+    )]
+    PassedInPlace {
+        /// The predecessor.
+        task: muster_proto::TaskId,
+        /// The file.
+        name: String,
+    },
+    /// A task names too many outputs of its predecessors.
+    #[error(
+        "a task names more outputs of its predecessors than the limit of {}: wait for these tasks first",
+        muster_proto::limits::FILES_PER_TASK_MAX - 1
+    )]
+    ManyPassedFiles,
     /// Some tasks would have no predecessor of their own.
     #[error(
         "--after-each names {predecessors} task(s) for {tasks}; name one for each, or use --after"
@@ -106,6 +122,8 @@ impl Diagnostic for EnsembleError {
         match self {
             EnsembleError::ArgumentSources(_)
             | EnsembleError::MadeInPlace
+            | EnsembleError::PassedInPlace { .. }
+            | EnsembleError::ManyPassedFiles
             | EnsembleError::FewPredecessors { .. } => "MU0502",
             EnsembleError::Argv { .. } => "MU0503",
             EnsembleError::File { .. } => "MU0504",

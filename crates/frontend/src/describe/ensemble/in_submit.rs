@@ -124,7 +124,7 @@ fn contents<'a>(
 }
 
 /// Whether a variable differs from one login or shell to the next. Tasks in place get all variables.
-fn is_of_session(name: &str) -> bool {
+pub(crate) fn is_of_session(name: &str) -> bool {
     const NAMES: &str = "_ SHLVL OLDPWD DISPLAY STY KRB5CCNAME GPG_TTY GPG_AGENT_INFO INVOCATION_ID JOURNAL_STREAM SYSTEMD_EXEC_PID \
         MANAGERPID SESSION_MANAGER XAUTHORITY WAYLAND_DISPLAY COLORTERM COLUMNS LINES LS_COLORS MOTD_SHOWN SECURITYSESSIONID";
     const PREFIXES: &str = "SSH_ TERM TMUX XDG_SESSION_ XDG_VTNR XDG_SEAT WINDOW DBUS_SESSION_ GNOME_ KONSOLE_ KITTY_ ALACRITTY_ \

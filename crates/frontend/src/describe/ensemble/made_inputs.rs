@@ -73,6 +73,7 @@ impl Ensemble {
     pub(super) fn local_inputs(
         &self,
         mut sandbox_files: SandboxFiles,
+        passed: &[Dependency],
         input_files: &mut InputFiles,
     ) -> Result<Vec<InputFile>, EnsembleError> {
         let made: Vec<Dependency> = self
@@ -82,9 +83,10 @@ impl Ensemble {
         if let Some(name) = find_rival(&made, sandbox_files.explicit_names()) {
             return Err(EnsembleError::MadeTwice(name.clone()));
         }
-        for name in made.iter().filter_map(Dependency::input_name) {
+        for name in made.iter().chain(passed).filter_map(Dependency::input_name) {
             sandbox_files.remove(name);
         }
+        self.complete_saved_files(&mut sandbox_files, input_files)?;
         sandbox_files.into_inputs(input_files)
     }
 }

@@ -74,6 +74,17 @@ impl SandboxFiles {
         &self.explicit
     }
 
+    /// Returns the names and paths of the files of this host.
+    pub(super) fn local_files(&self) -> Vec<(RelPath, PathBuf)> {
+        let local = self
+            .files
+            .iter()
+            .filter(|(_, it)| matches!(it.contents, Contents::Local));
+        local
+            .map(|(name, it)| (name.clone(), it.path.clone()))
+            .collect()
+    }
+
     /// Removes what is at or below a name.
     pub(super) fn remove(&mut self, top: &RelPath) {
         self.files.retain(|name, _| name.below(top).is_none());

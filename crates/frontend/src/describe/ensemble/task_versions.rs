@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;
 
-use muster_proto::task::{OutputLocation, ReturnWhen};
+use muster_proto::task::OutputLocation;
 
 use super::task_identities::short_digest;
 use super::{Ensemble, PlannedInput};
@@ -74,6 +74,11 @@ impl Default for TaskVersions {
 impl TaskVersions {
     /// Returns whether the task at `at` has the version with which it has ended as `entry`.
     pub fn is_current(&mut self, ensemble: &Ensemble, at: u64, entry: &TaskEntry) -> bool {
+        if let Some(since) = entry.inputs_at {
+            let mut entry = entry.clone();
+            self.complete(ensemble, at, &mut entry, since);
+            return entry.version.is_some();
+        }
         let own = self.own(ensemble, &row_at(ensemble, at));
         entry.version == Some(self.shared(ensemble).version(&own, entry))
     }
@@ -205,20 +210,14 @@ impl TaskVersions {
 impl Ensemble {
     /// Returns whether an output that the task at `at` must have returned is not in its place.
     pub fn lacks_output(&self, at: u64, output_dir: &PlaceholderText) -> bool {
-        let outputs = self
-            .outputs
-            .iter()
-            .filter(|it| it.location == OutputLocation::Master);
-        let mut outputs =
-            outputs.filter(|it| matches!(it.when, ReturnWhen::Always | ReturnWhen::Success));
-        outputs.any(|output| {
-            let row = self.sandbox_row(at).unwrap_or_else(Row::empty);
-            let name = output.name.fill_with(&row, super::escape_pattern);
-            let directory = self
-                .in_place()
-                .map_or_else(|| self.fill(output_dir, at), |_| ".".to_owned());
-            !is_pattern(&name) && !local_path(&directory).join(local_path(&name)).exists()
-        })
+        self.results_of(at, OutputLocation::Master)
+            .into_iter()
+            .any(|name| {
+                let directory = self
+                    .in_place()
+                    .map_or_else(|| self.fill(output_dir, at), |_| ".".to_owned());
+                !is_pattern(&name) && !local_path(&directory).join(local_path(&name)).exists()
+            })
     }
 }
 

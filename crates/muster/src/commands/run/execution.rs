@@ -12,6 +12,8 @@ use muster_frontend::receive::download::{TaskStreams, download};
 use muster_frontend::receive::notes::RunNotes;
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::left_results::RecoveredResults;
+use muster_frontend::records::run_record::RunStart;
+use muster_frontend::records::submitted_tasks::{RunPart, add_to_run};
 use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_windowed,
 };
@@ -30,13 +32,13 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use super::failure_limit::{HaltCondition, RunningTasks};
 use super::job_log::{JobLog, LoggedTask};
 use super::progress::Progress;
-use super::recorder::{DeliveredTask, Recorder};
 use super::result_files::ResultFiles;
 use super::resume_file::ResumeFile;
 use super::streams::{Streams, TaggedStreams};
 use super::window::Window;
 use crate::output::outcome_json;
 use crate::output::{Tally, UnmatchedPatterns, print_warnings, shell_quote, stdout_error};
+use crate::recorder::{EndRecorder, Recorder};
 use crate::runtime::Interrupt;
 use crate::submitted::TaskRows;
 
@@ -67,6 +69,11 @@ pub struct Execution<'a> {
     pub job_log: JobLog,
     /// Writes the record of the run.
     pub recorder: Arc<Mutex<Recorder>>,
+    /// The number of the run, and what it is.
+    pub run: u64,
+    pub start: RunStart,
+    /// Describes the ends of its tasks.
+    pub ends: EndRecorder,
     /// Remembers the tasks at a running master that keeps no submits.
     pub resume_file: Option<ResumeFile>,
     /// Waits for the submitted tasks.
@@ -227,8 +234,22 @@ impl Execution<'_> {
         if let Some(file) = &self.resume_file {
             file.add(self.client, &part, &self.ensemble)?;
         }
-        self.watch.add(part.ranges.iter().copied());
-        self.rows.add(part);
+        self.take_up(vec![part])
+    }
+
+    /// Waits for tasks that the master has, and notes for later commands that they are of this run.
+    ///
+    /// # Errors
+    /// The state directory cannot be written.
+    pub fn take_up(&mut self, parts: Vec<SubmittedPart>) -> Result<(), CommandError> {
+        if self.master_use == MasterUse::Shared {
+            let tasks = parts.iter().flat_map(|part| part.numbered(&self.ensemble));
+            add_to_run(self.client, RunPart::of(self.run), tasks)?;
+        }
+        for part in parts {
+            self.watch.add(part.ranges.iter().copied());
+            self.rows.add(part);
+        }
         Ok(())
     }
 
@@ -351,6 +372,10 @@ impl Execution<'_> {
         let places = &self.places;
         let written = download(self.client, &self.scratch, places, &outcomes, place).await?;
         self.record(&outcomes, &written).await?;
+        if let Some(warning) = self.client.take_restore_warning() {
+            self.progress.clear();
+            print_warnings([warning]);
+        }
         let mut last_printed = None;
         for (outcome, mut written) in outcomes.iter().zip(written) {
             let row = self.rows.row(outcome.task).unwrap_or_default();
@@ -405,19 +430,14 @@ impl Execution<'_> {
         });
         // An interrupt may end this function while it awaits the record, so the log comes first.
         self.job_log.add(logged)?;
-        let ended = outcomes
-            .iter()
-            .zip(written)
-            .filter(|(outcome, _)| !outcome.is_cancelled());
-        let tasks = ended.map(|it| {
-            DeliveredTask::new(
-                (&self.ensemble, row_of(it.0)),
-                it,
-                &self.output_dir,
-                &unplaced,
-            )
-        });
-        let tasks = Vec::from_iter(tasks);
+        let tasks = Vec::from_iter(outcomes.iter().zip(written).filter_map(
+            |(outcome, written)| {
+                let end = self
+                    .ends
+                    .describe(&self.start, outcome, written, &self.places)?;
+                Some((row_of(outcome), end))
+            },
+        ));
         let (recorder, ensemble) = (Arc::clone(&self.recorder), Arc::clone(&self.ensemble));
         let added = spawn_blocking(move || lock(&recorder).add(&ensemble, tasks)).await;
         added.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
@@ -515,7 +535,8 @@ impl Execution<'_> {
     }
 }
 
-fn lock(recorder: &Mutex<Recorder>) -> MutexGuard<'_, Recorder> {
+/// Locks the record of a run.
+pub fn lock(recorder: &Mutex<Recorder>) -> MutexGuard<'_, Recorder> {
     recorder.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

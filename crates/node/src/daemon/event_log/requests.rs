@@ -126,7 +126,8 @@ impl EventLog {
     }
 }
 
-/// Returns the first tasks of a list. The state's records of `ended` tasks count if the log has none.
+/// Returns the first tasks of a list. The state's records of `ended` tasks count if the log has none,
+/// and say what can change after the end.
 fn merge(
     log: Option<&EventLog>,
     mut tasks: BTreeMap<TaskId, TaskRecord>,
@@ -134,7 +135,10 @@ fn merge(
     ended: Vec<TaskRecord>,
 ) -> Vec<String> {
     for record in ended {
-        tasks.entry(record.task).or_insert(record);
+        let (retried_as, has_checkpoints) = (record.retried_as, record.has_checkpoints);
+        let known = tasks.entry(record.task).or_insert(record);
+        known.retried_as = retried_as.or(known.retried_as);
+        known.has_checkpoints = has_checkpoints;
     }
     tasks.extend(open.into_iter().map(|record| match log {
         Some(log) => (record.task, log.complete(record)),

@@ -404,6 +404,10 @@ impl Draw {
             | FrameKind::TaskStates
             | FrameKind::QuerySubmit
             | FrameKind::SubmitInfo
+            | FrameKind::KeyedTasks
+            | FrameKind::ReleaseKeys
+            | FrameKind::KeysReleased
+            | FrameKind::RetryChanged
             | FrameKind::MasterProcess
             | FrameKind::ProjectInfo
             | FrameKind::Follow

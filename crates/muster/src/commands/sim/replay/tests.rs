@@ -171,6 +171,7 @@ fn events() -> Vec<MasterEvent> {
             first: TaskId(1),
             tasks: vec![TaskBody::default(); 6],
             part: None,
+            keys: Vec::new(),
         }),
         MasterEvent::Accounted(vec![
             outcome(1, 1, ran("w1", 2, Ok(()))),

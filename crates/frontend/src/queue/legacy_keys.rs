@@ -1,7 +1,7 @@
-//! Tasks with keys: a program that is started again goes on with the tasks that it has submitted before.
+//! The keys of wire version 9, which the client looks up itself.
 //!
-//! The master keeps the tasks of one person and category as one submit, with a digest for each. So
-//! nothing is stored on the program's host, and a program may be killed at any moment.
+//! The master keeps the tasks of one person and category as one submit, with a digest for each.
+//! Such tasks are continued at any master. They are submitted only to one of that version.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -14,15 +14,13 @@ use muster_proto::{Capabilities, TaskId, tagged};
 
 use crate::describe::task_options::identity_of;
 
-use super::{PendingTask, QueueState};
+use super::PendingTask;
 use crate::{Client, ClientError};
 
 /// What the master has of the keyed submits that this queue has used.
 #[derive(Debug, Default)]
-pub(super) struct KeyedTasks {
+pub(super) struct LegacyKeys {
     submits: BTreeMap<SubmitKey, KeyedSubmit>,
-    /// The number of this queue's last task with each key.
-    numbers: BTreeMap<(String, SubmitKey), u64>,
 }
 
 #[derive(Debug, Default)]
@@ -44,26 +42,7 @@ pub(super) enum Earlier {
     Replaced(TaskId),
 }
 
-impl KeyedTasks {
-    /// Returns why a task is refused because of its key, if it is.
-    pub fn check(
-        &mut self,
-        client: &Client,
-        state: &QueueState,
-        task: &PendingTask,
-    ) -> Option<&'static str> {
-        let name = (task.key.clone()?, submit_key(&task.template));
-        if !client.keeps_submits() {
-            return Some("the master is of an earlier release, which keeps no keys of tasks");
-        }
-        let holder = self.numbers.entry(name).or_insert(task.number);
-        if *holder != task.number && state.has_open_task(*holder) {
-            return Some("another open task of this queue has the same key");
-        }
-        *holder = task.number;
-        None
-    }
-
+impl LegacyKeys {
     /// Takes the earlier task of a task's key. Its dependencies must have the master's ids.
     pub async fn take_earlier(
         &mut self,

@@ -1,0 +1,340 @@
+//! The files that tasks get from their predecessors, because the command names them and a
+//! predecessor declares them as outputs.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::env;
+use std::path::{Path, PathBuf};
+
+use muster_executor::glob::PathPattern;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::limits::FILES_PER_TASK_MAX;
+use muster_proto::task::{Dependency, DependencyKind};
+use muster_proto::task_set::{TaskSet, tasks_of};
+use muster_proto::{RelPath, TaskId, os_text};
+
+use super::{Ensemble, EnsembleError, TaskDependency};
+use crate::Client;
+use crate::describe::arguments::{CommandWord, Row};
+use crate::describe::command_files::{normalize, parts_of, with_directories};
+use crate::describe::sandbox_path::{is_pattern, local_path};
+use crate::receive::notes::shown;
+use crate::records::deliveries::Deliveries;
+use crate::records::recorded_tasks::{RecordedTasks, TaskInRun};
+
+/// The outputs of an ensemble's predecessors that have not been delivered to this directory.
+#[derive(Debug, Default)]
+pub(super) struct PassedFiles {
+    /// Those of the predecessors of all tasks.
+    common: OutputIndex,
+    /// Those of the predecessors of single tasks.
+    own: HashMap<TaskId, OutputIndex>,
+    /// The results of earlier runs, if a predecessor declares a pattern.
+    earlier: Deliveries,
+    here: PathBuf,
+}
+
+/// Outputs, by the paths under which a command may name them.
+#[derive(Debug, Default)]
+struct OutputIndex {
+    /// By their places, relative to this directory.
+    placed: BTreeMap<String, Output>,
+    /// By their names in the sandbox; none for a name that several tasks declare.
+    named: BTreeMap<String, Option<Output>>,
+    /// The tasks that declare each pattern, by that and by the directory before it.
+    patterns: BTreeMap<(String, String), Vec<TaskId>>,
+}
+
+#[derive(Clone, Debug)]
+struct Output {
+    task: TaskId,
+    name: String,
+}
+
+impl Ensemble {
+    /// Reads from the records of this computer which outputs its predecessors declare.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn find_passed_files(
+        &mut self,
+        client: &Client,
+        records: &mut RecordedTasks,
+    ) -> Result<(), CommandError> {
+        let mut passed = PassedFiles {
+            here: env::current_dir().unwrap_or_default(),
+            ..PassedFiles::default()
+        };
+        let mut unknown = TaskSet::default();
+        for dependency in &self.dependencies {
+            let (ranges, is_common) = match dependency {
+                TaskDependency::Common(it) if it.kind == DependencyKind::Succeeded => {
+                    (vec![(it.first, it.last)], true)
+                }
+                TaskDependency::Common(_) => continue,
+                TaskDependency::Each(ranges) => (ranges.clone(), false),
+            };
+            for task in ranges.into_iter().flat_map(tasks_of) {
+                let Some(found) = records
+                    .find(client, task)?
+                    .filter(|it| it.planned.is_some())
+                else {
+                    unknown.insert(task);
+                    continue;
+                };
+                let index = if is_common {
+                    &mut passed.common
+                } else {
+                    passed.own.entry(task).or_default()
+                };
+                index.add(task, found, &passed.here);
+            }
+        }
+        if passed
+            .own
+            .values()
+            .chain([&passed.common])
+            .any(|it| !it.patterns.is_empty())
+        {
+            let is_here = |run: &Path| run == passed.here;
+            passed.earlier = Deliveries::read(records.state(), |it| {
+                is_here(&local_path(&it.start.directory))
+            })?;
+        }
+        self.passed_files = passed;
+        // A task without files cannot read an old one.
+        let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
+        if let Some((first, _)) = unknown.ranges().next().filter(|_| has_files) {
+            self.files.warn(format!(
+                "this computer has no record of the outputs of {first}, so files go along as they \
+                 are here; --input-from {}:NAME takes one from that task",
+                first.0
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the outputs of common predecessors that the words without placeholders name.
+    pub(super) fn shared_passed_files(&self) -> Result<Vec<Dependency>, EnsembleError> {
+        self.match_words(&[&self.passed_files.common], || {
+            self.command_pattern.shared_words()
+        })
+    }
+
+    /// Returns the outputs of its predecessors that the task of a row names.
+    pub(super) fn own_passed_files(
+        &self,
+        sandbox_row: &Row,
+    ) -> Result<Vec<Dependency>, EnsembleError> {
+        let passed = &self.passed_files;
+        let own = self.dependencies_of(sandbox_row.number);
+        let own = own.filter_map(|it| passed.own.get(&it.last).filter(|_| it.first == it.last));
+        let indexes = Vec::from_iter(own.chain([&passed.common]));
+        self.match_words(&indexes, || {
+            let values = sandbox_row.values.iter().cloned().map(CommandWord::literal);
+            let words = self.command_pattern.own_words(sandbox_row).into_iter();
+            words
+                .chain(values)
+                .chain(self.command_pattern.shared_words())
+                .collect()
+        })
+    }
+
+    fn match_words(
+        &self,
+        indexes: &[&OutputIndex],
+        words: impl FnOnce() -> Vec<CommandWord>,
+    ) -> Result<Vec<Dependency>, EnsembleError> {
+        if indexes
+            .iter()
+            .all(|it| it.named.is_empty() && it.patterns.is_empty())
+        {
+            return Ok(Vec::new());
+        }
+        let mut found: BTreeMap<String, Output> = BTreeMap::new();
+        for word in words().iter().filter(|it| !it.is_overwritten) {
+            // The task's own predecessor comes first, and wins.
+            for index in indexes.iter().rev() {
+                if let Some(wildcard) = &word.pattern {
+                    found.extend(index.matching(wildcard.trim_start_matches("./")));
+                }
+                let paths = [word.text.as_str()].into_iter().chain(parts_of(&word.text));
+                for path in paths.filter(|it| !it.starts_with('/')).map(normalize) {
+                    let named = index.at_or_below(&path);
+                    let matched = named.is_empty().then(|| self.match_patterns(index, &path));
+                    found.extend(named.into_iter().chain(matched.flatten()));
+                }
+            }
+        }
+        let given = self.dependencies_of(0);
+        let given = BTreeSet::from_iter(given.filter_map(|it| Some(it.input_name()?.to_string())));
+        let is_covered = |path: &str| {
+            with_directories(path)
+                .any(|it| given.contains(it) || it != path && found.contains_key(it))
+        };
+        let passed = found.iter().filter(|(path, _)| !is_covered(path));
+        let passed = Vec::from_iter(passed.filter_map(|(path, output)| {
+            let kind = DependencyKind::of_output(
+                RelPath::new(&output.name).ok()?,
+                RelPath::new(path).ok()?,
+            );
+            Some(Dependency {
+                first: output.task,
+                last: output.task,
+                kind,
+            })
+        }));
+        match passed.first() {
+            Some(first) if self.in_place().is_some() => Err(EnsembleError::PassedInPlace {
+                task: first.last,
+                name: first
+                    .input_name()
+                    .map(ToString::to_string)
+                    .unwrap_or_default(),
+            }),
+            _ if passed.len() >= FILES_PER_TASK_MAX => Err(EnsembleError::ManyPassedFiles),
+            _ => Ok(passed),
+        }
+    }
+
+    /// Returns the output that a pattern of a predecessor may stand for. A file of this directory
+    /// that no run has delivered is the user's own.
+    fn match_patterns(&self, index: &OutputIndex, path: &str) -> Option<(String, Output)> {
+        let mut matching = index.patterns.iter().filter_map(|((dir, pattern), tasks)| {
+            let name = path.strip_prefix(dir.as_str())?;
+            PathPattern::new(pattern)
+                .covers(name)
+                .then_some((name, tasks))
+        });
+        let (name, tasks) = matching.next()?;
+        let (passed, file) = (&self.passed_files, local_path(path));
+        if file.exists() && passed.earlier.to(&passed.here.join(&file)).is_empty() {
+            return None;
+        }
+        let is_certain = tasks.len() == 1 && matching.all(|it| it.1 == tasks);
+        if !is_certain || is_pattern(path) || self.declared_outputs().covers(path) {
+            self.files.warn(format!(
+                "{} is not taken from {}, which declares only a pattern for it: declare its name \
+                 there, or use --input-from",
+                shown(path),
+                tasks[0]
+            ));
+            return None;
+        }
+        Some((
+            path.to_owned(),
+            Output {
+                task: tasks[0],
+                name: name.to_owned(),
+            },
+        ))
+    }
+}
+
+impl OutputIndex {
+    /// Adds the outputs of a task, unless they are in the directory `here` already.
+    fn add(&mut self, task: TaskId, found: TaskInRun<'_>, here: &Path) {
+        let (start, Some(planned)) = (&found.run.start, found.planned) else {
+            return;
+        };
+        let place = start.locate(&planned.place);
+        let dir = place.strip_prefix(here).ok().map(|dir| {
+            let dir = os_text::encode(dir.as_os_str().as_encoded_bytes());
+            if dir.is_empty() {
+                String::new()
+            } else {
+                format!("{dir}/")
+            }
+        });
+        let delivered = found
+            .end
+            .filter(|end| end.failure.is_none())
+            .map(|end| &end.delivered);
+        let mut delivered = delivered
+            .into_iter()
+            .flatten()
+            .map(|(path, _)| start.locate(path));
+        if start.is_in_place || delivered.any(|path| path.starts_with(here)) {
+            // Outputs that stay at their site are never delivered.
+            return planned
+                .site_outputs
+                .iter()
+                .for_each(|name| self.add_name(task, name, None));
+        }
+        for name in planned.outputs.iter().chain(&planned.site_outputs) {
+            self.add_name(task, name, dir.as_deref());
+        }
+    }
+
+    fn add_name(&mut self, task: TaskId, name: &str, dir: Option<&str>) {
+        if is_pattern(name) {
+            // A pattern that takes everything says nothing about a word.
+            let dirs = BTreeSet::from_iter(dir.into_iter().chain([""]));
+            for dir in dirs
+                .into_iter()
+                .filter(|_| !name.trim_matches(['*', '/']).is_empty())
+            {
+                self.patterns
+                    .entry((dir.to_owned(), name.to_owned()))
+                    .or_default()
+                    .push(task);
+            }
+            return;
+        }
+        let output = Output {
+            task,
+            name: normalize(name),
+        };
+        if let Some(dir) = dir {
+            self.placed
+                .insert(format!("{dir}{}", output.name), output.clone());
+        }
+        let named = self.named.entry(output.name.clone());
+        named
+            .and_modify(|known| *known = None)
+            .or_insert(Some(output));
+    }
+
+    /// Returns the outputs whose paths begin with a text. A place wins over a name.
+    fn beginning_with<'a>(
+        &'a self,
+        text: &'a str,
+    ) -> impl Iterator<Item = (&'a String, &'a Output)> {
+        let begins = move |path: &String| path.starts_with(text);
+        let named = self
+            .named
+            .range(text.to_owned()..)
+            .take_while(move |it| begins(it.0));
+        let placed = self
+            .placed
+            .range(text.to_owned()..)
+            .take_while(move |it| begins(it.0));
+        named
+            .filter_map(|(path, it)| Some((path, it.as_ref()?)))
+            .chain(placed)
+    }
+
+    /// Returns the outputs that a wildcard of the command matches.
+    fn matching(&self, wildcard: &str) -> Vec<(String, Output)> {
+        let pattern = PathPattern::new(wildcard);
+        let found = self.beginning_with(wildcard.split(['*', '?', '[']).next().unwrap_or_default());
+        let found = found.filter(|(path, _)| pattern.covers(path));
+        found.map(|(path, it)| (path.clone(), it.clone())).collect()
+    }
+
+    /// Returns the output at a path, the part of a directory above it, or the outputs below it.
+    fn at_or_below(&self, path: &str) -> Vec<(String, Output)> {
+        let above = with_directories(path).find_map(|top| {
+            let output = self
+                .placed
+                .get(top)
+                .or_else(|| self.named.get(top)?.as_ref())?;
+            let name = format!("{}{}", output.name, &path[top.len()..]);
+            Some((path.to_owned(), Output { name, ..*output }))
+        });
+        let dir = format!("{path}/");
+        let below = self
+            .beginning_with(&dir)
+            .map(|(path, it)| (path.clone(), it.clone()));
+        above.into_iter().chain(below).collect()
+    }
+}

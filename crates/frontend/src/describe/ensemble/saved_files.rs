@@ -1,0 +1,99 @@
+//! The files that a failed or cancelled task with a checkpoint has returned. They reach its repeat
+//! all together or not at all: a checkpoint without the outputs, or the reverse, gives a wrong result.
+
+use std::env;
+use std::path::{Path, PathBuf};
+
+use muster_proto::RelPath;
+use muster_proto::diagnostic::CommandError;
+
+use super::sandbox_files::SandboxFiles;
+use super::{Ensemble, EnsembleError, InputFiles};
+use crate::describe::sandbox_path::local_path;
+use crate::receive::notes::shown;
+use crate::records::deliveries::{Deliveries, Delivery};
+use crate::records::dirs;
+use crate::records::run_record::short_contents;
+
+impl Ensemble {
+    /// Reads what earlier runs have delivered to this directory, if the tasks have checkpoints.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn find_saved_files(&mut self) -> Result<(), CommandError> {
+        if self.settings.checkpoint && self.in_place().is_none() {
+            let here = env::current_dir().unwrap_or_default();
+            let deliveries = Deliveries::read(&dirs::state()?, |it| {
+                local_path(&it.start.directory) == here
+            })?;
+            self.deliveries = Some((here, deliveries));
+        }
+        Ok(())
+    }
+
+    /// Adds the other files of each unsuccessful task of which one goes along. If one of them has
+    /// changed or gone, none goes along unless an option names it.
+    pub(super) fn complete_saved_files(
+        &self,
+        sandbox_files: &mut SandboxFiles,
+        input_files: &mut InputFiles,
+    ) -> Result<(), EnsembleError> {
+        let Some((here, deliveries)) = &self.deliveries else {
+            return Ok(());
+        };
+        let mut completed = Vec::new();
+        for (name, path) in sandbox_files.local_files() {
+            let path = PathBuf::from_iter(here.join(path).components());
+            let last = deliveries
+                .to(&path)
+                .last()
+                .filter(|it| it.together.len() > 1);
+            let Some(saved) = last.filter(|it| !completed.contains(&it.source)) else {
+                continue;
+            };
+            if !is_intact(input_files, &path, saved.digest) {
+                continue;
+            }
+            let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
+            if files
+                .clone()
+                .all(|(path, digest)| is_intact(input_files, path, *digest))
+            {
+                for (name, path) in names_beside(saved, &name, &path) {
+                    sandbox_files.add_path(input_files, &name, path)?;
+                }
+                completed.push(saved.source);
+            } else if !sandbox_files
+                .explicit_names()
+                .iter()
+                .any(|it| name.below(it).is_some())
+            {
+                sandbox_files.remove(&name);
+                self.files.warn(format!(
+                    "{} does not go along: a task of run {} has left it without success, and its \
+                     other files have changed since. --input sends it all the same",
+                    shown(name.as_str()),
+                    saved.source.run
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_intact(input_files: &mut InputFiles, path: &Path, digest: u64) -> bool {
+    input_files
+        .add_file(path)
+        .is_ok_and(|(file, _)| short_contents(file.digest) == digest)
+}
+
+/// Returns the files of a task with their names in a sandbox in which `path` has `name`.
+fn names_beside<'a>(saved: &'a Delivery, name: &RelPath, path: &Path) -> Vec<(RelPath, &'a Path)> {
+    let top = path.ancestors().nth(name.parts().count()).unwrap_or(path);
+    let files = saved.together.iter().filter(|(_, digest)| *digest != 0);
+    let named = files.filter_map(|(path, _)| {
+        let name = path.strip_prefix(top).ok()?.as_os_str().as_encoded_bytes();
+        Some((RelPath::of_bytes(name).ok()?, path.as_path()))
+    });
+    named.collect()
+}

@@ -1,0 +1,67 @@
+//! Divides the pending tasks of a queue into the batches that are submitted with one request each.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use muster_proto::limits::{BATCH_MAX, BODY_BYTES_MAX};
+use muster_proto::task::Template;
+
+use super::PendingTask;
+
+/// The templates that a master takes in one request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Templates {
+    One,
+    Several,
+}
+
+/// Returns batches that fit a frame. Either all tasks of a batch have keys, or none. Tasks of one
+/// template stand together, in the order of the first of them.
+pub(super) fn into_batches(tasks: Vec<PendingTask>, templates: Templates) -> Vec<Vec<PendingTask>> {
+    let (mut batches, mut bytes): (Vec<Vec<PendingTask>>, _) = (Vec::new(), 0);
+    for task in group_by_template(tasks).into_iter().flatten() {
+        let batch = batches.last().map_or(&[][..], Vec::as_slice);
+        let has_template = batch
+            .last()
+            .is_some_and(|last| has_same_template(last, &task));
+        let (own, shared) = (task.body.weight() + KEY_BYTES, task.template.weight());
+        bytes += own + if has_template { 0 } else { shared };
+        let fits = batch
+            .last()
+            .is_some_and(|last| last.key.is_some() == task.key.is_some())
+            && (has_template || templates == Templates::Several)
+            && batch.len() < BATCH_MAX
+            && bytes <= BODY_BYTES_MAX;
+        match batches.last_mut().filter(|_| fits) {
+            Some(batch) => batch.push(task),
+            None => {
+                bytes = own + shared;
+                batches.push(vec![task]);
+            }
+        }
+    }
+    batches
+}
+
+/// Whether two tasks share their template.
+pub(super) fn has_same_template(one: &PendingTask, other: &PendingTask) -> bool {
+    Arc::ptr_eq(&one.template, &other.template)
+}
+
+/// Groups tasks by template and by whether they have keys, in the order of their first tasks.
+fn group_by_template(tasks: Vec<PendingTask>) -> Vec<Vec<PendingTask>> {
+    let mut indexes: HashMap<(*const Template, bool), usize> = HashMap::new();
+    let mut groups: Vec<Vec<PendingTask>> = Vec::new();
+    for task in tasks {
+        let kind = (Arc::as_ptr(&task.template), task.key.is_some());
+        let index = *indexes.entry(kind).or_insert(groups.len());
+        if index == groups.len() {
+            groups.push(Vec::new());
+        }
+        groups[index].push(task);
+    }
+    groups
+}
+
+/// The most bytes that the key of a task takes in a frame.
+const KEY_BYTES: usize = 40;

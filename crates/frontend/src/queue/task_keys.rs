@@ -1,0 +1,127 @@
+//! Tasks with keys: a program that is started again gets the tasks that it has submitted before (U3).
+//!
+//! The master looks a key up when its task is submitted. It holds the key until the program has
+//! taken the result and closed its queue. So nothing is stored on the program's host, and a program
+//! may be killed at any moment.
+
+use std::collections::BTreeMap;
+
+use muster_proto::submit::SubmitKey;
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::task_set::{TaskRange, TaskSet, tasks_of};
+use muster_proto::wire::WorkKey;
+use muster_proto::{TaskId, tagged};
+use serde::Serialize;
+
+use super::PendingTask;
+use crate::describe::ensemble::is_of_session;
+use crate::describe::task_options::identity_of;
+
+/// The keys of one queue.
+#[derive(Debug, Default)]
+pub(super) struct TaskKeys {
+    /// The number of the last task with each key.
+    numbers: BTreeMap<[u8; 16], u64>,
+    /// The tasks that have keys.
+    keyed: TaskSet,
+    /// The predecessors of the tasks since the first key.
+    predecessors: BTreeMap<TaskId, Vec<TaskRange>>,
+}
+
+impl TaskKeys {
+    /// Gives a key to the task `number`, unless an open one has it. Returns whether it has.
+    pub fn claim(&mut self, key: &WorkKey, number: u64, is_open: impl Fn(u64) -> bool) -> bool {
+        let holder = self.numbers.entry(key.name).or_insert(number);
+        if *holder == number || !is_open(*holder) {
+            *holder = number;
+        }
+        *holder == number
+    }
+
+    /// Notes the id of a submitted task.
+    pub fn add(&mut self, id: TaskId, task: &PendingTask) {
+        if task.key.is_some() {
+            self.keyed.insert(id);
+        }
+        if !self.keyed.is_empty() && !task.body.dependencies.is_empty() {
+            let ranges = task.body.dependencies.iter().map(|it| (it.first, it.last));
+            self.predecessors.insert(id, ranges.collect());
+        }
+    }
+
+    /// Notes tasks with keys that an earlier process has submitted.
+    pub fn add_earlier(&mut self, tasks: impl Iterator<Item = TaskId>) {
+        self.keyed.extend(tasks.map(|task| (task, task)));
+    }
+
+    /// Returns the tasks whose keys end with the queue: the `taken` ones, and all that have led to
+    /// these.
+    pub fn released(&self, mut taken: TaskSet) -> Vec<TaskId> {
+        // Predecessors have the smaller numbers.
+        for (task, predecessors) in self.predecessors.iter().rev() {
+            if taken.contains(*task) {
+                taken.extend(predecessors.iter().copied());
+            }
+        }
+        let released = self
+            .keyed
+            .ranges()
+            .flat_map(|range| taken.present_in(range));
+        released.flat_map(tasks_of).collect()
+    }
+}
+
+/// Returns what the master gets of a task's key, if it has one.
+pub(super) fn work_key(task: &PendingTask) -> Option<WorkKey> {
+    let template = &*task.template;
+    let TaskBody { argv, outputs, .. } = &task.body;
+    let name = digest(&(&template.category, task.key.as_ref()?));
+    // A task in place has all variables of its program.
+    let variables = template.environment.iter();
+    let variables =
+        variables.filter(|(name, _)| template.in_place.is_none() || !is_of_session(name));
+    let directory = template.in_place.as_ref().map(|place| &place.directory);
+    let software = task.body.software.as_ref().or(template.software.as_ref());
+    let identity = digest(&(
+        (&template.command, argv, Vec::from_iter(variables)),
+        (directory, &template.streams, &template.outputs, outputs),
+        software.map(|software| software.file.digest),
+    ));
+    Some(WorkKey {
+        name,
+        identity: u64::from_le_bytes(identity),
+        options: u64::from_le_bytes(digest(&options_of(template))),
+    })
+}
+
+/// Returns a template as a part of the submit that has the keyed tasks of its category. Tasks with
+/// limits have a submit for each set of options, which they share with those of earlier processes.
+pub(super) fn in_keyed_submit(template: &Template) -> Template {
+    let has_limits = template.running_max.is_some() || template.start_interval.is_some();
+    let options = has_limits.then(|| options_of(template));
+    Template {
+        submit: Some(SubmitKey(digest(&("keys", &template.category, options)))),
+        ..template.clone()
+    }
+}
+
+/// Returns a template without the parts of a task's identity and version.
+fn options_of(template: &Template) -> Template {
+    Template {
+        environment: Vec::new(),
+        inputs: Vec::new(),
+        in_place: None,
+        software: None,
+        ..identity_of(template)
+    }
+}
+
+fn digest<const N: usize>(value: &impl Serialize) -> [u8; N] {
+    let (mut bytes, mut digest) = (Vec::new(), [0; N]);
+    tagged::append(value, &mut bytes);
+    blake3::Hasher::new()
+        .update(&bytes)
+        .finalize_xof()
+        .fill(&mut digest);
+    digest
+}

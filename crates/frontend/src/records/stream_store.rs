@@ -1,0 +1,195 @@
+//! The last bytes of the streams of recorded tasks, within one budget for all runs.
+//!
+//! They are appended to segments, which are removed whole: first the oldest of successful tasks,
+//! then the oldest of the others. A record names the segment and the place of a task's bytes.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use muster_transport::clock::wall_ms;
+use serde::{Deserialize, Serialize};
+
+use crate::receive::download::TaskStreams;
+use crate::records::dirs;
+
+/// The bytes of a task's streams in a segment: standard output, and behind it standard error.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StreamPlace {
+    segment: String,
+    offset: u64,
+    /// The number of bytes that the task wrote to standard output and to standard error.
+    pub written: [u64; 2],
+}
+
+/// Appends the streams of one command's tasks.
+#[derive(Debug)]
+pub struct StreamWriter {
+    dir: PathBuf,
+    bytes_max: u64,
+    /// The open segments of successful tasks and of the others.
+    segments: [Option<Segment>; 2],
+}
+
+#[derive(Debug)]
+struct Segment {
+    name: String,
+    file: File,
+    bytes: u64,
+}
+
+impl StreamWriter {
+    /// Writes below the directory `state`.
+    pub fn new(state: &Path) -> StreamWriter {
+        StreamWriter {
+            dir: state.join(STREAMS),
+            bytes_max: STREAMS_BYTES_MAX,
+            segments: [None, None],
+        }
+    }
+
+    /// Keeps the ends of a task's streams. Returns none if they are empty.
+    ///
+    /// # Errors
+    /// A stream cannot be read, or the segment cannot be written.
+    pub fn add(
+        &mut self,
+        streams: &TaskStreams,
+        has_succeeded: bool,
+    ) -> io::Result<Option<StreamPlace>> {
+        let (mut bytes, stdout) = streams.stdout.read_end(STREAM_BYTES_MAX)?;
+        let (rest, stderr) = streams.stderr.read_end(STREAM_BYTES_MAX)?;
+        bytes.extend(rest);
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+        let (kind, room) = (usize::from(!has_succeeded), self.bytes_max / SEGMENTS);
+        // After an error the length of the segment is unknown, so it is not used again.
+        let open = self.segments[kind]
+            .take()
+            .filter(|it| it.bytes + bytes.len() as u64 <= room);
+        let mut segment = open.map_or_else(|| self.begin_segment(ENDINGS[kind]), Ok)?;
+        segment.file.write_all(&bytes)?;
+        let place = StreamPlace {
+            segment: segment.name.clone(),
+            offset: segment.bytes,
+            written: [stdout, stderr],
+        };
+        segment.bytes += bytes.len() as u64;
+        self.segments[kind] = Some(segment);
+        Ok(Some(place))
+    }
+
+    fn begin_segment(&self, ending: &str) -> io::Result<Segment> {
+        dirs::create_private(&self.dir)?;
+        self.make_room()?;
+        let mut options = OpenOptions::new();
+        options.append(true).create_new(true).mode(0o600);
+        let mut ms = wall_ms();
+        loop {
+            let name = format!("{ms:015}{ending}");
+            match options.open(self.dir.join(&name)) {
+                Ok(file) => {
+                    return Ok(Segment {
+                        name,
+                        file,
+                        bytes: 0,
+                    });
+                }
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => ms += 1,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Removes segments until two full ones fit the budget.
+    fn make_room(&self) -> io::Result<()> {
+        let entries = fs::read_dir(&self.dir)?.flatten().filter_map(|entry| {
+            let name = entry.file_name().into_string().ok()?;
+            let bytes = entry.metadata().ok()?.len().max(SEGMENT_BYTES_MIN);
+            Some((name.ends_with(ENDINGS[1]), name, bytes))
+        });
+        let mut segments = Vec::from_iter(entries);
+        segments.sort();
+        let mut total: u64 = segments.iter().map(|(.., bytes)| bytes).sum();
+        for (_, name, bytes) in segments {
+            if total + 2 * self.bytes_max / SEGMENTS <= self.bytes_max {
+                break;
+            }
+            // Another command may remove it at the same time.
+            drop(fs::remove_file(self.dir.join(name)));
+            total -= bytes;
+        }
+        Ok(())
+    }
+}
+
+impl StreamPlace {
+    /// Reads what is kept of standard output and of standard error; none if that was removed.
+    pub fn read(&self, state: &Path) -> Option<[Vec<u8>; 2]> {
+        let file = File::open(state.join(STREAMS).join(&self.segment)).ok()?;
+        let [stdout, stderr] = self
+            .written
+            .map(|bytes| bytes.min(STREAM_BYTES_MAX) as usize);
+        let mut bytes = vec![0; stdout + stderr];
+        file.read_exact_at(&mut bytes, self.offset).ok()?;
+        let stderr = bytes.split_off(stdout);
+        Some([bytes, stderr])
+    }
+}
+
+/// The bytes that are kept of the end of each stream.
+pub const STREAM_BYTES_MAX: u64 = 64 << 10;
+/// The bytes that are kept of all streams.
+pub const STREAMS_BYTES_MAX: u64 = 256 << 20;
+/// The number of full segments in that budget.
+const SEGMENTS: u64 = 64;
+/// The least that a segment counts, which limits their number.
+const SEGMENT_BYTES_MIN: u64 = 32 << 10;
+/// The ends of the names of segments: of successful tasks, and of the others.
+const ENDINGS: [&str; 2] = [".ok", ".failed"];
+/// The directory of the segments, below the state directory.
+const STREAMS: &str = "streams";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::StreamContents;
+
+    #[test]
+    fn the_ends_of_streams_fit_the_budget_and_failures_stay_longest() {
+        let state = tempfile::tempdir().expect("a directory");
+        let mut writer = StreamWriter::new(state.path());
+        writer.bytes_max = 8 << 20;
+        let mut add = |n: u8, has_succeeded| {
+            let streams = TaskStreams {
+                stdout: StreamContents::Memory([vec![0; 70_000], vec![n]].concat()),
+                stderr: StreamContents::Memory(vec![n]),
+                ..TaskStreams::default()
+            };
+            writer
+                .add(&streams, has_succeeded)
+                .expect("a disk")
+                .expect("bytes")
+        };
+        let failed = add(0, false);
+        let done = Vec::from_iter((1..=200).map(|n| add(n, true)));
+
+        let [stdout, stderr] = failed.read(state.path()).expect("the failure stays");
+        assert_eq!(
+            (stdout.len(), stderr, failed.written),
+            (64 << 10, vec![0], [70_001, 1])
+        );
+        assert_eq!(done[0].read(state.path()), None);
+        let [stdout, stderr] = done[199].read(state.path()).expect("the latest stays");
+        assert_eq!((stdout.last(), stderr), (Some(&200), vec![200]));
+        let segments = fs::read_dir(state.path().join(STREAMS))
+            .expect("segments")
+            .flatten();
+        let bytes: u64 = segments
+            .map(|it| it.metadata().expect("a file").len())
+            .sum();
+        assert!((6 << 20..=8 << 20).contains(&bytes), "{bytes}");
+    }
+}

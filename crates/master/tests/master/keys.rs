@@ -1,0 +1,224 @@
+//! Keys of tasks (U3), and submits with several templates.
+
+use std::sync::Arc;
+
+use muster_master::MasterEvent;
+use muster_proto::limits::KEY_AGE_MAX;
+use muster_proto::machine::FetchResult;
+use muster_proto::task::{Dependency, DependencyKind, InputFile, InputKind, TaskBody};
+use muster_proto::wire::{Frame, ReleaseKeys, RetryTasks, Submit, TaskGroup, WorkKey};
+use muster_proto::{LinkId, RelPath, Role, TaskId};
+
+use crate::harness::{Harness, digest, file, peer, template};
+
+#[test]
+fn u3_a_key_outlasts_delivery_and_restarts_until_it_is_released() {
+    let (harness, _) = delivered();
+    let mut harness = harness.restart();
+    let user = harness.add_user();
+
+    assert_eq!(submit(&mut harness, user, key(1), TaskBody::default()), 1);
+    assert_eq!(harness.counts().undelivered, 1);
+    assert!(harness.master.state().is_referenced(digest(7)));
+
+    let mut harness = harness.restart();
+    let user = harness.add_user();
+    harness.receive(
+        user,
+        ReleaseKeys {
+            tasks: vec![TaskId(1)],
+            includes_delivered: false,
+        },
+    );
+    assert_eq!(harness.counts().undelivered, 0);
+    assert_eq!(submit(&mut harness, user, key(1), TaskBody::default()), 2);
+}
+
+#[test]
+fn u3_a_key_ends_a_week_after_its_person_has_left_and_is_no_other_persons() {
+    let (mut harness, user) = delivered();
+    let other = harness.connect(&peer(Role::Submitter, "carol"));
+    assert_eq!(submit(&mut harness, other, key(1), TaskBody::default()), 2);
+    harness.receive(
+        other,
+        ReleaseKeys {
+            tasks: vec![TaskId(1)],
+            includes_delivered: true,
+        },
+    );
+    harness.advance(KEY_AGE_MAX);
+    assert_eq!(
+        submit(&mut harness, user, key(1), TaskBody::default()),
+        1,
+        "the owner was connected"
+    );
+
+    harness.cancel(other, &[(2, 2)]);
+    harness.deliver(other, &[2]);
+    harness.disconnect(other);
+    harness.advance(KEY_AGE_MAX);
+
+    assert!(
+        harness
+            .journal
+            .contains(&MasterEvent::KeysReleased(vec![TaskId(2)]))
+    );
+}
+
+#[test]
+fn u3_an_input_counts_by_its_contents_whether_a_task_or_the_user_gives_it() {
+    let (mut harness, user) = delivered();
+    let name = RelPath::new("in").expect("a name");
+    let kind = DependencyKind::of_output(RelPath::new("out7").expect("a name"), name.clone());
+    let made = TaskBody {
+        dependencies: [Dependency {
+            first: TaskId(1),
+            last: TaskId(1),
+            kind,
+        }]
+        .into(),
+        ..TaskBody::default()
+    };
+    let given = |n| TaskBody {
+        inputs: [InputFile {
+            name: name.clone(),
+            file: file(n),
+            kind: InputKind::Data,
+        }]
+        .into(),
+        ..TaskBody::default()
+    };
+
+    let tasks =
+        [made.clone(), given(7), given(8), made].map(|it| submit(&mut harness, user, key(2), it));
+
+    assert_eq!(tasks, [2, 2, 3, 4]);
+    let counts = harness.counts();
+    assert_eq!((counts.waiting + counts.leased, counts.undelivered), (1, 0));
+    harness.restart();
+}
+
+#[test]
+fn u3_other_options_replace_an_open_task_but_no_success() {
+    let (mut harness, user) = delivered();
+    let mut submit = |key| submit(&mut harness, user, key, TaskBody::default());
+    let with_options = |name| WorkKey {
+        options: 5,
+        ..key(name)
+    };
+
+    assert_eq!(submit(with_options(1)), 1);
+    assert_eq!(
+        [submit(key(2)), submit(key(2)), submit(with_options(2))],
+        [2, 2, 3]
+    );
+    assert_eq!(
+        submit(WorkKey {
+            identity: 5,
+            ..key(1)
+        }),
+        4
+    );
+}
+
+#[test]
+fn u3_a_failed_task_is_replaced_unless_a_retry_has_taken_its_key() {
+    let mut harness = Harness::new();
+    let (user, worker) = (harness.add_user(), harness.add_worker("w1", 1));
+    for wanted in [1, 2] {
+        assert_eq!(
+            submit(&mut harness, user, key(1), TaskBody::default()),
+            wanted
+        );
+        let attempt = harness.take_assigned(worker)[0];
+        harness.fail(worker, attempt);
+    }
+
+    harness.receive(
+        user,
+        RetryTasks {
+            tasks: vec![(TaskId(1), None), (TaskId(2), None)],
+        },
+    );
+
+    assert_eq!(submit(&mut harness, user, key(1), TaskBody::default()), 3);
+    assert_eq!(harness.restart().counts().submitted, 3);
+}
+
+#[test]
+fn a_repeated_submit_counts_the_groups_that_the_journal_has() {
+    let group = |retries| TaskGroup {
+        template: Arc::new(template(retries)),
+        tasks: vec![TaskBody::default(); 2],
+        keys: Vec::new(),
+    };
+    let frame = Submit {
+        session: 5,
+        sequence: 1,
+        groups: Vec::from_iter((0..3).map(group)),
+        ..Submit::default()
+    };
+    let answer = |harness: &mut Harness| {
+        let user = harness.add_user();
+        harness.receive(user, frame.clone());
+        match harness.take_frames(user).pop() {
+            Some(Frame::Submitted(submitted)) => submitted.result,
+            other => panic!("{other:?}"),
+        }
+    };
+    let mut harness = Harness::new();
+    assert_eq!(
+        [answer(&mut harness), answer(&mut harness)],
+        [Ok((TaskId(1), 6)); 2]
+    );
+
+    let mut torn = Harness::with(&harness.journal[..harness.journal.len() - 1], |_| {});
+
+    assert_eq!(answer(&mut torn), Ok((TaskId(1), 4)));
+}
+
+fn key(name: u8) -> WorkKey {
+    WorkKey {
+        name: [name; 16],
+        identity: 1,
+        options: 1,
+    }
+}
+
+/// Submits a task with a key in a new session, and returns the task of the key.
+fn submit(harness: &mut Harness, user: LinkId, key: WorkKey, body: TaskBody) -> u64 {
+    let group = TaskGroup {
+        template: Arc::new(template(0)),
+        tasks: vec![body],
+        keys: vec![key],
+    };
+    let session = harness.journal.len() as u64;
+    harness.receive(
+        user,
+        Submit {
+            session,
+            sequence: 1,
+            groups: vec![group],
+            ..Submit::default()
+        },
+    );
+    let answer = harness.take_frames(user).pop();
+    harness.tick();
+    match answer {
+        Some(Frame::KeyedTasks(keyed)) => keyed.tasks[0].0,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns a master whose task 1 has key 1, has made file 7, and is delivered.
+fn delivered() -> (Harness, LinkId) {
+    let mut harness = Harness::new();
+    let (user, worker) = (harness.add_user(), harness.add_worker("w1", 1));
+    submit(&mut harness, user, key(1), TaskBody::default());
+    let attempt = harness.take_assigned(worker)[0];
+    harness.finish(worker, attempt, &[7]);
+    harness.finish_fetch(worker, 7, FetchResult::Stored);
+    harness.deliver(user, &[1]);
+    harness.disconnect(worker);
+    (harness, user)
+}

@@ -1,0 +1,73 @@
+//! The predecessors of tasks that are submitted again.
+
+use muster_frontend::describe::ensemble::TaskDependency;
+use muster_frontend::{Client, to_ranges};
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::task::{Dependency, DependencyKind};
+use muster_proto::task_record::TaskRecord;
+use muster_proto::task_set::{TaskSet, tasks_of};
+
+use super::NewNumbers;
+use crate::task_list::TaskFilter;
+
+/// Makes dependencies name the latest runs of their tasks. The master does not know the pairs in
+/// `later` yet.
+///
+/// # Errors
+/// The master cannot be reached.
+pub async fn redirect(
+    client: &Client,
+    dependencies: Vec<TaskDependency>,
+    mut later: NewNumbers,
+) -> Result<Vec<TaskDependency>, CommandError> {
+    let mut open = TaskSet::default();
+    for dependency in &dependencies {
+        match dependency {
+            TaskDependency::Common(it) => open.insert_range((it.first, it.last)),
+            TaskDependency::Each(ranges) => open.extend(ranges.iter().copied()),
+        }
+    }
+    while !open.is_empty() {
+        let listed = TaskFilter::of(std::mem::take(&mut open).ranges().collect());
+        let add = |record: &TaskRecord| {
+            if let Some(new) = record.retried_as.filter(|new| *new > record.task) {
+                later.entry(record.task).or_insert(new);
+                open.insert(new);
+            }
+            Ok(())
+        };
+        listed.for_each(client, add).await?;
+    }
+    let latest = |mut task: TaskId| {
+        while let Some(new) = later.get(&task).filter(|new| **new > task) {
+            task = *new;
+        }
+        task
+    };
+    let mut redirected = Vec::new();
+    for dependency in dependencies {
+        match dependency {
+            // The failure has happened, whatever a later run does.
+            TaskDependency::Common(it) if it.kind == DependencyKind::Failed => {
+                redirected.push(TaskDependency::Common(it))
+            }
+            TaskDependency::Common(it) => {
+                let tasks = tasks_of((it.first, it.last)).map(latest);
+                let tasks: TaskSet = tasks.map(|task| (task, task)).collect();
+                redirected.extend(tasks.ranges().map(|(first, last)| {
+                    TaskDependency::Common(Dependency {
+                        first,
+                        last,
+                        kind: it.kind.clone(),
+                    })
+                }));
+            }
+            TaskDependency::Each(ranges) => {
+                let tasks = ranges.into_iter().flat_map(tasks_of).map(latest);
+                redirected.push(TaskDependency::Each(to_ranges(tasks)));
+            }
+        }
+    }
+    Ok(redirected)
+}

@@ -1,0 +1,273 @@
+//! Reads the files of a submit again, in its directory, for some of its tasks.
+
+use std::env;
+use std::io;
+use std::sync::Arc;
+
+use clap::{Args as _, FromArgMatches as _};
+use muster_frontend::FileError;
+use muster_frontend::describe::ensemble::{Ensemble, InputFiles, TaskDependency};
+use muster_frontend::describe::in_place::MarkerLifetime;
+use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::submit::submit_ensemble::{
+    SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_ensemble,
+};
+use muster_proto::TaskId;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::task_record::TaskRecord;
+use muster_proto::task_set::tasks_of;
+use muster_proto::wire::OptionChanges;
+use muster_report::escape::escape_control;
+use tokio::sync::{mpsc, watch};
+
+use super::predecessors::redirect;
+use super::{NewNumbers, Retry};
+use crate::submission::{Submission, SubmitArgs, table_digest};
+use crate::submitted::{RememberedSubmit, SubmitContext};
+use crate::task_list::is_same_command;
+
+/// What is sent again of a submit's tasks.
+#[derive(Clone, Copy, Debug)]
+pub enum Reading<'a> {
+    /// Only the files, for tasks that the master has kept.
+    Files,
+    /// New tasks.
+    Tasks {
+        /// The new numbers of other tasks, which the master does not know yet.
+        replaced: &'a NewNumbers,
+        changes: OptionChanges,
+    },
+}
+
+impl Retry<'_> {
+    /// Sends tasks of one submit again, or their files. Returns those that were sent, each with its
+    /// new number or else its own.
+    ///
+    /// # Errors
+    /// The arguments or the common files of the submit cannot be read, or the master refuses.
+    pub(super) fn read_submit(
+        &self,
+        submit: &RememberedSubmit,
+        tasks: &[&TaskRecord],
+        reading: Reading<'_>,
+    ) -> Result<NewNumbers, CommandError> {
+        let (here, directory) = (env::current_dir(), local_path(&submit.directory));
+        env::set_current_dir(&directory).map_err(|source| FileError::new(&directory, source))?;
+        let sent = self.read_here(submit, tasks, reading);
+        // The directory may be gone. Nothing that follows needs it then.
+        here.and_then(env::set_current_dir).ok();
+        sent
+    }
+
+    fn read_here(
+        &self,
+        submit: &RememberedSubmit,
+        tasks: &[&TaskRecord],
+        reading: Reading<'_>,
+    ) -> Result<NewNumbers, CommandError> {
+        let args = parse_arguments(submit)?;
+        let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
+        let mut spec = args.spec(in_place);
+        let context = match (&submit.context, reading) {
+            (Some(context), _) => context.clone(),
+            (None, Reading::Files) => SubmitContext {
+                environment: spec.settings.environment.clone(),
+                predecessors: Vec::new(),
+            },
+            // A release before wire version 9 has not recorded what the arguments meant.
+            (None, Reading::Tasks { .. }) => {
+                let context = args.context(&spec, self.address, self.name)?;
+                if spec.options.reads_environment() || is_later(&context, tasks[0].task) {
+                    return Ok(NewNumbers::new());
+                }
+                context
+            }
+        };
+        spec.settings.environment.clone_from(&context.environment);
+        let mut dependencies = context.predecessors.clone();
+        dependencies.extend(args.after.outputs());
+        if let Reading::Tasks { replaced, changes } = reading {
+            changes.apply(&mut spec.settings);
+            if !dependencies.is_empty() {
+                dependencies =
+                    self.runtime
+                        .block_on(redirect(self.client, dependencies, replaced.clone()))?;
+            }
+        }
+        let mut ensemble = Ensemble::new(&spec)?;
+        ensemble.wait_for(dependencies)?;
+        let submission = Submission::new(
+            &args,
+            (&spec, &ensemble),
+            (self.name, context),
+            submit.arguments.clone(),
+        )?;
+        let mut records = self.records.borrow_mut();
+        if matches!(reading, Reading::Tasks { .. }) {
+            ensemble.find_passed_files(self.client, &mut records)?;
+            ensemble.find_saved_files()?;
+        }
+        let table = args.tasks.has_table().then(|| table_digest(&ensemble));
+        let again = select_rows(&mut ensemble, submit, tasks, table);
+        if again.is_empty() {
+            return Ok(NewNumbers::new());
+        }
+        if matches!(reading, Reading::Files) {
+            return self.runtime.block_on(self.amend(ensemble, again));
+        }
+        let run = records
+            .submitted
+            .place_in_run(self.client, again[0])
+            .map(|(run, _)| self.read_now(run));
+        let sent = self
+            .runtime
+            .block_on(submission.send(self.client, ensemble, run, &again))?;
+        let pair =
+            |new: TaskId| Some((*again.get(usize::try_from(sent.rows.row(new)?).ok()?)?, new));
+        let pairs = NewNumbers::from_iter(
+            sent.rows
+                .ranges()
+                .into_iter()
+                .flat_map(tasks_of)
+                .filter_map(pair),
+        );
+        match sent.unreadable {
+            Err(error) if pairs.is_empty() => Err(error),
+            Ok(_) | Err(_) => Ok(pairs),
+        }
+    }
+
+    /// Sends the master the files of the selected rows, for the retry of `tasks`. Returns those
+    /// whose files could be read.
+    async fn amend(
+        &self,
+        ensemble: Ensemble,
+        tasks: Vec<TaskId>,
+    ) -> Result<NewNumbers, CommandError> {
+        let mut read = NewNumbers::from_iter(tasks.iter().map(|task| (*task, *task)));
+        if ensemble.in_place().is_some() {
+            return Ok(read);
+        }
+        let (sender, mut parts) = mpsc::channel::<SubmittedPart>(SUBMITTED_PARTS_MAX);
+        let (stop, ensemble) = (watch::Sender::new(false), Arc::new(ensemble));
+        let options = SubmitOptions {
+            amends: tasks.clone(),
+            ..SubmitOptions::default()
+        };
+        let drop_unreadable = async {
+            while let Some(part) = parts.recv().await {
+                for (row, error) in part.unreadable {
+                    let task = tasks[row as usize];
+                    eprintln!(" {task}: {}", escape_control(&error));
+                    read.remove(&task);
+                }
+            }
+        };
+        let sent = submit_ensemble(self.client, (&ensemble, options), stop.subscribe(), sender);
+        tokio::join!(sent, drop_unreadable).0?;
+        Ok(read)
+    }
+}
+
+fn parse_arguments(submit: &RememberedSubmit) -> Result<SubmitArgs, FileError> {
+    let command = SubmitArgs::augment_args(clap::Command::new("submit").no_binary_name(true));
+    let matches =
+        command.try_get_matches_from(submit.arguments.iter().map(|word| local_path(word)));
+    let args = matches.and_then(|matches| SubmitArgs::from_arg_matches(&matches));
+    args.map_err(|error| FileError::new("the arguments of the submit", io::Error::other(error)))
+}
+
+/// Whether a predecessor is not older than `task`. `last` and `all` mean other tasks now than they did.
+fn is_later(context: &SubmitContext, task: TaskId) -> bool {
+    context
+        .predecessors
+        .iter()
+        .any(|dependency| match dependency {
+            TaskDependency::Common(it) => it.last >= task,
+            TaskDependency::Each(ranges) => ranges.iter().any(|it| it.1 >= task),
+        })
+}
+
+/// Keeps only those rows of the ensemble that the tasks were when they were submitted, and returns
+/// these tasks. Tasks whose arguments came from a pipe or have changed since are left out, and so
+/// are those whose inputs are gone.
+fn select_rows(
+    ensemble: &mut Ensemble,
+    submit: &RememberedSubmit,
+    tasks: &[&TaskRecord],
+    table: Option<u64>,
+) -> Vec<TaskId> {
+    // The new tasks join their submit, and share its limits.
+    if let Some(key) = submit.key {
+        ensemble.join_submit(key);
+    }
+    let has_other_table = submit.table.is_some() && submit.table != table;
+    let values = ensemble.parse_placeholders("{}");
+    let (mut left, mut rows, mut has_named_file) = (Vec::new(), Vec::new(), false);
+    let mut files = InputFiles::with_hash_cache();
+    for record in tasks {
+        let is_same = |row: &u64| {
+            if record.is_partial {
+                // Without the pipe that its arguments came from, a submit has at most one row.
+                return ensemble.task_count() > 1 && submit.table == table;
+            }
+            // In a table that has changed, only a command with all values of a row identifies it.
+            let is_in_command = |value| record.command.iter().any(|word| word.contains(value));
+            is_same_command(record, &ensemble.command_of(*row))
+                && (!has_other_table
+                    || ensemble
+                        .fill(&values, *row)
+                        .split_whitespace()
+                        .all(is_in_command))
+        };
+        let row = submit
+            .row(record.task)
+            .filter(|row| *row < ensemble.task_count());
+        let Some(row) = row.filter(is_same) else {
+            continue;
+        };
+        match find_lacking_input(ensemble, row, record, &mut files) {
+            Some(name) if !std::mem::replace(&mut has_named_file, true) => {
+                eprintln!(
+                    " {}: its input {} is gone, so its files are not read again",
+                    record.task,
+                    escape_control(name)
+                );
+            }
+            Some(_) => {}
+            None => {
+                left.push(record.task);
+                rows.push(row);
+            }
+        }
+    }
+    ensemble.select(rows);
+    left
+}
+
+/// Returns an input that the task of `row` would lack although its command names it: a word whose
+/// file is gone counts as plain text.
+fn find_lacking_input<'a>(
+    ensemble: &Ensemble,
+    row: u64,
+    record: &'a TaskRecord,
+    files: &mut InputFiles,
+) -> Option<&'a String> {
+    let is_gone = |name: &&String| {
+        let top = name.split('/').next().unwrap_or(name);
+        let is_named = |path: &str| record.command.iter().any(|word| word.contains(path));
+        [top, name]
+            .iter()
+            .any(|path| is_named(path) && !local_path(path).exists())
+    };
+    let mut gone = record.inputs.iter().filter(is_gone).peekable();
+    gone.peek()?;
+    // An option may give such a name to another file. The submit reports errors of those.
+    let (template, tasks) = (
+        ensemble.template(files).ok()?,
+        ensemble.tasks(files, row..row + 1).ok()?,
+    );
+    let own = tasks.value.iter().flat_map(|task| &task.inputs);
+    let inputs = own.chain(&template.value.inputs);
+    gone.find(|name| !inputs.clone().any(|input| input.name.to_string() == **name))
+}

@@ -1,0 +1,236 @@
+//! Selects the tasks of a retry. The master's journal says which there are, whatever its event log
+//! has dropped.
+
+use std::collections::BTreeSet;
+
+use muster_frontend::records::deliveries::Deliveries;
+use muster_frontend::records::recorded_tasks::{RecordedTasks, TaskInRun};
+use muster_frontend::{Client, to_ranges};
+use muster_proto::diagnostic::CommandError;
+use muster_proto::outcome::Failure;
+use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::KnownState;
+use muster_proto::{Role, TaskId};
+
+use super::{NewNumbers, Records};
+use crate::args::{TaskSelector, describe_tasks, existing_tasks};
+use crate::task_list::TaskFilter;
+
+/// The tasks of a retry.
+#[derive(Debug, Default)]
+pub struct Selection {
+    /// The tasks that are to run again.
+    pub tasks: Records,
+    /// Those of them that were not selected, and have failed because of those that were.
+    pub followers: TaskSet,
+    /// Whether the user has named them by their numbers.
+    pub is_by_number: bool,
+    /// Whether a task that may belong to the selection is missing.
+    pub has_gaps: bool,
+}
+
+impl Selection {
+    /// Finds the tasks that `text`, parsed as `filter`, selects at the master `name`, and says
+    /// which it leaves out. `submitted_again` run again without the master's knowledge.
+    ///
+    /// # Errors
+    /// The selection is wrong, the master cannot be reached, or a record cannot be read.
+    pub async fn find(
+        client: &Client,
+        (text, filter): (&str, &TaskFilter),
+        name: &str,
+        submitted_again: &BTreeSet<TaskId>,
+        records: &mut RecordedTasks,
+    ) -> Result<Selection, CommandError> {
+        let numbering = client.numbering().await?;
+        let selector = TaskSelector::parse(text).ok();
+        let scope = match &selector {
+            Some(_) => existing_tasks(text, name, &numbering)?,
+            None => TaskSet::from_iter([(TaskId(1), numbering.last_used)]),
+        };
+        let mut selection = Selection {
+            is_by_number: matches!(selector, Some(TaskSelector::Ranges(_))),
+            ..Selection::default()
+        };
+        selection.list(client, filter, &scope).await?;
+        let tasks = &mut selection.tasks;
+        if filter.is_by_state() {
+            tasks.retain(|task, it| it.retried_as.is_none() && !submitted_again.contains(task));
+        }
+        follow_retries(client, tasks).await?;
+        let is_open =
+            |it: &&TaskRecord| matches!(it.state, TaskState::Waiting | TaskState::Running);
+        let open = Vec::from_iter(tasks.values().filter(is_open).map(|it| it.task));
+        tasks.retain(|_, it| !is_open(&&*it));
+        note(open, "not ended, so not submitted again");
+        if !selection.is_by_number {
+            leave_out_superseded(client, tasks, records)?;
+        }
+        if filter.state() != Some(TaskState::Failed) && !tasks.is_empty() {
+            selection.add_followers(client).await?;
+        }
+        Ok(selection)
+    }
+
+    /// Adds the records of the selected tasks among `scope`, and compares them with the journal.
+    async fn list(
+        &mut self,
+        client: &Client,
+        filter: &TaskFilter,
+        scope: &TaskSet,
+    ) -> Result<(), CommandError> {
+        // An owner may repeat the tasks of others, but only by their numbers.
+        let takes_all = self.is_by_number && client.user().role == Role::User;
+        let (mut others, mut expected) = (TaskSet::default(), TaskSet::default());
+        for found in client.durable_states(scope).await?.unwrap_or_default() {
+            let may_be_selected = match (filter.state(), found.state) {
+                (_, KnownState::Open) => false,
+                (None, _) => {
+                    !filter.is_by_state()
+                        && (filter.category().is_none() || found.state != KnownState::Done)
+                }
+                (Some(_), KnownState::Forgotten)
+                | (Some(TaskState::Done), KnownState::Done)
+                | (Some(TaskState::Failed), KnownState::Failed)
+                | (Some(TaskState::Cancelled), KnownState::Cancelled) => true,
+                (Some(_), _) => false,
+            };
+            if !found.is_own && !takes_all {
+                others.insert_range(found.range);
+            } else if may_be_selected {
+                expected.insert_range(found.range);
+            }
+        }
+        let mut of_others = Vec::new();
+        let add = |record: &TaskRecord| {
+            // The category of a partial record is unknown.
+            if !record.is_partial || filter.category().is_none() {
+                expected.remove(record.task);
+            }
+            if filter.holds(record) && others.contains(record.task) {
+                of_others.push(record.task);
+            } else if filter.holds(record) {
+                self.tasks.insert(record.task, record.clone());
+            }
+            Ok(())
+        };
+        filter.unfiltered().for_each(client, add).await?;
+        self.has_gaps = !expected.is_empty() || self.is_by_number && !of_others.is_empty();
+        note(of_others, "submitted by another person, so not repeated");
+        if !expected.is_empty() {
+            let tasks = describe_tasks(&Vec::from_iter(expected.ranges()));
+            eprintln!(
+                " {tasks}: not repeated, because the master no longer knows enough of them; submit them again, or select others by their numbers"
+            );
+        }
+        Ok(())
+    }
+
+    /// Adds the tasks that have failed because of the selected ones.
+    async fn add_followers(&mut self, client: &Client) -> Result<(), CommandError> {
+        let first = self.tasks.keys().next().copied().unwrap_or_default();
+        let add = |record: &TaskRecord| {
+            if record.retried_as.is_none()
+                && prevented_by(record).is_some_and(|it| self.tasks.contains_key(&it))
+                && self.tasks.insert(record.task, record.clone()).is_none()
+            {
+                self.followers.insert(record.task);
+            }
+            Ok(())
+        };
+        TaskFilter::of(vec![(first, TaskId(u64::MAX))])
+            .for_each(client, add)
+            .await
+    }
+}
+
+/// Returns the task because of which another has not run.
+pub fn prevented_by(record: &TaskRecord) -> Option<TaskId> {
+    let Some(Failure::Dependency(task)) = record.failure else {
+        return None;
+    };
+    Some(task)
+}
+
+fn note(tasks: impl IntoIterator<Item = TaskId>, what: &str) {
+    let tasks = to_ranges(tasks);
+    if !tasks.is_empty() {
+        eprintln!(" {}: {what}", describe_tasks(&tasks));
+    }
+}
+
+/// Removes the unsuccessful tasks whose identity or output has a success in a later run, and those
+/// that have failed because of them.
+fn leave_out_superseded(
+    client: &Client,
+    tasks: &mut Records,
+    records: &mut RecordedTasks,
+) -> Result<(), CommandError> {
+    let runs = tasks
+        .keys()
+        .filter_map(|task| records.submitted.place_in_run(client, *task));
+    let Some((first_run, _)) = runs.min() else {
+        return Ok(());
+    };
+    let later = Deliveries::read(records.state(), |record| record.number > first_run.run)?;
+    let mut superseded = BTreeSet::new();
+    for (task, record) in tasks.iter().filter(|(_, it)| it.state != TaskState::Done) {
+        if prevented_by(record).is_some_and(|it| superseded.contains(&it))
+            || records
+                .find(client, *task)?
+                .is_some_and(|found| is_superseded(found, &later))
+        {
+            superseded.insert(*task);
+        }
+    }
+    tasks.retain(|task, _| !superseded.contains(task));
+    note(
+        superseded,
+        "skipped, because a later run has succeeded with the same command or output; name them by their numbers to repeat them",
+    );
+    Ok(())
+}
+
+fn is_superseded(found: TaskInRun<'_>, later: &Deliveries) -> bool {
+    let (run, Some(planned)) = (found.run, found.planned) else {
+        return false;
+    };
+    let place = run.start.locate(&planned.place);
+    let outputs = planned
+        .outputs
+        .iter()
+        .map(|name| place.join(muster_frontend::describe::sandbox_path::local_path(name)));
+    let of_identity = later.last_success_of(&run.start.directory, planned.identity);
+    let mut successes = outputs
+        .map(|path| later.last_success_at(&path))
+        .chain([of_identity]);
+    successes.any(|it| it > Some(run.number))
+}
+
+/// Replaces each task whose last retry has failed too by that retry, which its followers wait for.
+async fn follow_retries(client: &Client, tasks: &mut Records) -> Result<(), CommandError> {
+    let retry_of = |(task, record): (&TaskId, &TaskRecord)| Some((record.retried_as?, *task));
+    // The selected task that each retry stands for.
+    let mut open: NewNumbers = tasks.iter().filter_map(retry_of).collect();
+    while !open.is_empty() {
+        let mut next = NewNumbers::new();
+        let follow = |record: &TaskRecord| {
+            match (open.get(&record.task), record.retried_as) {
+                (Some(selected), Some(new)) if new > record.task => {
+                    next.insert(new, *selected);
+                }
+                (Some(selected), None) if record.state == TaskState::Failed => {
+                    tasks.remove(selected);
+                    tasks.insert(record.task, record.clone());
+                }
+                _ => {}
+            }
+            Ok(())
+        };
+        let retries = open.keys().map(|task| (*task, *task)).collect();
+        TaskFilter::of(retries).for_each(client, follow).await?;
+        open = next;
+    }
+    Ok(())
+}

@@ -1,0 +1,76 @@
+//! The frame by which a user runs tasks again with other options.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::TaskId;
+use crate::tagged_fields;
+use crate::task::Template;
+use crate::time::Span;
+use crate::wire::RetryTasks;
+
+/// As [`RetryTasks`], with other options for some of the tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetryChanged {
+    /// Each task, and the number under which the user has submitted it again, if it has.
+    pub tasks: Vec<(TaskId, Option<TaskId>)>,
+    /// Those of them that get the changes.
+    pub changed: Vec<TaskId>,
+    /// The changes.
+    pub changes: OptionChanges,
+}
+
+impl From<RetryTasks> for RetryChanged {
+    fn from(frame: RetryTasks) -> RetryChanged {
+        RetryChanged {
+            tasks: frame.tasks,
+            changed: Vec::new(),
+            changes: OptionChanges::default(),
+        }
+    }
+}
+
+/// The options that a retry replaces.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OptionChanges {
+    /// Thousandths of cores.
+    pub cores_milli: Option<u32>,
+    /// The limit of memory.
+    pub memory_bytes: Option<u64>,
+    /// The limit of disk space.
+    pub disk_bytes: Option<u64>,
+    /// The limit of the run time.
+    pub time_limit: Option<Span>,
+    /// The number of retries of a failed attempt.
+    pub retries: Option<u16>,
+    /// The priority.
+    pub priority: Option<i32>,
+    /// Whether a task starts from the last checkpoint of its failed or cancelled run.
+    pub continues: bool,
+}
+
+tagged_fields!(OptionChanges {
+    fixed: [],
+    required: [
+        cores_milli,
+        memory_bytes,
+        disk_bytes,
+        time_limit,
+        retries,
+        priority,
+        continues
+    ],
+    ignorable: [],
+});
+
+impl OptionChanges {
+    /// Replaces the options of a template.
+    pub fn apply(&self, template: &mut Template) {
+        let (resources, policy) = (&mut template.resources, &mut template.policy);
+        resources.cores_milli = self.cores_milli.unwrap_or(resources.cores_milli);
+        resources.memory_bytes = self.memory_bytes.unwrap_or(resources.memory_bytes);
+        resources.disk_bytes = self.disk_bytes.unwrap_or(resources.disk_bytes);
+        policy.wall_max = self.time_limit.or(policy.wall_max);
+        policy.retries = self.retries.unwrap_or(policy.retries);
+        policy.priority = self.priority.unwrap_or(policy.priority);
+    }
+}

@@ -1,0 +1,78 @@
+//! Samples of the frames of version 10: keys of tasks, and retries with other options.
+
+use std::sync::Arc;
+
+use muster_proto::task::TaskBody;
+use muster_proto::wire::{
+    Frame, FrameKind, KeyedTasks, KeysReleased, OptionChanges, ReleaseKeys, RetryChanged, Submit,
+    TaskGroup, WorkKey,
+};
+use muster_proto::{Span, TaskId};
+
+use crate::golden::{decoded, encoded, golden};
+
+pub fn of(kind: FrameKind) -> Vec<Frame> {
+    let tasks = vec![TaskId(300), TaskId(1)];
+    let changes = OptionChanges {
+        cores_milli: Some(2_000),
+        memory_bytes: Some(1 << 34),
+        disk_bytes: Some(1 << 20),
+        time_limit: Some(Span::secs(300)),
+        retries: Some(2),
+        priority: Some(-1),
+        continues: true,
+    };
+    let mut frames: Vec<Frame> = vec![
+        KeyedTasks {
+            sequence: 7,
+            tasks: tasks.clone(),
+        }
+        .into(),
+        ReleaseKeys {
+            tasks: tasks.clone(),
+            includes_delivered: true,
+        }
+        .into(),
+        KeysReleased {}.into(),
+        RetryChanged {
+            tasks: vec![(TaskId(1), None), (TaskId(300), Some(TaskId(301)))],
+            changed: tasks,
+            changes,
+        }
+        .into(),
+    ];
+    frames.retain(|frame| frame.kind() == kind);
+    frames
+}
+
+fn submit(keys_of_groups: &[usize]) -> Frame {
+    let key = WorkKey {
+        name: [7; 16],
+        identity: 300,
+        options: 1,
+    };
+    let group = |keys: &usize| TaskGroup {
+        template: Arc::default(),
+        tasks: vec![TaskBody::default(); 2],
+        keys: vec![key; *keys],
+    };
+    Frame::from(Submit {
+        groups: keys_of_groups.iter().map(group).collect(),
+        ..Submit::default()
+    })
+}
+
+#[test]
+fn a_submit_with_groups_has_the_bytes_it_had() {
+    let frames = [submit(&[0, 0]), submit(&[2, 2])];
+    let bytes = frames.each_ref().map(encoded);
+    golden("032-Submit.10.hex", &bytes, "a released payload is frozen");
+    assert_eq!(bytes.map(|it| decoded(&it)), frames.map(Some));
+}
+
+#[test]
+fn either_all_tasks_of_a_submit_have_keys_or_none() {
+    for keys in [[2, 0], [1, 1], [3, 2]] {
+        assert_eq!(decoded(&encoded(&submit(&keys))), None, "{keys:?}");
+    }
+}

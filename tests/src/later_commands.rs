@@ -1,0 +1,276 @@
+//! What later commands do with the record of a run: logs, files of predecessors, repeats.
+
+use std::fs;
+
+use crate::daemon::Daemon;
+use crate::fixture::Fixture;
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn logs_and_explain_show_a_task_after_its_delivery() {
+    let fixture = Fixture::new();
+    fixture
+        .run(
+            "run 'echo out {}; echo err {} >&2; test {} = a' ::: a b",
+            SOON,
+        )
+        .ended_with(1);
+    assert_eq!(
+        fixture.run("logs 2 --stderr", SOON).ended_with(0).stdout,
+        "err b\n"
+    );
+    assert!(
+        fixture
+            .run("explain 2", SOON)
+            .ended_with(0)
+            .stdout
+            .contains("task 2 of run 1")
+    );
+
+    let _daemons = start(&fixture, "");
+    fixture
+        .run("submit --output x 'seq 100000; touch x'", SOON)
+        .ended_with(0);
+    fixture.run("wait all", SOON).ended_with(0);
+
+    let logs = fixture.run("logs 1", SOON).ended_with(0);
+    assert!(logs.stdout.len() == 64 << 10 && logs.stdout.ends_with("\n100000\n"));
+    assert!(
+        logs.stderr.contains("wrote 588895 bytes"),
+        "{}",
+        logs.stderr
+    );
+    let explained = fixture.run("explain 1", SOON).ended_with(0).stdout;
+    assert!(
+        explained.contains("of run 2, delivered") && explained.contains(" to x\n"),
+        "{explained}"
+    );
+    assert_eq!(
+        fixture.run("logs --run 1 1", SOON).ended_with(0).stdout,
+        "out a\n"
+    );
+}
+
+#[test]
+fn a_step_reads_the_outputs_of_its_predecessors_and_not_older_files() {
+    for (first, second, wanted) in [
+        (
+            "--output {}.mid 'echo {} > {}.mid'",
+            "--after-each last 'cat {}.mid' ::: a b",
+            "a\nb\n",
+        ),
+        (
+            "--output {}.mid 'echo {} > {}.mid'",
+            "--after last 'cat *.mid'",
+            "a\nb\n",
+        ),
+        (
+            "--output {}.mid 'echo {} > {}.mid'",
+            "--after last dd status=none if=b.mid",
+            "b\n",
+        ),
+        (
+            "--output d/{} 'mkdir -p d; echo {} > d/{}'",
+            "--after last grep -rh . d",
+            "a\nb\n",
+        ),
+        (
+            "--output-dir d --output {} 'echo {} > {}'",
+            "--after-each last cat d/{} ::: a b",
+            "a\nb\n",
+        ),
+        (
+            "--output '*.new' 'echo {} > {}.new'",
+            "--after-each last cat {}.new ::: a b",
+            "a\nb\n",
+        ),
+    ] {
+        let fixture = Fixture::new();
+        for name in ["a.mid", "b.mid", "d/a", "d/b"] {
+            fixture.write(name, "old\n");
+        }
+        let _daemons = start(&fixture, "");
+        fixture
+            .run(format!("submit {first} ::: a b"), SOON)
+            .ended_with(0);
+        fixture.run(format!("submit {second}"), SOON).ended_with(0);
+
+        let printed = fixture.run("wait last", SOON).ended_with(0).stdout;
+
+        let mut lines = Vec::from_iter(printed.split_inclusive('\n'));
+        lines.sort_unstable();
+        assert_eq!(lines.concat(), wanted, "{second}");
+    }
+}
+
+#[test]
+fn an_output_that_was_delivered_goes_along_as_it_is_here() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture, "");
+    fixture
+        .run("submit --output x 'echo made > x'", SOON)
+        .ended_with(0);
+    let refused = fixture
+        .run("submit --in-place --after 1 cat x", SOON)
+        .ended_with(2);
+    assert!(
+        refused.stderr.contains("x is an output of t1"),
+        "{refused:?}"
+    );
+    fixture.run("wait 1", SOON).ended_with(0);
+    fixture.write("x", "edited");
+
+    let ran = fixture
+        .run("run --on p --after 1 cat x", SOON)
+        .ended_with(0);
+
+    assert_eq!(ran.stdout, "edited");
+}
+
+#[test]
+fn the_files_of_a_failed_task_with_a_checkpoint_reach_its_repeat_together_or_not_at_all() {
+    for (named, is_trace_deleted) in [("state", false), ("trace", false), ("state", true)] {
+        let fixture = Fixture::new();
+        write_steps(&fixture, "exit 1");
+        let line = format!("run --checkpoint state --output trace sh steps {named}");
+        fixture.run(line.clone(), SOON).ended_with(1);
+        fixture.write("repaired", "");
+        if is_trace_deleted {
+            fs::remove_file(fixture.work().join("trace")).expect("a file");
+        }
+
+        let ran = fixture.run(line, SOON).ended_with(0);
+
+        assert_eq!(fixture.read("trace"), "1\n2\n3\n4\n", "{named}");
+        assert_eq!(
+            ran.stderr.contains("state does not go along"),
+            is_trace_deleted
+        );
+    }
+}
+
+#[test]
+fn a_retry_takes_other_options_and_continues_from_the_checkpoint() {
+    for (end, selection) in [("--time-limit 1", "failed"), ("", "cancelled")] {
+        let fixture = Fixture::new();
+        let _daemons = start(&fixture, "");
+        write_steps(&fixture, "trap 'exit 85' TERM; sleep 600 & wait");
+        fixture
+            .run(
+                format!("submit {end} --checkpoint state --output trace sh steps"),
+                SOON,
+            )
+            .ended_with(0);
+        let ledger = || fs::read_to_string(fixture.path("ledger")).unwrap_or_default();
+        if end.is_empty() {
+            until_true("two steps are made", SOON, || ledger() == "1\n2\n");
+            fixture.run("cancel 1", SOON).ended_with(0);
+        }
+        assert_ne!(fixture.run("wait 1", SOON).code, Some(0));
+        fixture.write("repaired", "sleep 2");
+
+        fixture
+            .run(
+                format!("retry {selection} --continue --time-limit 1m"),
+                SOON,
+            )
+            .ended_with(0);
+
+        fixture.run("wait last", SOON).ended_with(0);
+        assert_eq!(
+            [fixture.read("trace"), ledger()],
+            ["1\n2\n3\n4\n"; 2],
+            "{selection}"
+        );
+    }
+}
+
+#[test]
+fn the_retry_of_an_older_run_is_skipped_and_by_number_replaces_no_later_result() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture, "");
+    let repaired = fixture.work().join("repaired");
+    let line = |rate| {
+        format!(
+            "run --on p --output fit 'test -e {} && echo {rate} > fit'",
+            repaired.display()
+        )
+    };
+    fixture.run(line(1), SOON).ended_with(1);
+    fixture.write("repaired", "");
+    fixture.run(line(2), SOON).ended_with(0);
+
+    let skipped = fixture.run("retry", SOON).ended_with(0);
+    assert!(
+        skipped.stdout.is_empty() && skipped.stderr.contains("a later run has succeeded"),
+        "{skipped:?}"
+    );
+    assert_eq!(fixture.run("retry 1", SOON).ended_with(0).stdout, "3\n");
+    fixture.run("wait last", SOON).ended_with(0);
+
+    assert_eq!(
+        [fixture.read("fit"), fixture.read("fit.t3")],
+        ["2\n", "1\n"]
+    );
+}
+
+#[test]
+fn the_master_keeps_the_outputs_that_the_retry_of_a_failed_reader_needs() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture, "--output-cache 1K");
+    fixture.write("first", "exit 1");
+    let go = fixture.work().join("go");
+    for line in [
+        "--output a sh first".to_owned(),
+        format!(
+            "--output b 'until [ -e {} ]; do sleep 0.05; done; seq 9999 > b'",
+            go.display()
+        ),
+        "--after 1-2 'cat a b | wc -l'".to_owned(),
+    ] {
+        fixture.run(format!("submit {line}"), SOON).ended_with(0);
+    }
+    fixture.run("cancel 1", SOON);
+    fixture.write("go", "");
+    assert_ne!(fixture.run("wait all", SOON).code, Some(0));
+    fixture.write("first", "echo > a");
+
+    fixture.run("retry 1", SOON).ended_with(0);
+
+    assert_eq!(
+        fixture.run("wait last", SOON).ended_with(0).stdout,
+        "10000\n"
+    );
+}
+
+#[test]
+fn a_retry_names_the_file_that_it_cannot_read_again() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture, "");
+    fixture.write("table", "");
+    fixture
+        .run("submit --wait --input table false", SOON)
+        .ended_with(1);
+    fs::remove_file(fixture.work().join("table")).expect("a file");
+
+    let retried = fixture.run("retry", SOON).ended_with(0);
+
+    assert!(retried.stderr.contains("table"), "{retried:?}");
+}
+
+fn start<'a>(fixture: &'a Fixture, options: &str) -> [Daemon<'a>; 2] {
+    let mut master = Daemon::listening(fixture, "master", format!("master --project p {options}"));
+    [Daemon::worker(fixture, "w", &master.address(), 2), master]
+}
+
+/// Writes a program of four steps that runs `stop` after the second, until there is a file `repaired`.
+fn write_steps(fixture: &Fixture, stop: &str) {
+    let (ledger, repaired) = (fixture.path("ledger"), fixture.work().join("repaired"));
+    let (ledger, repaired) = (ledger.display(), repaired.display());
+    let script = format!(
+        "n=$(cat state || echo 0)\n[ -e {repaired} ] && . {repaired}\nwhile [ $n -lt 4 ]; do\n\
+         n=$((n + 1)); echo $n >> trace; echo $n > state; echo $n >> {ledger}\n\
+         if [ $n = 2 -a ! -e {repaired} ]; then {stop}; fi\ndone\n"
+    );
+    fixture.write("steps", script);
+}

@@ -1,0 +1,306 @@
+//! U2 at a running master: seeded sequences of submits, runs, waits, retries and edits in two
+//! directories, compared with a model of which tasks start and which files they leave.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::process::Command;
+
+use muster_proto::rng::Rng;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Ran, Running, finished};
+use crate::resume_model::seeds;
+use crate::wait::{SOON, until_true};
+
+#[test]
+fn u2_waits_and_retries_leave_the_files_of_a_clean_run_and_repeat_no_success() {
+    for seed in seeds(4) {
+        let fixture = Fixture::new();
+        let mut master = Daemon::master(&fixture, "p");
+        let _worker = Daemon::worker(&fixture, "w", &master.address(), 4);
+        let mut sequence = Sequence::begin(&fixture, seed);
+        for _ in 0..14 {
+            sequence.step();
+        }
+        sequence.finish();
+    }
+}
+
+const DIRECTORIES: [&str; 2] = ["a", "b"];
+const NAMES: [&str; 3] = ["m", "n", "o"];
+
+/// A directory, and an input in it.
+type Identity = (&'static str, &'static str);
+
+/// One execution of a task.
+#[derive(Clone, Debug)]
+struct Execution {
+    /// The number of its run.
+    run: u64,
+    identity: Identity,
+    /// The input that it has read. It fails if that begins with `bad`, and copies it otherwise.
+    input: String,
+    /// Whether a retry reads the input again, as it does for a submit.
+    is_read_again: bool,
+}
+
+struct Sequence<'a> {
+    fixture: &'a Fixture,
+    rng: Rng,
+    /// The seed and the steps so far.
+    steps: String,
+    runs: u64,
+    inputs: BTreeMap<Identity, String>,
+    undelivered: Vec<Execution>,
+    delivered: Vec<Execution>,
+    /// The failures that no retry has repeated.
+    failed: Vec<Execution>,
+}
+
+impl Execution {
+    fn has_failed(&self) -> bool {
+        self.input.starts_with("bad")
+    }
+}
+
+impl<'a> Sequence<'a> {
+    fn begin(fixture: &'a Fixture, seed: u64) -> Sequence<'a> {
+        let mut sequence = Sequence {
+            fixture,
+            rng: Rng::new(seed),
+            steps: format!("seed {seed}"),
+            runs: 0,
+            inputs: BTreeMap::new(),
+            undelivered: Vec::new(),
+            delivered: Vec::new(),
+            failed: Vec::new(),
+        };
+        for directory in DIRECTORIES {
+            let (ledger, hold) = (fixture.path("ledger"), fixture.path("hold-"));
+            let (ledger, hold) = (ledger.display(), hold.display());
+            // A failed task leaves half an output.
+            let script = format!(
+                "echo {directory}$1 >> {ledger}\nwhile [ -e {hold}$1 ]; do sleep 0.05; done\n\
+                 echo half > $1.out\n! grep -q bad $1 && cp $1 $1.out\n"
+            );
+            fixture.write(&format!("{directory}/sim"), script);
+            NAMES
+                .into_iter()
+                .for_each(|name| sequence.edit((directory, name)));
+        }
+        sequence
+    }
+
+    fn step(&mut self) {
+        let (directory, name) = (*self.rng.pick(&DIRECTORIES), *self.rng.pick(&NAMES));
+        let kind = self.rng.below(12);
+        self.steps += &format!("\nstep {kind}, {directory}/{name}");
+        match kind {
+            0..=2 => self.edit((directory, name)),
+            3 => {
+                self.wait();
+                fs::remove_file(self.fixture.work().join(format!("{directory}/{name}.out"))).ok();
+            }
+            4 | 5 => self.submit(directory, &NAMES),
+            6 => self.submit(directory, &[name]),
+            7 => self.wait(),
+            8 | 9 => self.retry(),
+            10 => self.resume(directory, Some(name)),
+            _ => self.resume(directory, None),
+        }
+    }
+
+    fn finish(mut self) {
+        DIRECTORIES
+            .into_iter()
+            .for_each(|directory| self.resume(directory, None));
+        for (identity, input) in &self.inputs {
+            let wanted = if input.starts_with("bad") {
+                "half\n"
+            } else {
+                input
+            };
+            assert_eq!(
+                self.output(*identity).as_deref(),
+                Some(wanted),
+                "{}",
+                self.steps
+            );
+        }
+    }
+
+    fn edit(&mut self, identity: Identity) {
+        let start = if self.rng.permille(350) { "bad" } else { "" };
+        let text = format!("{start}{}", self.rng.next());
+        self.fixture
+            .write(&format!("{}/{}", identity.0, identity.1), &text);
+        self.inputs.insert(identity, text);
+    }
+
+    fn submit(&mut self, directory: &'static str, names: &[&'static str]) {
+        // Of two successes with one name, the second would get another.
+        if self.undelivered.iter().any(|it| it.identity.0 == directory) {
+            self.wait();
+        }
+        let started = self.begin_run(directory, names, true);
+        self.run(directory, &line("submit", names)).ended_with(0);
+        self.await_ends(started);
+    }
+
+    /// Runs what has changed. With `held`, that task goes on until the command is killed.
+    fn resume(&mut self, directory: &'static str, held: Option<&str>) {
+        self.wait();
+        let is_current = |name: &&'static str| {
+            let identity = (directory, *name);
+            let last = self
+                .delivered
+                .iter()
+                .filter(|it| it.identity == identity)
+                .max_by_key(|it| it.run);
+            let input = Some(&self.inputs[&identity]);
+            last.is_some_and(|it| !it.has_failed() && Some(&it.input) == input)
+                && self.output(identity).as_ref() == input
+        };
+        let names = Vec::from_iter(NAMES.into_iter().filter(|name| !is_current(name)));
+        let started = self.begin_run(directory, &names, false);
+        let line = line("run --on p --resume-changed", &NAMES);
+        if let Some(held) = held.filter(|it| names.contains(it)) {
+            let hold = self.fixture.path(&format!("hold-{held}"));
+            fs::write(&hold, "").expect("a file");
+            let mut command = Running::start(self.command(directory, &line));
+            until_true(&self.steps, SOON, || {
+                let tasks = self.fixture.status("--project p")["tasks"].clone();
+                self.started().len() == names.len()
+                    && tasks["leased"] == 1
+                    && tasks["undelivered"] == 0
+            });
+            kill_process(Pid::from_child(command.child()), Signal::KILL).expect("a process");
+            command.finish(SOON);
+            fs::remove_file(hold).expect("a file");
+            return self.await_ends(started);
+        }
+        let ran = self.run(directory, &line);
+        assert_eq!(
+            ran.code,
+            Some(started.iter().any(Execution::has_failed).into()),
+            "{}\n{ran:?}",
+            self.steps
+        );
+        self.await_ends(started);
+        self.check_delivery();
+    }
+
+    fn retry(&mut self) {
+        self.wait();
+        fs::write(self.fixture.path("ledger"), "").expect("a ledger");
+        let is_superseded = |old: &Execution| {
+            let mut later = self.delivered.iter().filter(|it| it.run > old.run);
+            later.any(|it| it.identity == old.identity && !it.has_failed())
+        };
+        let mut started = Vec::from_iter(self.failed.extract_if(.., |it| !is_superseded(it)));
+        for execution in started.iter_mut().filter(|it| it.is_read_again) {
+            execution
+                .input
+                .clone_from(&self.inputs[&execution.identity]);
+        }
+        self.run(DIRECTORIES[0], "retry").ended_with(0);
+        self.await_ends(started);
+    }
+
+    /// Takes all results, in a directory in which one of them was submitted.
+    fn wait(&mut self) {
+        let Some(first) = self.undelivered.first() else {
+            return;
+        };
+        let waited = self.run(first.identity.0, "wait all");
+        assert!(
+            matches!(waited.code, Some(0 | 1)),
+            "{}\n{waited:?}",
+            self.steps
+        );
+        self.check_delivery();
+    }
+
+    /// Checks that each success has its own name in its own directory, unless a later run has one.
+    fn check_delivery(&mut self) {
+        let new = std::mem::take(&mut self.undelivered);
+        for done in new.iter().filter(|it| !it.has_failed()) {
+            let is_later = |it: &Execution| it.identity == done.identity && it.run > done.run;
+            if !new.iter().chain(&self.delivered).any(is_later) {
+                assert_eq!(
+                    self.output(done.identity).as_ref(),
+                    Some(&done.input),
+                    "{}",
+                    self.steps
+                );
+            }
+        }
+        self.failed
+            .extend(new.iter().filter(|it| it.has_failed()).cloned());
+        self.delivered.extend(new);
+    }
+
+    fn begin_run(
+        &mut self,
+        directory: &'static str,
+        names: &[&'static str],
+        is_read_again: bool,
+    ) -> Vec<Execution> {
+        self.runs += 1;
+        fs::write(self.fixture.path("ledger"), "").expect("a ledger");
+        let execution = |name: &&'static str| Execution {
+            run: self.runs,
+            identity: (directory, name),
+            input: self.inputs[&(directory, *name)].clone(),
+            is_read_again,
+        };
+        names.iter().map(execution).collect()
+    }
+
+    /// Waits until all tasks have ended, and checks that exactly the `wanted` ones have started.
+    fn await_ends(&mut self, wanted: Vec<Execution>) {
+        until_true(&self.steps, SOON, || {
+            let tasks = self.fixture.status("--project p")["tasks"].clone();
+            tasks["submitted"] == tasks["accounted"]
+        });
+        let mut names = Vec::from_iter(
+            wanted
+                .iter()
+                .map(|it| format!("{}{}", it.identity.0, it.identity.1)),
+        );
+        names.sort();
+        assert_eq!(self.started(), names, "{}", self.steps);
+        self.undelivered.extend(wanted);
+    }
+
+    fn started(&self) -> Vec<String> {
+        let ledger = fs::read_to_string(self.fixture.path("ledger")).expect("a ledger");
+        let mut names = Vec::from_iter(ledger.lines().map(str::to_owned));
+        names.sort();
+        names
+    }
+
+    fn output(&self, (directory, name): Identity) -> Option<String> {
+        fs::read_to_string(self.fixture.work().join(format!("{directory}/{name}.out"))).ok()
+    }
+
+    fn command(&self, directory: &str, line: &str) -> Command {
+        let mut command = self.fixture.muster(line);
+        command.current_dir(self.fixture.work().join(directory));
+        command
+    }
+
+    fn run(&mut self, directory: &str, line: &str) -> Ran {
+        let ran = finished(self.command(directory, line), SOON);
+        self.steps += &format!("\n  {line}\n{}", ran.stderr);
+        ran
+    }
+}
+
+fn line(command: &str, names: &[&str]) -> String {
+    format!(
+        "{command} --output {{}}.out sh sim {{}} ::: {}",
+        names.join(" ")
+    )
+}
