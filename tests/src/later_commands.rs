@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::daemon::Daemon;
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, finished};
 use crate::wait::{SOON, until_true};
 
 #[test]
@@ -256,6 +256,26 @@ fn a_retry_names_the_file_that_it_cannot_read_again() {
     let retried = fixture.run("retry", SOON).ended_with(0);
 
     assert!(retried.stderr.contains("table"), "{retried:?}");
+}
+
+#[test]
+fn a_stopped_project_is_named_with_its_waiting_tasks() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    master.address();
+    fixture.run("submit echo ::: a b c", SOON).ended_with(0);
+    master.leave();
+    let state = fixture.path("other-state");
+    fs::create_dir_all(state.join("masters")).expect("a directory");
+    fs::rename(master.state_dir(), state.join("masters/p")).expect("a directory");
+
+    for line in ["status", "status --on p"] {
+        let mut command = fixture.muster(line);
+        command.env("MUSTER_STATE", &state);
+        let said = finished(command, SOON).stderr;
+        assert!(said.contains("p (3 waiting task(s))"), "{said}");
+        assert!(said.contains("muster master --project p"), "{said}");
+    }
 }
 
 fn start<'a>(fixture: &'a Fixture, options: &str) -> [Daemon<'a>; 2] {

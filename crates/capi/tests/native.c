@@ -5,6 +5,7 @@
 #include <signal.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -19,13 +20,14 @@ static muster_result *run(muster_task *task) {
 }
 
 static void streams_and_files_are_bytes(void) {
-    muster_task *task = muster_task_create("cat in; cp in out; echo $WORD $CORES >&2; exit 3");
+    muster_task *task = muster_task_create("cat in; cp in out; chmod 640 out; touch -d @1577836800 out; echo $WORD $CORES >&2; exit 3");
     assert(!muster_task_add_buffer(task, "a\0b", 3, "in") && !muster_task_add_output(task, "caf\xe9", "out"));
     assert(!muster_task_set_env(task, "WORD", "w") && !muster_task_set_cores(task, 2) && !muster_task_set_retries(task, 1));
     muster_result *result = run(task);
     assert(!result->ok && result->exit_code == 3 && result->attempts == 2 && !result->tag);
     assert(result->output.length == 3 && !memcmp(result->output.data, "a\0b", 4) && !strcmp(result->errors.data, "w 2\n"));
-    assert(!access("caf\xe9", R_OK));
+    struct stat found;
+    assert(!stat("caf\xe9", &found) && (found.st_mode & 0777) == 0640 && found.st_mtime == 1577836800);
     muster_result_free(result);
 }
 

@@ -1,6 +1,7 @@
 //! The library for Rust programs, with real workers.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -37,6 +38,23 @@ fn files_go_to_the_task_and_come_back() {
         assert_eq!(found, "01234567890123456789-234");
     }
     assert!(queue.wait().is_none());
+}
+
+#[test]
+fn an_output_keeps_its_mode_and_time() {
+    let (dir, queue) = local_queue();
+    let task = Task::shell("touch -d @1577836800 out; chmod 640 out");
+
+    queue
+        .submit(task.output("out").output_dir(dir.path()))
+        .unwrap();
+    queue.wait().unwrap().unwrap();
+
+    let found = fs::metadata(dir.path().join("out")).unwrap();
+    assert_eq!(
+        (found.mode() & 0o777, found.mtime()),
+        (0o640, 1_577_836_800)
+    );
 }
 
 #[test]

@@ -9,7 +9,7 @@ mod awaited;
 mod batches;
 mod call_error;
 mod checked_options;
-mod download;
+mod ended_tasks;
 mod handle;
 mod inputs;
 mod legacy_keys;
@@ -21,6 +21,7 @@ mod remote_master;
 mod session;
 mod state;
 mod submission_log;
+mod task_error;
 mod task_inputs;
 mod task_keys;
 
@@ -35,6 +36,7 @@ use muster_proto::task_set::TaskSet;
 use crate::describe::url_inputs::UrlInputs;
 use crate::{Client, ClientError, ClientOptions, MasterUse};
 
+pub use crate::receive::destinations::OutputDestination;
 pub use call_error::CallError;
 pub use checked_options::{CheckedOptions, input_name};
 pub use handle::{LocalWorkers, QueueHandle};
@@ -44,10 +46,11 @@ pub use new_task::{
     InputSource, NewInput, NewOutput, NewTask, check_template, cores_milli, default_template,
     parse_command, parse_name, plain_words, shell_words,
 };
-pub use outcome::{EndedTask, OutputDestination, describe_failure};
+pub use outcome::EndedTask;
 pub use own_master::{MasterSettings, catalog_addresses, queues_dir};
 pub use remote_master::RemoteMaster;
 pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};
+pub use task_error::TaskError;
 
 use session::{QueueSession, SubmitPosition};
 use submission_log::SubmissionLog;

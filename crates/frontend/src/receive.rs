@@ -1,8 +1,10 @@
 //! Brings the results of tasks to this computer.
 //!
-//! `download` fetches outputs and streams. `result_places` chooses the name under which each
-//! output is written. `notes` tells the user what tasks have lacked or left behind.
+//! `download` fetches outputs and streams for every front end. Its caller gives the `destinations`,
+//! and `result_places` decides whether a file that is there already stays. `notes` tells the user
+//! what tasks have lacked or left behind.
 
+pub mod destinations;
 pub mod download;
 pub mod notes;
 pub mod result_places;

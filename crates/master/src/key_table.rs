@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
 use muster_proto::outcome::Outcome;
 use muster_proto::task::{InputFile, MadeInput, TaskBody, Template};
 use muster_proto::wire::{KnownState, WorkKey};
@@ -135,9 +136,17 @@ impl DurableState {
         };
         // Task numbers only grow, so a predecessor with a greater one has been submitted again.
         let mut awaited = body.dependencies.iter().filter(|it| it.output().is_none());
-        entry.key.identity == key.identity
-            && awaited.all(|it| it.last < earlier)
-            && inputs == Some(self.inputs_digest(template, body))
+        let is_current = awaited.all(|it| it.last < earlier)
+            && inputs == Some(self.inputs_digest(template, body));
+        let state = match (self.open.contains_key(&earlier), is_current) {
+            _ if entry.key.identity != key.identity => EarlierTask::Absent,
+            (true, true) => EarlierTask::Open,
+            (true, false) => EarlierTask::OpenOutdated,
+            (false, true) => EarlierTask::Succeeded,
+            (false, false) if inputs.is_some() => EarlierTask::OlderInput,
+            (false, false) => EarlierTask::Failed,
+        };
+        !runs_again(state, Resumed::Unchanged)
     }
 
     /// Returns a digest of the names and contents of a task's inputs. An output of another task

@@ -353,6 +353,7 @@ impl Master {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn handle_frame(&mut self, now: Time, link: LinkId, frame: Frame, out: &mut Vec<Effect>) {
         match self.limit_to_own(now, link, frame) {
             Frame::Offer(offer) => self.accept_offer(now, link, &offer),

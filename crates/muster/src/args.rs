@@ -29,12 +29,14 @@ pub use manager::ManagerListenArgs;
 pub use master::MasterAddressArgs;
 pub use muster_frontend::connect::find_master::RECONNECT_TIMEOUT;
 pub use muster_frontend::describe::task_options::TaskHosts;
+pub use muster_proto::task_set::format_ranges;
 pub use people::PersonArgs;
 pub use place::{DebugArgs, PlaceArgs};
 pub use receive::ReceiveArgs;
 pub use recorded_run::{RecordedRunArgs, RunName};
 pub use site_grace::SiteGraceArgs;
 pub use task_selector::{
-    BadSelector, TaskSelector, check_not_reissued, describe_tasks, existing_tasks, format_ranges,
+    BadSelector, TaskSelector, check_last, check_not_reissued, describe_tasks, existing_tasks,
+    read_last,
 };
 pub use tasks::{NoMarker, TaskArgs};

@@ -22,7 +22,6 @@ mod replace_keys;
 mod simulation;
 mod site_probe;
 mod submission;
-mod submitted;
 mod task_list;
 mod task_protection;
 mod unknown_option;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use muster_frontend::Client;
 use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::records::last_submit::LastWait;
 use muster_frontend::records::submitted_tasks::SubmitHistory;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use tokio::time::timeout;
@@ -19,7 +20,6 @@ use tokio::time::timeout;
 use crate::args::{BadSelector, ReceiveArgs, describe_tasks};
 use crate::output::print_pool_notes;
 use crate::runtime::Interrupt;
-use crate::submitted::LastWait;
 use receiver::Receiver;
 pub use selection::{People, Selection, note_results_of_others};
 

@@ -9,6 +9,10 @@ use clap::Args;
 use muster_frontend::describe::arguments::PlaceholderText;
 use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, TaskDependency};
 use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::records::last_submit::LastSubmit;
+use muster_frontend::records::remembered_submits::{
+    RememberedSubmit, RememberedSubmits, SubmitContext,
+};
 use muster_frontend::records::signer::{Signer, random_key};
 use muster_frontend::records::submitted_tasks::{
     OutputPatterns, RunPart, SubmitDescription, SubmitRecorder, add_to_run,
@@ -16,6 +20,7 @@ use muster_frontend::records::submitted_tasks::{
 use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_ensemble,
 };
+use muster_frontend::submit::task_rows::TaskRows;
 use muster_frontend::{Client, FileError};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::InPlace;
@@ -26,7 +31,6 @@ use tokio::sync::{mpsc, watch};
 use crate::args::{AfterArgs, MasterAddressArgs, ReceiveArgs, TaskArgs, TaskHosts};
 use crate::error::SystemError;
 use crate::output::print_warnings;
-use crate::submitted::{LastSubmit, RememberedSubmit, RememberedSubmits, SubmitContext, TaskRows};
 
 /// Submit tasks to a running master and print their ids
 #[derive(Args, Debug)]

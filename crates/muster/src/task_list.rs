@@ -3,11 +3,11 @@
 use std::io::{self, Write};
 
 use muster_frontend::connect::task_places::TaskPlaces;
+use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::numbering::Numbering;
 use muster_proto::phase::Phase;
-use muster_proto::task::Argv;
 use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::{Span, TaskId};
 use muster_report::csv;
@@ -16,9 +16,8 @@ use muster_report::live::tables::place_of;
 use muster_report::outcome::describe_failure;
 use serde_json::json;
 
-use crate::args::{BadSelector, MasterAddressArgs, TaskSelector};
+use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, check_last, read_last};
 use crate::output::{shell_quote, stdout_error};
-use crate::submitted::LastSubmit;
 
 /// The way in which a list is printed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,7 +77,7 @@ impl TaskFilter {
             None => TaskSelector::parse_at(text, master)?,
         };
         let ranges = selector.ranges(name)?;
-        let last = (selector == TaskSelector::Last).then(|| LastSubmit::read(name));
+        let last = (selector == TaskSelector::Last).then(|| read_last(name));
         Ok(TaskFilter {
             ranges,
             property,
@@ -210,7 +209,7 @@ impl TaskFilter {
     pub fn check_last_in(&self, numbering: &Numbering) -> Result<(), BadSelector> {
         self.last
             .as_ref()
-            .map_or(Ok(()), |last| last.check(numbering))
+            .map_or(Ok(()), |last| check_last(last, numbering))
     }
 }
 
@@ -224,12 +223,6 @@ async fn ask_places(client: &Client) -> Result<TaskPlaces, CommandError> {
         );
     }
     Ok(places)
-}
-
-/// Whether the task of `record` runs this command. Of a long one, the record has the beginning.
-pub fn is_same_command(record: &TaskRecord, command: &[String]) -> bool {
-    let argv = Argv::new(command);
-    argv.is_ok_and(|argv| TaskRecord::waiting(record.task, &argv).command == record.command)
 }
 
 /// The master is of an earlier release, which does not list these.

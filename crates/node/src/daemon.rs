@@ -16,6 +16,7 @@ mod master_roles;
 mod offered_data;
 mod project_name;
 mod state;
+mod stopped_master;
 mod task_log;
 mod worker;
 
@@ -45,6 +46,7 @@ pub use master_roles::{run_embedded_master, run_master};
 pub use muster_foreman::{SiteRules, SiteState};
 pub use muster_transfer::host_share::ShareDir;
 pub use state::host_name;
+pub use stopped_master::StoppedMaster;
 pub use task_log::task_log_files;
 pub use worker::{FileSource, ParentSource, WorkerOptions, lock_state_dir, run_worker};
 

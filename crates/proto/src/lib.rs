@@ -15,6 +15,7 @@ pub mod certificates;
 pub mod counted;
 pub mod diagnostic;
 mod digest;
+pub mod earlier_work;
 pub mod escape;
 pub mod event;
 pub mod failure_text;

@@ -139,6 +139,12 @@ impl TaskState {
 }
 
 impl TaskRecord {
+    /// Whether this is the task's command, as far as a record keeps it.
+    pub fn has_command(&self, command: &[String]) -> bool {
+        Argv::new(command)
+            .is_ok_and(|argv| TaskRecord::waiting(self.task, &argv).command == self.command)
+    }
+
     /// The record of a task that waits.
     pub fn waiting(task: TaskId, argv: &Argv) -> TaskRecord {
         TaskRecord {

@@ -131,6 +131,18 @@ pub fn tasks_of((first, last): TaskRange) -> impl Iterator<Item = TaskId> {
     (first.0..=last.0).map(TaskId)
 }
 
+/// Formats ranges as users select them, such as `1-3,7`.
+pub fn format_ranges(ranges: &[TaskRange]) -> String {
+    let text = |(first, last): &TaskRange| {
+        if first == last {
+            first.0.to_string()
+        } else {
+            format!("{}-{}", first.0, last.0)
+        }
+    };
+    Vec::from_iter(ranges.iter().map(text)).join(",")
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

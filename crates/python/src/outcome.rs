@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use muster_frontend::StreamContents;
-use muster_frontend::queue::{EndedTask, OutputDestination, WrittenPart};
+use muster_frontend::queue::{EndedTask, OutputDestination, TaskError, WrittenPart};
 use muster_proto::wire::OutputSource;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -87,19 +87,19 @@ impl Outcome {
     /// The end of the task in one word: `done`, `exit`, `signal`, `cancelled`, ...
     #[getter]
     fn kind(&self) -> &'static str {
-        self.0.kind
+        self.0.status_word()
     }
 
     /// Exit code, signal or error number, if `kind` has one.
     #[getter]
     fn code(&self) -> i32 {
-        self.0.code
+        self.0.error.as_ref().map_or(0, TaskError::code)
     }
 
-    /// The file or resource concerned, or a sentence.
+    /// Why it has not succeeded, in words that follow "the task".
     #[getter]
-    fn detail(&self) -> &str {
-        &self.0.detail
+    fn error(&self) -> Option<String> {
+        self.0.error.as_ref().map(ToString::to_string)
     }
 
     /// The worker that ran it.
@@ -218,8 +218,8 @@ impl Outcome {
         format!(
             "<Outcome {} {} {}>",
             self.number(),
-            self.0.kind,
-            self.0.code
+            self.kind(),
+            self.code()
         )
     }
 }
@@ -248,10 +248,4 @@ fn read<'py>(py: Python<'py>, contents: &StreamContents) -> PyResult<Bound<'py, 
             Ok(PyBytes::new(py, &py.detach(|| contents.read())?))
         }
     }
-}
-
-/// Describes the failure of an outcome in words that follow "the task".
-#[pyfunction]
-pub fn describe_failure(kind: &str, code: i32, detail: &str) -> String {
-    muster_frontend::queue::describe_failure(kind, code, detail)
 }

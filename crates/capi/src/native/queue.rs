@@ -13,7 +13,6 @@ use muster_frontend::queue::{
     CallError, LocalWorkers, MasterSettings, QueueHandle, QueueRequest, RemoteMaster,
     catalog_addresses,
 };
-use muster_proto::TaskId;
 use muster_transport::clock::Clock;
 
 use super::error::{Error, MUSTER_EMPTY, MUSTER_TIMEOUT, code_of, value_of};

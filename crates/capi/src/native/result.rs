@@ -3,7 +3,8 @@
 use std::ffi::c_int;
 
 use muster_frontend::StreamContents;
-use muster_frontend::queue::EndedTask;
+use muster_frontend::queue::{EndedTask, TaskError};
+use muster_proto::outcome::Failure;
 
 use crate::text::OwnedText;
 
@@ -57,7 +58,10 @@ impl muster_result {
     pub fn new(mut ended: EndedTask, tag: OwnedText) -> muster_result {
         let read = |stream: &StreamContents| {
             let bytes = stream.read().unwrap_or_else(|error| {
-                (ended.kind, ended.detail) = ("not_brought", error.to_string());
+                ended.error = Some(TaskError::NotDownloaded {
+                    cause: error.to_string(),
+                    code: 0,
+                });
                 Vec::new()
             });
             muster_bytes {
@@ -68,14 +72,20 @@ impl muster_result {
         let [output, errors] = [&ended.downloaded.stdout, &ended.downloaded.stderr].map(read);
         muster_result {
             id: ended.record.number.cast_signed(),
-            ok: (ended.kind == "done").into(),
-            exit_code: match ended.kind {
-                "done" | "exit" | "not_found" | "not_executable" => ended.code,
-                "signal" => ended.code.saturating_add(128),
-                _ => -1,
+            ok: ended.error.is_none().into(),
+            exit_code: match &ended.error {
+                None => 0,
+                Some(TaskError::Failed(Failure::Signal(signal))) => signal.saturating_add(128),
+                Some(error) => error.exit_code().unwrap_or(-1),
             },
-            kind: OwnedText::new(ended.kind),
-            detail: OwnedText::new(&ended.detail),
+            kind: OwnedText::new(ended.status_word()),
+            detail: OwnedText::new(
+                ended
+                    .error
+                    .as_ref()
+                    .map(TaskError::detail)
+                    .unwrap_or_default(),
+            ),
             tag,
             output,
             errors,

@@ -6,7 +6,8 @@ use std::{fmt, io};
 
 use super::{Error, TaskNumber};
 use muster_frontend::StreamContents;
-use muster_frontend::queue::{EndedTask, describe_failure};
+use muster_frontend::queue::{EndedTask, TaskError};
+use muster_proto::outcome::Failure;
 
 /// The outcome of one task. It is `Ok` only if the program exited with code 0 and all its outputs
 /// are in place. A task that failed is [`Error::Task`].
@@ -24,6 +25,7 @@ pub struct FinishedTask {
 #[derive(Debug)]
 pub struct TaskFailure {
     task: FinishedTask,
+    error: TaskError,
 }
 
 /// The reason why a task has failed.
@@ -55,10 +57,9 @@ pub enum FailureKind {
 /// Returns the outcome of an ended task that ran `command`.
 pub(super) fn outcome_of(ended: EndedTask, command: String) -> Outcome {
     let task = FinishedTask { command, ended };
-    if task.ended.kind == "done" {
-        Ok(task)
-    } else {
-        Err(Error::Task(Box::new(TaskFailure { task })))
+    match task.ended.error.clone() {
+        None => Ok(task),
+        Some(error) => Err(Error::Task(Box::new(TaskFailure { task, error }))),
     }
 }
 
@@ -153,18 +154,31 @@ impl FinishedTask {
 impl TaskFailure {
     /// Returns why the task has failed.
     pub fn kind(&self) -> FailureKind {
-        let EndedTask { kind, code, .. } = self.task.ended;
-        match kind {
-            "exit" => FailureKind::Exit(code),
-            "signal" => FailureKind::Signal(code),
-            "time_limit" => FailureKind::TimeLimit,
-            "exhausted" => FailureKind::Exhausted,
-            "not_found" | "not_executable" | "cannot_start" => FailureKind::CannotStart,
-            "input_missing" | "bad_archive" => FailureKind::Input,
-            "output_missing" => FailureKind::OutputMissing,
-            "dependency" => FailureKind::Dependency,
-            "cancelled" => FailureKind::Cancelled,
-            _ => FailureKind::Other,
+        match &self.error {
+            TaskError::Failed(failure) => match failure {
+                Failure::Exit(_) | Failure::NoCheckpoint(_) => FailureKind::Exit(self.error.code()),
+                Failure::Signal(signal) => FailureKind::Signal(*signal),
+                Failure::TimeLimit => FailureKind::TimeLimit,
+                Failure::Exhausted { .. } => FailureKind::Exhausted,
+                Failure::NotFound
+                | Failure::NoInterpreter(_)
+                | Failure::NotExecutable
+                | Failure::CannotStart(_) => FailureKind::CannotStart,
+                Failure::InputMissing(_) | Failure::OutputGone(..) | Failure::BadArchive { .. } => {
+                    FailureKind::Input
+                }
+                Failure::OutputMissing(_) | Failure::OutputUnchanged(_) => {
+                    FailureKind::OutputMissing
+                }
+                Failure::Dependency(_) => FailureKind::Dependency,
+                Failure::Cancelled => FailureKind::Cancelled,
+                Failure::TooMuchOutput | Failure::LostTooOften => FailureKind::Other,
+            },
+            TaskError::InputUnreadable(_) => FailureKind::Input,
+            TaskError::PredecessorNotSubmitted(_) => FailureKind::Dependency,
+            TaskError::Refused(_) | TaskError::ResultTaken | TaskError::NotDownloaded { .. } => {
+                FailureKind::Other
+            }
         }
     }
 
@@ -177,7 +191,7 @@ impl TaskFailure {
 impl fmt::Display for TaskFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let FinishedTask { command, ended } = &self.task;
-        let reason = describe_failure(ended.kind, ended.code, &ended.detail);
+        let reason = &self.error;
         write!(f, "task {} ({command}) {reason}", ended.record.number)?;
         // The reason is complete without a stream that cannot be read.
         let stderr = self.task.stderr().unwrap_or_default();

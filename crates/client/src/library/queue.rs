@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 use muster_node::host;
-use muster_proto::{Resources, TaskId};
+use muster_proto::Resources;
 
 use super::outcome::outcome_of;
 use super::threads::unblock;

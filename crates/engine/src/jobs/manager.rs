@@ -17,13 +17,14 @@ use muster_frontend::describe::task_options::{PassedVariables, select_variables}
 use muster_frontend::local::local_sites::StopMode;
 use muster_frontend::queue::{
     CallError, EndedTask, InputSource, LocalWorkers, MasterSettings, NewInput, NewOutput, NewTask,
-    OutputDestination, PendingTask, QueueHandle, QueueRequest, QueueState, RemoteMaster,
+    OutputDestination, PendingTask, QueueHandle, QueueRequest, QueueState, RemoteMaster, TaskError,
     default_template, shell_words,
 };
 use muster_node::runtime::SystemError;
 use muster_proto::counted::Counted;
 use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::TaskIdentity;
+use muster_proto::outcome::Failure;
 use muster_proto::task::{
     Dependency, DependencyKind, InputFile, OutputLocation, OutputNeed, Policy, ReturnWhen, Template,
 };
@@ -467,13 +468,16 @@ fn pass_on(state: &QueueState, events: &Sender<JobEvent>) {
 }
 
 fn end_of(ended: EndedTask) -> JobEnd {
-    let failure = match (ended.kind, ended.code) {
-        ("done", _) => None,
-        ("exit", code) => Some(format!("ended with code {code}")),
-        ("signal", signal) => Some(format!("was ended by signal {signal}")),
-        ("output_missing", _) => Some(format!("did not make {}", ended.detail)),
-        ("time_limit", _) => Some("ended because it took longer than its time limit".to_owned()),
-        (kind, _) => Some(format!("{} {}", kind.replace('_', " "), ended.detail)),
+    // These have the words of a job that runs on this host.
+    let failure = match ended.failure() {
+        Some(Failure::Exit(code)) => Some(format!("ended with code {code}")),
+        Some(Failure::OutputMissing(name) | Failure::OutputUnchanged(name)) => {
+            Some(format!("did not make {name}"))
+        }
+        Some(Failure::TimeLimit) => {
+            Some("ended because it took longer than its time limit".to_owned())
+        }
+        _ => ended.error.as_ref().map(ToString::to_string),
     };
     // What cannot be read any more is lost with the job's directory.
     let read = |stream: &muster_frontend::StreamContents| stream.read().unwrap_or_default();
@@ -489,16 +493,24 @@ fn end_of(ended: EndedTask) -> JobEnd {
         number: ended.record.number - 1,
         task: (ended.task > 0).then_some(TaskId(ended.task)),
         failure,
-        skipped: match ended.kind {
-            "dependency" => Some(Skipped::Dependency),
-            "delivered" => Some(Skipped::Delivered),
+        skipped: match ended.error {
+            Some(
+                TaskError::Failed(Failure::Dependency(_)) | TaskError::PredecessorNotSubmitted(_),
+            ) => Some(Skipped::Dependency),
+            Some(TaskError::ResultTaken) => Some(Skipped::Delivered),
             _ => None,
         },
-        has_too_much_output: ended.kind == "too_much_output",
-        lacks_input: ended.kind == "input_missing",
-        lacks_output: ended.kind == "not_brought",
+        has_too_much_output: ended.failure() == Some(&Failure::TooMuchOutput),
+        lacks_input: matches!(
+            ended.error,
+            Some(
+                TaskError::Failed(Failure::InputMissing(_) | Failure::OutputGone(..))
+                    | TaskError::InputUnreadable(_)
+            )
+        ),
+        lacks_output: matches!(ended.error, Some(TaskError::NotDownloaded { .. })),
         site_checksum: site_checksum(&ended),
-        is_cancelled: ended.kind == "cancelled",
+        is_cancelled: ended.failure() == Some(&Failure::Cancelled),
         stdout: read(&ended.downloaded.stdout),
         stderr,
         wall: ended.usage.wall,

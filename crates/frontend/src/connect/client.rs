@@ -507,23 +507,14 @@ impl Client {
         targets: &[DownloadTarget],
     ) -> Result<(), ClientError> {
         let files = Vec::from_iter(targets.iter().map(ResultFile::plain));
-        self.replace_files(root, &files).await
-    }
-
-    /// Does the same with their permissions and times. Each replaces the file of its name.
-    pub(crate) async fn replace_files(
-        &self,
-        root: &Path,
-        files: &[ResultFile],
-    ) -> Result<(), ClientError> {
-        self.files.get(root, files).await
+        self.files.get(root, &files).await
     }
 
     /// Downloads results of tasks below `root`, as `places` allows. Those that cannot be written are noted there.
     ///
     /// # Errors
-    /// The master lacks a file or cannot be reached. Earlier files are in place.
-    pub async fn get_results(
+    /// The master cannot be reached, or lacks a file for a command. Earlier files are in place.
+    pub(crate) async fn get_results(
         &self,
         root: &Path,
         places: &Arc<ResultPlaces>,

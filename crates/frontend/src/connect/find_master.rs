@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use muster_node::catalog::{self, CatalogError, addresses};
-use muster_node::daemon::host_name;
+use muster_node::daemon::{StoppedMaster, host_name};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
@@ -271,7 +271,8 @@ fn resolve_registered(
 pub enum NoMaster {
     /// No master of this project runs on this host.
     #[error(
-        "no master of project {name} runs under your name on this host: start one with muster master --project {name}, or give --master ADDR:PORT or --catalog ADDR:PORT"
+        "no master of project {} runs under your name on this host: start one with muster master --project {name}, or give --master ADDR:PORT or --catalog ADDR:PORT",
+        with_waiting_tasks(name)
     )]
     NotRunning {
         /// The project.
@@ -362,8 +363,24 @@ fn stopped_projects() -> String {
     };
     format!(
         ". Stopped: {}; muster master --project {name} starts it with the tasks that it had",
-        names.join(", ")
+        Vec::from_iter(names.iter().map(|name| with_waiting_tasks(name))).join(", ")
     )
+}
+
+/// Returns the name of a project, with the work that waits in its journal on this host.
+fn with_waiting_tasks(name: &str) -> String {
+    let state = dirs::state().ok().filter(|_| is_name(name));
+    match state.and_then(|state| StoppedMaster::read(&state.join("masters").join(name))) {
+        Some(StoppedMaster {
+            open_tasks,
+            undelivered: 0,
+        }) => format!("{name} ({open_tasks} waiting task(s))"),
+        Some(StoppedMaster {
+            open_tasks,
+            undelivered,
+        }) => format!("{name} ({open_tasks} waiting task(s), {undelivered} result(s) to fetch)"),
+        None => name.to_owned(),
+    }
 }
 
 /// Returns the addresses at which other hosts reach the masters of this one.

@@ -14,15 +14,17 @@ use tokio::time::{sleep, timeout};
 
 use super::awaited::awaited_by;
 use super::batches::{Templates, has_same_template, into_batches};
-use super::download::{Downloader, OutcomeToDownload};
+use super::ended_tasks::OutcomeReceiver;
 use super::legacy_keys::{Earlier, LegacyKeys};
 use super::live_output::LiveOutputReader;
 use super::submission_log::SubmissionLog;
 use super::task_keys::{TaskKeys, in_keyed_submit, work_key};
 use super::{
     PendingTask, QueueError, QueueInputs, QueueOptions, QueueRequest, QueueState, ReplySender,
+    TaskError,
 };
 use crate::describe::url_inputs::UrlInputs;
+use crate::submit::send_inputs::send_inputs;
 use crate::{Client, ClientError, MasterUse, NewTasks, OutcomeWatch, TaskRange, to_ranges};
 
 /// A connected queue.
@@ -33,7 +35,7 @@ pub(super) struct QueueSession<'a> {
     url_inputs: Arc<UrlInputs>,
     master_use: MasterUse,
     has_dormant_tasks: bool,
-    downloader: Downloader,
+    receiver: OutcomeReceiver,
 }
 
 /// The position at which the next submit continues.
@@ -60,7 +62,7 @@ impl QueueSession<'_> {
             url_inputs: options.url_inputs,
             master_use: options.master_use,
             has_dormant_tasks,
-            downloader: Downloader::new(options.streams_dir),
+            receiver: OutcomeReceiver::new(options.streams_dir),
         }
     }
 
@@ -197,14 +199,14 @@ impl QueueSession<'_> {
                 numbers.clear();
             }
             if let Err(missing) = self.state.resolve_dependencies(&mut task.body) {
-                let detail = format!("task {missing}, which was not submitted");
-                self.state.fail_task(task.number, "dependency", detail);
+                self.state
+                    .fail_task(task.number, TaskError::PredecessorNotSubmitted(missing));
                 self.release_buffers(task.buffers);
                 continue;
             }
             if let Some(detail) = self.check_key(&task, &mut position.keys) {
                 self.state
-                    .fail_task(task.number, "refused", detail.to_owned());
+                    .fail_task(task.number, TaskError::Refused(detail.to_owned()));
                 self.release_buffers(task.buffers);
                 continue;
             }
@@ -332,7 +334,8 @@ impl QueueSession<'_> {
                 | ClientError::EarlierRelease { .. }),
             ) => {
                 for number in &numbers {
-                    self.state.fail_task(*number, "refused", error.to_string());
+                    self.state
+                        .fail_task(*number, TaskError::Refused(error.to_string()));
                 }
             }
             Err(error) => return Err(error.into()),
@@ -341,32 +344,38 @@ impl QueueSession<'_> {
         Ok(())
     }
 
-    /// Sends the files of a batch. Tasks whose files have changed or vanished fail and leave the batch.
+    /// Sends the files of a batch. A task with a file that cannot be sent fails, and leaves the batch.
     async fn send_files(&self, batch: &mut Vec<PendingTask>) -> Result<(), QueueError> {
         let files = unique_files(batch);
         if files.is_empty() {
             return Ok(());
         }
         let source_urls = self.url_inputs.take_source_urls();
-        self.client.put_source_urls(&source_urls).await?;
-        match self.client.put_files(&files).await {
-            Ok(()) => return Ok(()),
-            Err(error) if !is_file_error(&error) => return Err(error.into()),
-            Err(_) => {}
-        }
-        let mut complete = Vec::new();
-        for task in batch.drain(..) {
-            match self.client.put_files(&task.files).await {
-                Ok(()) => complete.push(task),
-                Err(error) if is_file_error(&error) => {
-                    let text = error.to_string();
-                    self.state.fail_task(task.number, "input_missing", text);
-                    self.release_buffers(task.buffers);
+        let unsent = send_inputs(&self.client, &files, &source_urls).await?;
+        let cause_of =
+            |task: &PendingTask| task.files.iter().find_map(|(digest, _)| unsent.get(digest));
+        for task in std::mem::take(batch) {
+            // Another task may have named the same contents by a path that has changed.
+            let own = match cause_of(&task) {
+                Some(cause) if cause.changed_path().is_some() => {
+                    send_inputs(&self.client, &task.files, &[])
+                        .await?
+                        .into_values()
+                        .next()
                 }
-                Err(error) => return Err(error.into()),
-            }
+                cause => cause.cloned(),
+            };
+            let Some(cause) = own else {
+                batch.push(task);
+                continue;
+            };
+            let error = match cause.changed_path() {
+                Some(_) => TaskError::InputUnreadable(cause.to_string()),
+                None => TaskError::Refused(cause.to_string()),
+            };
+            self.state.fail_task(task.number, error);
+            self.release_buffers(task.buffers);
         }
-        *batch = complete;
         Ok(())
     }
 
@@ -393,17 +402,9 @@ impl QueueSession<'_> {
                 }
             };
             self.state.end_taken(&arrivals.taken);
-            let ended = arrivals.outcomes.into_iter().filter_map(|outcome| {
-                let (record, destinations) = self.state.end_task(outcome.task)?;
-                Some(OutcomeToDownload {
-                    record,
-                    destinations,
-                    outcome,
-                })
-            });
             let ended = self
-                .downloader
-                .download(&self.client, ended.collect())
+                .receiver
+                .receive(&self.client, self.state, arrivals.outcomes)
                 .await?;
             self.state.add_ended(ended);
             if !arrivals.taken.is_empty() {
@@ -447,14 +448,6 @@ impl QueueSession<'_> {
 fn unique_files(tasks: &[PendingTask]) -> Vec<(Digest, PathBuf)> {
     let files = tasks.iter().flat_map(|task| task.files.iter().cloned());
     files.collect::<BTreeMap<_, _>>().into_iter().collect()
-}
-
-/// Returns whether the error concerns a local file and not the master.
-fn is_file_error(error: &ClientError) -> bool {
-    matches!(
-        error,
-        ClientError::File { .. } | ClientError::InputChanged { .. }
-    )
 }
 
 /// The time that an accepted outcome waits for others. A program killed meanwhile receives it again, as if killed earlier.

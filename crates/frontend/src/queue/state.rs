@@ -20,8 +20,9 @@ use tokio::sync::Notify;
 use super::QueueError;
 use super::awaited::AwaitedTasks;
 use super::live_output::{WatchedOutput, WatchedTask, WrittenPart};
-use super::outcome::{EndedTask, OutputDestination, TaskRecord};
+use super::outcome::{EndedTask, TaskRecord};
 use super::submission_log::LoggedTask;
+use super::{OutputDestination, TaskError};
 use crate::{ClientError, TaskRange, to_ranges};
 
 /// The shared state of a queue.
@@ -342,7 +343,7 @@ impl QueueState {
             state.earlier_untaken -= u64::from(state.earlier.remove(&task).is_some());
             drop(state);
             if let Some(number) = number {
-                self.fail_task(number, "delivered", String::new());
+                self.fail_task(number, TaskError::ResultTaken);
             }
         }
     }
@@ -497,7 +498,7 @@ impl QueueState {
     }
 
     /// Ends a task that was not submitted.
-    pub fn fail_task(&self, number: u64, kind: &'static str, detail: String) {
+    pub fn fail_task(&self, number: u64, error: TaskError) {
         let mut state = self.lock();
         state.watched.remove(&number);
         let open_task = state.tasks.remove(&number).unwrap_or_default();
@@ -508,7 +509,7 @@ impl QueueState {
             note: open_task.note,
         };
         drop(state);
-        self.add_ended(vec![EndedTask::not_submitted(record, kind, detail)]);
+        self.add_ended(vec![EndedTask::not_submitted(record, error)]);
     }
 
     /// Adds ended tasks, for the program to take.

@@ -1,19 +1,21 @@
 //! Downloads the outputs of tasks and their long standard streams.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use muster_proto::diagnostic::CommandError;
-use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, ReturnedFile};
+use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{FileRef, OutputLocation};
 use muster_proto::{RelPath, TaskId, os_text};
 use muster_transfer::store_handle::blocking;
 use muster_transport::clock::wall_ms;
 
 use crate::connect::client::write_files::path_of;
-use crate::receive::result_places::ResultPlaces;
-use crate::receive::unpack_results::unpack_results;
+use crate::receive::destinations::Destinations;
+use crate::receive::result_places::{ResultPlaces, UnplacedResult};
+use crate::receive::unpack_results::{Unpacked, UnpackedFile, unpack_results};
 use crate::records::dirs;
 use crate::{Client, ClientError, DownloadTarget, ResultFile, StreamContents};
 
@@ -24,91 +26,158 @@ pub struct TaskStreams {
     pub stdout: StreamContents,
     /// Standard error.
     pub stderr: StreamContents,
-    /// The names of outputs that came in an archive.
-    pub packed: Vec<String>,
+    /// The outputs that came in an archive.
+    pub packed: Vec<UnpackedFile>,
     /// All entries of that archive, links and directories included.
     pub packed_entries: Vec<RelPath>,
 }
 
-/// Downloads the outputs of `outcomes` to the directories that `output_dir` returns, as `places` allows, and long streams to
-/// `streams_dir`.
-///
-/// When it returns, all files are written or noted in `places`, and the outcomes can be marked as delivered.
+/// Downloads the outputs of `outcomes` to their `destinations`, as `places` allows, and long streams
+/// to `streams_dir`. An output that cannot be written is noted in `places`, and holds up no other.
+/// For a library, so is any other file that does not arrive.
 ///
 /// # Errors
-/// A stream cannot be written, or the master cannot be reached or refuses.
+/// The master cannot be reached or refuses, or a file for a command does not arrive.
 pub async fn download(
     client: &Client,
     streams_dir: &Path,
     places: &Arc<ResultPlaces>,
     outcomes: &[Outcome],
-    output_dir: impl Fn(TaskId) -> PathBuf,
+    destinations: impl Fn(TaskId) -> Destinations,
 ) -> Result<Vec<TaskStreams>, ClientError> {
-    let mut streams_list = DownloadList::default();
     let mut results: BTreeMap<PathBuf, Vec<ResultFile>> = BTreeMap::new();
-    let mut packs = Vec::new();
-    let mut streams = Vec::with_capacity(outcomes.len());
-    for (at, outcome) in outcomes.iter().enumerate() {
-        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
-            streams.push(TaskStreams::default());
-            continue;
-        };
+    let mut temporary = Vec::new();
+    for (task, ran) in outcomes.iter().filter_map(run_of) {
         note_lower_limits(places, &ran.worker, &ran.outputs);
         note_special_files(places, &ran.outputs);
-        let mut dir = None;
-        for output in &ran.outputs {
-            let mut dir = || dir.get_or_insert_with(|| output_dir(outcome.task)).clone();
-            match output.location {
-                OutputLocation::Master | OutputLocation::Attributed(_) => {
-                    let file = result_file(outcome.task, output, output.name.clone());
-                    results.entry(dir()).or_default().push(file);
-                }
-                OutputLocation::Packed => {
-                    let pack = streams_list.add_pack(outcome.task, output.file, streams_dir);
-                    packs.extend(pack.map(|pack| (at, outcome.task, pack, dir())));
-                }
-                OutputLocation::Site
-                | OutputLocation::AttributedAtSite(_)
-                | OutputLocation::Unnamed
-                | OutputLocation::Special
-                | OutputLocation::LowerLimit
-                | OutputLocation::Unchanged(_)
-                | OutputLocation::UnchangedPack => {}
+        temporary.extend(temporary_files(task, ran).into_iter().flatten());
+        let wanted = LazyCell::new(|| destinations(task));
+        for output in single_files(ran) {
+            if let Some((dir, name)) = wanted.locate(&output.name, output.location) {
+                results
+                    .entry(dir)
+                    .or_default()
+                    .push(result_file(task, output, name));
             }
         }
-        streams.push(TaskStreams {
-            stdout: streams_list.add_stream(outcome.task, "stdout", &ran.stdout, streams_dir),
-            stderr: streams_list.add_stream(outcome.task, "stderr", &ran.stderr, streams_dir),
-            ..TaskStreams::default()
-        });
     }
-    streams_list.download(client).await?;
+    let temporary_places = Arc::new(ResultPlaces::default());
+    if !temporary.is_empty() && places.is_for_command() {
+        let targets = Vec::from_iter(temporary.into_iter().map(|it| it.target));
+        client.get_files(streams_dir, &targets).await?;
+    } else if !temporary.is_empty() {
+        client
+            .get_results(streams_dir, &temporary_places, &temporary)
+            .await?;
+    }
     for (dir, files) in &results {
         client.get_results(dir, places, files).await?;
     }
-    for (at, task, pack, dir) in packs {
-        let (places, path) = (Arc::clone(places), pack.clone());
-        let unpack = move || {
-            let mut entries = Vec::new();
-            let locate = |name: &RelPath| {
-                entries.push(name.clone());
-                Some((dir.clone(), name.clone()))
-            };
-            unpack_results(&path, task, &places, locate).map(|unpacked| (unpacked, entries))
-        };
-        let (unpacked, entries) = blocking(unpack).await.map_err(|source| ClientError::File {
-            path: pack.clone(),
-            source: Arc::new(source),
-        })?;
-        // What stays is removed with the directory.
-        drop(std::fs::remove_file(pack));
-        let names = unpacked.iter().map(|file| file.name.as_str());
-        streams[at].packed_entries = entries;
-        streams[at].packed = names
-            .map(|name| os_text::display(name).into_owned())
-            .collect();
+    let failed = temporary_places.take_unplaced();
+    let arrived = |file: Option<ResultFile>| {
+        let path = streams_dir.join(path_of(&file.as_ref()?.target.name));
+        file.filter(|_| failed.iter().all(|it| it.path != path))
+            .map(|file| (file, path))
+    };
+    let mut all = Vec::with_capacity(outcomes.len());
+    for outcome in outcomes {
+        let mut streams = TaskStreams::default();
+        if let Some((task, ran)) = run_of(outcome) {
+            let [stdout, stderr, pack] = temporary_files(task, ran).map(arrived);
+            if let Some((pack, path)) = pack {
+                streams = unpack(pack, path, places, destinations(task)).await;
+            }
+            streams.stdout = stream_contents(&ran.stdout, stdout.map(|(_, path)| path));
+            streams.stderr = stream_contents(&ran.stderr, stderr.map(|(_, path)| path));
+        }
+        all.push(streams);
     }
-    Ok(streams)
+    places.note(|notes| notes.unplaced.extend(failed));
+    Ok(all)
+}
+
+/// Iterates over the outputs that a task has written and that are in no archive.
+pub(crate) fn single_files(ran: &RunResult) -> impl Iterator<Item = &ReturnedFile> {
+    ran.outputs
+        .iter()
+        .filter(|it| it.location.is_kept() && !it.location.is_unchanged() && !it.location.is_pack())
+}
+
+fn run_of(outcome: &Outcome) -> Option<(TaskId, &RunResult)> {
+    match &outcome.kind {
+        OutcomeKind::Ran { ran, .. } => Some((outcome.task, ran)),
+        OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => None,
+    }
+}
+
+/// Returns the files of a task's standard output, its standard error and its archive of outputs.
+fn temporary_files(task: TaskId, ran: &RunResult) -> [Option<ResultFile>; 3] {
+    let of_stream = |it: &CapturedStream| {
+        it.file.map(|digest| FileRef {
+            digest,
+            bytes: it.bytes,
+        })
+    };
+    let pack = ran
+        .outputs
+        .iter()
+        .find(|it| it.location == OutputLocation::Packed);
+    let files = [
+        ("stdout", of_stream(&ran.stdout)),
+        ("stderr", of_stream(&ran.stderr)),
+        ("outputs.tar", pack.map(|it| it.file)),
+    ];
+    files.map(|(name, file)| {
+        let target = DownloadTarget {
+            file: file?,
+            name: RelPath::new(&format!("{task}.{name}")).ok()?,
+            executable: false,
+        };
+        Some(ResultFile {
+            target,
+            task,
+            attributes: None,
+        })
+    })
+}
+
+fn stream_contents(stream: &CapturedStream, file: Option<PathBuf>) -> StreamContents {
+    file.map_or_else(
+        || StreamContents::Memory(stream.tail.clone()),
+        StreamContents::File,
+    )
+}
+
+/// Unpacks the archive of a task's outputs, which is at `path`, and removes it.
+async fn unpack(
+    pack: ResultFile,
+    path: PathBuf,
+    places: &Arc<ResultPlaces>,
+    destinations: Destinations,
+) -> TaskStreams {
+    let (archive, shared, task) = (path.clone(), Arc::clone(places), pack.task);
+    let unpacked = blocking(move || unpack_results(&archive, task, &shared, &destinations)).await;
+    // An archive that stays is removed with its directory.
+    drop(std::fs::remove_file(&path));
+    let unpacked = unpacked.unwrap_or_else(|error| Unpacked {
+        failure: Some((path, error)),
+        ..Unpacked::default()
+    });
+    if let Some((path, error)) = unpacked.failure {
+        // The master has no single entry, so the whole archive is what can be kept.
+        let result = UnplacedResult {
+            task,
+            path,
+            file: pack,
+            error: error.to_string(),
+        };
+        places.note(|notes| notes.unplaced.push(result));
+    }
+    TaskStreams {
+        packed: unpacked.files,
+        packed_entries: unpacked.entries,
+        ..TaskStreams::default()
+    }
 }
 
 /// Results that could not be placed where they belong.
@@ -154,7 +223,7 @@ pub async fn keep_unplaced(
 }
 
 /// Returns the file that an output is written to as `name`, with its permissions and time.
-pub(crate) fn result_file(task: TaskId, output: &ReturnedFile, name: RelPath) -> ResultFile {
+fn result_file(task: TaskId, output: &ReturnedFile, name: RelPath) -> ResultFile {
     let attributes = if let OutputLocation::Attributed(attributes) = output.location {
         Some(attributes)
     } else {
@@ -194,69 +263,6 @@ fn note_special_files(places: &ResultPlaces, outputs: &[ReturnedFile]) {
                 notes.left_out.push(name.into_owned());
             }
         });
-    }
-}
-
-/// Files to download, by target directory.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct DownloadList(BTreeMap<PathBuf, Vec<ResultFile>>);
-
-impl DownloadList {
-    /// Adds a file that goes below `dir`.
-    pub(crate) fn add(&mut self, dir: &Path, file: ResultFile) {
-        self.0.entry(dir.to_owned()).or_default().push(file);
-    }
-
-    /// Adds the file of a stream, if it has one, and returns the stream's contents. They can be read after the download.
-    ///
-    /// `name` tells the streams of one task apart.
-    pub(crate) fn add_stream(
-        &mut self,
-        task: TaskId,
-        name: &str,
-        stream: &CapturedStream,
-        dir: &Path,
-    ) -> StreamContents {
-        let bytes = stream.bytes;
-        let file = stream.file.map(|digest| FileRef { digest, bytes });
-        let path = file.and_then(|file| self.add_file(dir, &format!("{task}.{name}"), file));
-        path.map_or_else(
-            || StreamContents::Memory(stream.tail.clone()),
-            StreamContents::File,
-        )
-    }
-
-    /// Adds the archive of a task's outputs, and returns its path.
-    pub(crate) fn add_pack(&mut self, task: TaskId, pack: FileRef, dir: &Path) -> Option<PathBuf> {
-        self.add_file(dir, &format!("{task}.outputs"), pack)
-    }
-
-    fn add_file(&mut self, dir: &Path, name: &str, file: FileRef) -> Option<PathBuf> {
-        let name = RelPath::new(name).ok()?;
-        let path = dir.join(path_of(&name));
-        let target = DownloadTarget {
-            name,
-            file,
-            executable: false,
-        };
-        self.add(dir, ResultFile::plain(&target));
-        Some(path)
-    }
-
-    /// Adds all files of another list.
-    pub(crate) fn extend(&mut self, other: &DownloadList) {
-        for (dir, targets) in &other.0 {
-            let all = self.0.entry(dir.clone()).or_default();
-            all.extend(targets.iter().cloned());
-        }
-    }
-
-    /// Downloads all files.
-    pub(crate) async fn download(&self, client: &Client) -> Result<(), ClientError> {
-        for (dir, targets) in &self.0 {
-            client.replace_files(dir, targets).await?;
-        }
-        Ok(())
     }
 }
 

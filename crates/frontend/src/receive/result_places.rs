@@ -21,13 +21,15 @@ use crate::records::dirs;
 use crate::records::run_record::short_contents;
 
 /// The results that a command has placed so far, and those that it could not place as asked.
+///
+/// The default is the policy of libraries: each result replaces the file of its name.
 #[derive(Debug, Default)]
 pub struct ResultPlaces {
     /// The time of the file system when the command began: seconds and nanoseconds. Files that changed later are the
     /// user's.
     since: Option<FileTime>,
-    /// Whether the placed files are listed for a record.
-    is_recorded: bool,
+    /// Whether files that are there can stay, and the placed ones are listed for a record.
+    is_for_command: bool,
     inner: Mutex<Placed>,
 }
 
@@ -113,9 +115,15 @@ impl ResultPlaces {
     pub fn begin(dir: &Path) -> ResultPlaces {
         ResultPlaces {
             since: file_system_time(dir).ok(),
-            is_recorded: true,
+            is_for_command: true,
             inner: Mutex::default(),
         }
+    }
+
+    /// Whether a command receives the results. It ends if a file does not arrive, and leaves the
+    /// outcome at the master for the next command. A library fails that one task, and goes on.
+    pub(crate) fn is_for_command(&self) -> bool {
+        self.is_for_command
     }
 
     /// Sets the origins of the tasks whose results come next.
@@ -130,7 +138,7 @@ impl ResultPlaces {
 
     /// Notes a directory that a task has returned. Its digest is 0.
     pub(crate) fn add_directory(&self, task: TaskId, path: PathBuf) {
-        if self.is_recorded {
+        if self.is_for_command {
             self.lock().files.entry(task).or_default().push((path, 0));
         }
     }
@@ -138,6 +146,11 @@ impl ResultPlaces {
     /// Changes what the user is told.
     pub fn note(&self, change: impl FnOnce(&mut ResultNotes)) {
         change(&mut self.lock().notes);
+    }
+
+    /// Removes and returns the results that could not be placed.
+    pub fn take_unplaced(&self) -> Vec<UnplacedResult> {
+        std::mem::take(&mut self.lock().notes.unplaced)
     }
 
     /// Returns what the user is told so far.
@@ -152,6 +165,9 @@ impl ResultPlaces {
         path: &Path,
         (task, digest): (TaskId, Digest),
     ) -> io::Result<Vec<u8>> {
+        if !self.is_for_command {
+            return Ok(name.to_vec());
+        }
         let found = rustix::fs::fstat(dir)?;
         let key = |name: &[u8]| (found.st_dev, found.st_ino, name.to_vec());
         let mut placed = self.lock();
@@ -195,13 +211,11 @@ impl ResultPlaces {
         if let Some(reason) = reason.filter(|_| before.is_none()) {
             placed.notes.apart.push((path.clone(), reason));
         }
-        if self.is_recorded {
-            placed
-                .files
-                .entry(task)
-                .or_default()
-                .push((path, short_contents(digest)));
-        }
+        placed
+            .files
+            .entry(task)
+            .or_default()
+            .push((path, short_contents(digest)));
         Ok(name)
     }
 

@@ -5,44 +5,56 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use muster_proto::task::{FileAttributes, FileRef};
+use muster_proto::task::{FileAttributes, FileRef, OutputLocation};
 use muster_proto::{Digest, RelPath, TaskId};
 use tar::{Archive, Entry, EntryType};
 
 use crate::connect::client::write_files::{OutputDir, WriteResult, path_of};
-use crate::receive::result_places::{ResultPlaces, UnplacedResult};
+use crate::receive::destinations::Destinations;
+use crate::receive::result_places::ResultPlaces;
 use crate::{DownloadTarget, ResultFile};
 
 /// A file from an archive.
 #[derive(Clone, Debug)]
-pub(crate) struct UnpackedFile {
+pub struct UnpackedFile {
     /// Its name in the task's directory.
-    pub(crate) name: RelPath,
+    pub name: RelPath,
     /// Its location.
     pub(crate) path: PathBuf,
     /// Its length.
     pub(crate) bytes: u64,
 }
 
-/// Unpacks the archive `pack` of a task. `locate` returns the directory of an entry and its name there, if it is wanted.
-/// Entries that cannot be placed are noted, and the others go on.
+/// What was found in an archive.
+#[derive(Debug, Default)]
+pub(super) struct Unpacked {
+    /// The regular files that were written.
+    pub files: Vec<UnpackedFile>,
+    /// The names of all entries.
+    pub entries: Vec<RelPath>,
+    /// The first entry that could not be placed.
+    pub failure: Option<(PathBuf, io::Error)>,
+}
+
+/// Unpacks the archive `pack` of a task. An entry that cannot be placed holds up no other.
 ///
 /// # Errors
 /// The archive cannot be read.
-pub(crate) fn unpack_results(
+pub(super) fn unpack_results(
     pack: &Path,
     task: TaskId,
     places: &Arc<ResultPlaces>,
-    mut locate: impl FnMut(&RelPath) -> Option<(PathBuf, RelPath)>,
-) -> io::Result<Vec<UnpackedFile>> {
+    destinations: &Destinations,
+) -> io::Result<Unpacked> {
     let mut archive = Archive::new(BufReader::new(File::open(pack)?));
-    let mut unpacked = Vec::new();
+    let mut unpacked = Unpacked::default();
     for entry in archive.entries()? {
         let mut entry = entry?;
         let wanted = RelPath::of_bytes(&entry.path_bytes()).ok();
         let wanted = wanted.filter(|name| name.levels_up() == 0);
         let Some((name, (dir, target))) = wanted.and_then(|name| {
-            let place = locate(&name)?;
+            unpacked.entries.push(name.clone());
+            let place = destinations.locate(&name, OutputLocation::Packed)?;
             Some((name, place))
         }) else {
             continue;
@@ -62,21 +74,14 @@ pub(crate) fn unpack_results(
         };
         let path = dir.join(path_of(&file.target.name));
         match place_entry(&mut entry, &dir, &file, places) {
-            Ok(()) if is_file => unpacked.push(UnpackedFile {
+            Ok(()) if is_file => unpacked.files.push(UnpackedFile {
                 name,
                 path,
                 bytes: file.target.file.bytes,
             }),
             Ok(()) => {}
             Err(error) => {
-                let error = error.to_string();
-                let result = UnplacedResult {
-                    task,
-                    path,
-                    file,
-                    error,
-                };
-                places.note(|notes| notes.unplaced.push(result));
+                unpacked.failure.get_or_insert((path, error));
             }
         }
     }

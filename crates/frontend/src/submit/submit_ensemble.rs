@@ -12,10 +12,10 @@ use muster_transport::clock::Clock;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::send_inputs::send_inputs;
 use crate::describe::ensemble::{
     Ensemble, EnsembleError, InputFiles, Prepared, ReadableTasks, TaskDigests,
 };
-use crate::records::dirs;
 use crate::{Client, ClientError, NewTasks, TaskRange};
 use muster_proto::diagnostic::CommandError;
 
@@ -238,20 +238,17 @@ impl FileSender<'_> {
     /// Sends the files of a part. Returns the path of one that has changed or gone since it was read.
     async fn send<T>(&mut self, prepared: &Prepared<T>) -> Result<Option<PathBuf>, ClientError> {
         self.add(prepared);
-        let changed = match self.client.put_files(&self.unsent).await {
-            Ok(()) => {
-                self.unsent.clear();
-                self.client.put_source_urls(&prepared.source_urls).await?;
-                return Ok(None);
-            }
-            Err(ClientError::InputChanged { path } | ClientError::File { path, .. })
-                if self.changes_left > 0 =>
-            {
-                path
-            }
-            Err(error) => return Err(error),
+        let unsent = send_inputs(self.client, &self.unsent, &prepared.source_urls).await?;
+        self.unsent
+            .retain(|(digest, _)| unsent.contains_key(digest));
+        let Some(error) = unsent.into_values().next() else {
+            return Ok(None);
         };
-        dirs::forget_digests();
+        let changed = error
+            .changed_path()
+            .filter(|_| self.changes_left > 0)
+            .cloned()
+            .ok_or(error)?;
         self.changes_left -= 1;
         self.unsent.retain(|(_, path)| *path != changed);
         Ok(Some(changed))

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use muster_proto::escape::escape_control;
+use muster_proto::outcome::Failure;
 use muster_proto::task::Template;
 use muster_transport::clock::{Clock, wall_ms};
 
@@ -182,7 +183,7 @@ impl Manager {
         let allocated = entry.allocated.clone();
         self.add(entry);
         if let Some(error) = missing {
-            self.end(id, report_of(&error));
+            self.end(id, TaskReport::not_submitted(&error));
         }
         Ok((id, allocated))
     }
@@ -190,7 +191,7 @@ impl Manager {
     /// Adds a task that could not be submitted, so that a wait returns it with the reason. Returns its id.
     pub fn add_refused(&mut self, spec: &TaskSpec, error: &CallError) -> u64 {
         let id = self.add(self.entry_of(spec));
-        self.end(id, report_of(error));
+        self.end(id, TaskReport::not_submitted(error));
         id
     }
 
@@ -203,7 +204,7 @@ impl Manager {
             .filter(|(_, entry)| !matches!(entry.stage, Stage::Ended { .. }));
         for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.withdraw(id);
-            self.end(id, report_of(error));
+            self.end(id, TaskReport::not_submitted(error));
         }
     }
 
@@ -309,29 +310,30 @@ impl Manager {
         {
             match self.send(id, ready) {
                 Ok(number) => self.tasks.mark_sent(id, number),
-                Err(error) => self.end(id, report_of(&error)),
+                Err(error) => self.end(id, TaskReport::not_submitted(&error)),
             }
         }
     }
 
     /// Ends the tasks whose outcomes have arrived, and those whose end time has passed.
     fn receive(&mut self) {
-        while let Ok(mut ended) = self.outcomes.1.try_recv() {
+        while let Ok(ended) = self.outcomes.1.try_recv() {
             self.received_count += 1;
             // A cancelled task is not known any more.
             let Some(id) = self.ids.remove(&ended.record.number) else {
                 continue;
             };
             let end_ms = self.tasks.entries().get(&id).and_then(|entry| entry.end_ms);
-            if ended.kind == "time_limit"
+            if ended.failure() == Some(&Failure::TimeLimit)
                 && end_ms.is_some_and(|end_ms| end_ms <= ended.record.finished_ms)
             {
-                ended.kind = "end_time";
+                self.finish(id, TaskReport::expired(Some(ended)));
+            } else {
+                self.finish(id, TaskReport::of(ended));
             }
-            self.finish(id, TaskReport::of(ended));
         }
         while let Some(id) = self.tasks.first_expired(wall_ms()) {
-            self.finish(id, TaskReport::without_outcome("end_time", None));
+            self.finish(id, TaskReport::expired(None));
         }
     }
 
@@ -394,17 +396,6 @@ impl Manager {
 impl Category {
     fn is_full(&self) -> bool {
         self.sent_max.is_some_and(|most| self.sent_count >= most)
-    }
-}
-
-/// Returns the report of a task that has not reached the master.
-fn report_of(error: &CallError) -> TaskReport {
-    match matches!(error, CallError::File(_)) {
-        true => TaskReport::without_outcome(
-            "input_missing",
-            Some(format!("an input is missing: {error}\n")),
-        ),
-        false => TaskReport::without_outcome("cannot_start", Some(format!("{error}\n"))),
     }
 }
 

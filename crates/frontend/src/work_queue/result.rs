@@ -3,9 +3,11 @@
 use std::ffi::CStr;
 use std::io;
 
+use muster_proto::outcome::{Failure, Resource};
+
 use super::Amounts;
 use super::task_spec::{MIB, UNMADE_MARK};
-use crate::queue::EndedTask;
+use crate::queue::{CallError, EndedTask, TaskError};
 
 /// A task that has ended, in the terms of Work Queue.
 #[derive(Debug, Default)]
@@ -34,7 +36,7 @@ impl TaskReport {
             .any(|output| output.name == UNMADE_MARK)
         {
             true => (INPUT_MISSING, 1),
-            false => numbers(ended.kind, ended.code, !files.missing.is_empty()),
+            false => numbers(ended.error.as_ref(), !files.missing.is_empty()),
         };
         TaskReport {
             result,
@@ -44,13 +46,27 @@ impl TaskReport {
         }
     }
 
-    /// The report of a task without an outcome. `kind` is a word as in [`EndedTask::kind`].
-    pub(super) fn without_outcome(kind: &str, reason: Option<String>) -> TaskReport {
-        let (result, return_status) = numbers(kind, 0, false);
+    /// The report of a task whose end time has passed.
+    pub(super) fn expired(ended: Option<EndedTask>) -> TaskReport {
+        TaskReport {
+            result: END_TIME,
+            return_status: KILLED,
+            ended,
+            ..TaskReport::default()
+        }
+    }
+
+    /// The report of a task that has not reached the master.
+    pub(super) fn not_submitted(error: &CallError) -> TaskReport {
+        let (result, reason) = if matches!(error, CallError::File(_)) {
+            (INPUT_MISSING, format!("an input is missing: {error}\n"))
+        } else {
+            (FORSAKEN, format!("{error}\n"))
+        };
         TaskReport {
             result,
-            return_status,
-            reason,
+            return_status: NOT_RUN,
+            reason: Some(reason),
             ..TaskReport::default()
         }
     }
@@ -96,12 +112,16 @@ impl TaskReport {
 
     /// The limit that has ended it, if one has.
     pub fn limits_exceeded(&self) -> Option<Amounts> {
-        let ended = self
-            .ended
-            .as_ref()
-            .filter(|_| self.result == RESOURCE_EXHAUSTION)?;
+        let Failure::Exhausted { resource, .. } = self.ended.as_ref()?.failure()? else {
+            return None;
+        };
         let mut limits = self.allocated.clone();
-        limits.retain(|name, _| ended.detail.contains(name));
+        limits.retain(|name, _| {
+            matches!(
+                (resource, name.as_str()),
+                (Resource::Disk, "disk") | (Resource::Memory, "memory")
+            )
+        });
         Some(limits)
     }
 }
@@ -126,22 +146,34 @@ pub fn result_name(result: i32) -> &'static CStr {
     }
 }
 
-fn numbers(kind: &str, code: i32, is_output_missing: bool) -> (i32, i32) {
-    match kind {
-        "done" | "exit" | "not_found" | "not_executable" => match is_output_missing {
-            true => (OUTPUT_MISSING, code),
-            false => (SUCCESS, code),
-        },
-        "signal" => (SIGNAL, code),
-        "output_missing" => (OUTPUT_MISSING, 0),
-        "input_missing" | "bad_archive" => (INPUT_MISSING, NOT_RUN),
-        "time_limit" => (MAX_RUN_TIME, KILLED),
-        "end_time" => (END_TIME, KILLED),
-        "exhausted" => (RESOURCE_EXHAUSTION, KILLED),
-        "too_much_output" => (STDOUT_MISSING, KILLED),
-        "lost_too_often" => (MAX_RETRIES, NOT_RUN),
-        "cannot_start" => (FORSAKEN, NOT_RUN),
-        "not_brought" => (OUTPUT_TRANSFER_ERROR, code),
+fn numbers(error: Option<&TaskError>, is_output_missing: bool) -> (i32, i32) {
+    if let Some(code) = error.map_or(Some(0), TaskError::exit_code) {
+        return (
+            if is_output_missing {
+                OUTPUT_MISSING
+            } else {
+                SUCCESS
+            },
+            code,
+        );
+    }
+    match error {
+        Some(TaskError::Failed(Failure::Signal(signal))) => (SIGNAL, *signal),
+        Some(TaskError::Failed(Failure::OutputMissing(_) | Failure::OutputUnchanged(_))) => {
+            (OUTPUT_MISSING, 0)
+        }
+        Some(
+            TaskError::Failed(
+                Failure::InputMissing(_) | Failure::OutputGone(..) | Failure::BadArchive { .. },
+            )
+            | TaskError::InputUnreadable(_),
+        ) => (INPUT_MISSING, NOT_RUN),
+        Some(TaskError::Failed(Failure::TimeLimit)) => (MAX_RUN_TIME, KILLED),
+        Some(TaskError::Failed(Failure::Exhausted { .. })) => (RESOURCE_EXHAUSTION, KILLED),
+        Some(TaskError::Failed(Failure::TooMuchOutput)) => (STDOUT_MISSING, KILLED),
+        Some(TaskError::Failed(Failure::LostTooOften)) => (MAX_RETRIES, NOT_RUN),
+        Some(TaskError::Failed(Failure::CannotStart(_))) => (FORSAKEN, NOT_RUN),
+        Some(TaskError::NotDownloaded { code, .. }) => (OUTPUT_TRANSFER_ERROR, *code),
         _ => (UNKNOWN, NOT_RUN),
     }
 }
@@ -173,20 +205,33 @@ mod tests {
 
     #[test]
     fn results_are_those_that_are_documented() {
+        let name = || muster_proto::RelPath::new("file").unwrap();
         let cases = [
-            (("done", 0, false), (SUCCESS, 0)),
-            (("exit", 7, false), (SUCCESS, 7)),
-            (("not_found", 127, false), (SUCCESS, 127)),
-            (("exit", 7, true), (OUTPUT_MISSING, 7)),
-            (("output_missing", 0, true), (OUTPUT_MISSING, 0)),
-            (("input_missing", 0, false), (INPUT_MISSING, -1)),
-            (("time_limit", 0, false), (MAX_RUN_TIME, 9)),
-            (("end_time", 0, false), (END_TIME, 9)),
-            (("signal", 15, false), (SIGNAL, 15)),
-            (("something new", 3, false), (UNKNOWN, -1)),
+            (None, false, (SUCCESS, 0)),
+            (Some(Failure::Exit(7)), false, (SUCCESS, 7)),
+            (Some(Failure::NotFound), false, (SUCCESS, 127)),
+            (Some(Failure::Exit(7)), true, (OUTPUT_MISSING, 7)),
+            (
+                Some(Failure::OutputMissing(name())),
+                true,
+                (OUTPUT_MISSING, 0),
+            ),
+            (
+                Some(Failure::InputMissing(name())),
+                false,
+                (INPUT_MISSING, -1),
+            ),
+            (Some(Failure::TimeLimit), false, (MAX_RUN_TIME, 9)),
+            (Some(Failure::Signal(15)), false, (SIGNAL, 15)),
+            (Some(Failure::Cancelled), false, (UNKNOWN, -1)),
         ];
-        for ((kind, code, is_output_missing), expected) in cases {
-            assert_eq!(numbers(kind, code, is_output_missing), expected, "{kind}");
+        for (failure, is_output_missing, expected) in cases {
+            let error = failure.map(TaskError::Failed);
+            assert_eq!(
+                numbers(error.as_ref(), is_output_missing),
+                expected,
+                "{error:?}"
+            );
         }
     }
 }

@@ -1,15 +1,15 @@
 //! Parses selections of tasks, such as `1-10` or `last`.
 
 use muster_frontend::TaskRange;
+use muster_frontend::records::last_submit::{LastSubmit, LastWait};
 use muster_frontend::records::submitted_tasks::SubmitHistory;
 use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskSet, format_ranges};
 
 use super::MasterAddressArgs;
-use crate::submitted::{LastSubmit, LastWait};
 
 /// A selection of tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -73,11 +73,18 @@ impl TaskSelector {
     /// Parses a selection at a master, which is asked if the last submit has not ended.
     ///
     /// # Errors
-    /// As [`TaskSelector::parse`] and [`LastSubmit::find`].
+    /// As [`TaskSelector::parse`]; or there was no last submit, or the master has no task of it.
     pub fn parse_at(text: &str, master: &MasterAddressArgs) -> Result<TaskSelector, CommandError> {
         let selector = TaskSelector::parse(text)?;
         if selector == TaskSelector::Last {
-            LastSubmit::find(master)?;
+            let name = master.name()?;
+            if let Some(key) = LastSubmit::unfinished_key(&name)?
+                && !master
+                    .with_client(async |client| LastSubmit::complete(client, &name, key).await)?
+            {
+                return Err(BadSelector::EmptyLast.into());
+            }
+            read_last(&name)?;
         }
         Ok(selector)
     }
@@ -90,9 +97,31 @@ impl TaskSelector {
         match self {
             TaskSelector::All => Ok(vec![(TaskId(1), TaskId(u64::MAX))]),
             TaskSelector::Ranges(ranges) => Ok(ranges.clone()),
-            TaskSelector::Last => Ok(LastSubmit::read(name)?.ranges),
+            TaskSelector::Last => Ok(read_last(name)?.ranges),
         }
     }
+}
+
+/// Returns the last submit to the master `name`.
+///
+/// # Errors
+/// There was none, or its file cannot be read.
+pub fn read_last(name: &str) -> Result<LastSubmit, CommandError> {
+    let none = || BadSelector::NoLast {
+        name: name.to_owned(),
+    };
+    Ok(LastSubmit::read(name)?.ok_or_else(none)?)
+}
+
+/// Checks that a master has the very tasks of the last submit.
+///
+/// # Errors
+/// It lacks some, or their numbers name other tasks there.
+pub fn check_last(last: &LastSubmit, numbering: &Numbering) -> Result<(), BadSelector> {
+    let lost = || BadSelector::Lost {
+        tasks: last.ranges.clone(),
+    };
+    last.is_in(numbering).then_some(()).ok_or_else(lost)
 }
 
 /// Returns the tasks that `text` selects at the master `name`, for a command that relies on them.
@@ -135,7 +164,7 @@ pub fn existing_tasks(
         .into());
     }
     if selector == TaskSelector::Last {
-        LastSubmit::read(name)?.check(numbering)?;
+        check_last(&read_last(name)?, numbering)?;
     }
     let mut ends = selected.ranges().flat_map(|(first, last)| [first, last]);
     if let Some(task) = ends.find(|task| numbering.is_skipped(*task)) {
@@ -295,18 +324,6 @@ fn parse_task(text: &str) -> Option<TaskId> {
     let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
     let number = plain.then(|| digits.parse().ok()).flatten()?;
     (number > 0).then_some(TaskId(number))
-}
-
-/// Formats ranges as [`TaskSelector::parse`] reads them.
-pub fn format_ranges(ranges: &[TaskRange]) -> String {
-    let texts: Vec<String> = ranges
-        .iter()
-        .map(|(first, last)| match first == last {
-            true => first.0.to_string(),
-            false => format!("{}-{}", first.0, last.0),
-        })
-        .collect();
-    texts.join(",")
 }
 
 /// Describes tasks in a message, such as `task 5` or `tasks 1-3,7`. Many ranges are cut.

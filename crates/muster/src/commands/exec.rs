@@ -14,6 +14,7 @@ use muster_frontend::describe::task_options::values::{GpuAmount, parse_gpus};
 use muster_frontend::describe::task_options::{PassedVariables, TaskOptions, select_variables};
 use muster_frontend::local::embedded::{Federation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
+use muster_frontend::receive::destinations::Destinations;
 use muster_frontend::receive::download::{download, keep_unplaced};
 use muster_frontend::receive::notes::{RunNotes, Syntax};
 use muster_frontend::receive::result_places::ResultPlaces;
@@ -249,7 +250,7 @@ async fn run_task(
     let outcomes = std::slice::from_ref(&outcome);
     let streams_dir = scratch.path().join("streams");
     let written = download(client, &streams_dir, &places, outcomes, |_| {
-        PathBuf::from(".")
+        Destinations::Below(PathBuf::from("."))
     })
     .await?;
     let kept = keep_unplaced(client, &places).await?;

@@ -14,7 +14,9 @@ use std::fs::File;
 
 use clap::Args;
 use muster_frontend::describe::task_options::values::{parse_memory, parse_time};
+use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
+use muster_frontend::records::remembered_submits::{RememberedSubmit, RememberedSubmits};
 use muster_frontend::records::submitted_tasks::{RunPart, SubmitRecorder, add_to_run};
 use muster_frontend::{Client, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
@@ -31,7 +33,6 @@ use crate::error::SystemError;
 use crate::output::{print, shell_quote};
 use crate::recorder::file_time_now;
 use crate::runtime::runtime;
-use crate::submitted::{LastSubmit, RememberedSubmit, RememberedSubmits};
 use crate::task_list::TaskFilter;
 use muster_frontend::receive::result_places::FileTime;
 use read_again::Reading;

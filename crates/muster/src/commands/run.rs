@@ -8,7 +8,6 @@ mod plan;
 mod progress;
 mod result_files;
 mod resume;
-mod resume_file;
 mod spilled_streams;
 mod streams;
 mod window;
@@ -30,6 +29,7 @@ use muster_frontend::receive::notes::{RunNotes, Syntax};
 use muster_frontend::receive::result_places::{ResultNotes, ResultPlaces};
 use muster_frontend::records::dirs;
 use muster_frontend::records::left_results::{LeftResults, note_job_log};
+use muster_frontend::submit::task_rows::TaskRows;
 use muster_frontend::{Client, MasterUse};
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::task::InPlace;
@@ -53,17 +53,16 @@ use crate::recorder::{EndRecorder, Recorder, describe_start};
 use crate::runtime::{Interrupt, runtime};
 
 use crate::output::Tally;
-use crate::submitted::TaskRows;
 use dry_run::dry_run;
 use execution::{Completion, Execution, StreamFormat, WaitingHint};
 use failure_limit::{FailureLimit, HaltCondition, RunningTasks, parse_failure_limit, parse_halt};
 use job_log::{JobLog, JobLogPath};
 use muster_frontend::OutcomeWatch;
-use muster_frontend::records::comparison::Resumed;
 use muster_frontend::records::earlier_runs::EarlierRuns;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::run_record::RunStart;
 use muster_frontend::records::signer::Signer;
+use muster_proto::earlier_work::Resumed;
 use plan::{KeptTasks, Plan};
 use progress::Progress;
 use result_files::ResultFiles;
@@ -252,7 +251,6 @@ async fn execute(
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
     let left = left.unwrap_or_default().match_tasks(&mut ensemble);
-    let ensemble = Arc::new(ensemble);
     let total = ensemble.task_count();
     let (run, start) = execution::lock(recorder).describe();
     let mut execution = Execution {
@@ -263,7 +261,7 @@ async fn execute(
         places: Arc::new(ResultPlaces::begin(&local_path(&args.output_dir))),
         window: Window::new(&ensemble),
         notes: RunNotes::new(Syntax::CommandLine, ensemble.related_files()),
-        ensemble,
+        ensemble: Arc::new(ensemble),
         scratch: scratch.path().join("streams"),
         halt: args.halt_condition(),
         failures_max: args.halt_condition().map(|halt| halt.limit.of(total)),

@@ -6,6 +6,7 @@ use muster_frontend::describe::ensemble::{Ensemble, EnsembleSpec, TaskIdentities
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::receive::notes::Syntax;
 use muster_frontend::receive::result_places::ResultPlaces;
+use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::run_record::RunStart;
 use muster_frontend::records::submitted_tasks::RunPart;
@@ -22,7 +23,6 @@ use crate::receive::{self, Selection};
 use crate::recorder::{Recorder, describe_start};
 use crate::runtime::runtime;
 use crate::submission::{SentRows, Submission};
-use crate::submitted::LastSubmit;
 
 pub use crate::submission::SubmitArgs;
 

@@ -47,12 +47,12 @@ pub fn outcome_json(
         }
         let is_single = |output: &&ReturnedFile| output.location.is_written_file();
         let outputs = ran.outputs.iter().filter(is_single);
-        let outputs = outputs.map(|output| os_text::display(output.name.as_str()).into_owned());
-        line["outputs"] = json!(
-            outputs
-                .chain(written.packed.iter().cloned())
-                .collect::<Vec<_>>()
-        );
+        let names = outputs
+            .map(|it| &it.name)
+            .chain(written.packed.iter().map(|it| &it.name));
+        line["outputs"] = json!(Vec::from_iter(
+            names.map(|name| os_text::display(name.as_str()))
+        ));
         let staying = ran
             .outputs
             .iter()

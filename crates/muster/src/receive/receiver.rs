@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
+use muster_frontend::receive::destinations::Destinations;
 use muster_frontend::receive::download::{TaskStreams, download, keep_unplaced};
 use muster_frontend::receive::notes::{RunNotes, TaskFacts};
 use muster_frontend::receive::result_places::{ResultPlaces, TaskOrigin};
 use muster_frontend::records::deliveries::ResultSource;
+use muster_frontend::records::last_submit::LastWait;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::signer::{Signer, locate};
 use muster_frontend::records::submitted_tasks::SubmitDescription;
@@ -37,7 +39,6 @@ use crate::output::{
     Tally, UnmatchedPatterns, describe_notes, describe_unplaced, print_warnings, shell_quote,
     stdout_error,
 };
-use crate::submitted::LastWait;
 use crate::task_list::TaskFilter;
 
 /// Receives outcomes from one master.
@@ -200,13 +201,9 @@ impl<'a> Receiver<'a> {
         let output_dir = |task| dirs.get(&task).map_or(default, PathBuf::as_path).to_owned();
         let places = &Arc::clone(&self.places);
         places.set_origins(self.origins_of(outcomes).await?);
-        let written = download(
-            self.client,
-            self.scratch.path(),
-            places,
-            outcomes,
-            output_dir,
-        )
+        let written = download(self.client, self.scratch.path(), places, outcomes, |task| {
+            Destinations::Below(output_dir(task))
+        })
         .await?;
         let commands = self.commands_of(outcomes).await?;
         for (outcome, written) in outcomes.iter().zip(&written) {
@@ -257,9 +254,7 @@ impl<'a> Receiver<'a> {
     /// Keeps the results that could not be placed in the state directory, and says so.
     async fn keep_unplaced(&mut self) -> Result<(), CommandError> {
         let kept = keep_unplaced(self.client, &self.places).await?;
-        let mut unplaced = Vec::new();
-        self.places
-            .note(|notes| unplaced.append(&mut notes.unplaced));
+        let unplaced = self.places.take_unplaced();
         eprint!("{}", describe_unplaced(&kept));
         if kept.first.is_some() {
             let unplaced = unplaced

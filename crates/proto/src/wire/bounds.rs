@@ -26,6 +26,7 @@ pub(super) trait Bounded {
 }
 
 impl Bounded for Frame {
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
     fn within(&self) -> bool {
         match self {
             Frame::Hello(hello) => hello.within(),

@@ -97,6 +97,7 @@ pub fn demand(drained: &[&str], features: &str) -> Frame {
 }
 
 /// Frames of this kind that together use every variant its payload has. A new kind does not build without its own.
+#[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
 pub fn samples(kind: FrameKind) -> Vec<Frame> {
     match kind {
         FrameKind::Hello => vec![hello()],

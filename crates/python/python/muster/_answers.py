@@ -9,7 +9,6 @@ from . import _runner
 from ._calls import WorkerCrashed, error_of
 from ._core import MusterError, Outcome
 from ._interpreter import REFUSAL, wrong_version
-from ._task import sentence
 
 #: What a function has printed, and its pickled result or the path of that.
 Parts = tuple[bytes, "bytes | str"]
@@ -48,7 +47,7 @@ def answer(
         raise WorkerCrashed(f"there is no {interpreter} at the worker; name another by Executor(python=...)")
     if last and last[0].startswith(REFUSAL):
         raise wrong_version(last[0][len(REFUSAL) :])
-    raise WorkerCrashed(": ".join([f"the call {sentence(outcome) or 'was not answered'}", *last]))
+    raise WorkerCrashed(": ".join([f"the call {outcome.error or 'was not answered'}", *last]))
 
 
 def split(outcome: Outcome) -> Parts:

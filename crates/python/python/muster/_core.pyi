@@ -3,7 +3,6 @@ from typing import Any, Sequence
 
 class MusterError(RuntimeError): ...
 
-def describe_failure(kind: str, code: int, detail: str) -> str: ...
 def find_program(bundled: str | PathLike[str]) -> PathLike[str]: ...
 def shell_words(value: Any) -> list[str]: ...
 def parse_memory(value: float | str) -> int: ...
@@ -44,7 +43,7 @@ class Outcome:
     task: int
     kind: str
     code: int
-    detail: str
+    error: str | None
     worker: str
     site: str
     attempts: int

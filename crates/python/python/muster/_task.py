@@ -15,7 +15,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Callable, Iterable, Mapping, Sequence, TypeVar
 
 from . import _files, _options
-from ._core import describe_failure, shell_words
+from ._core import shell_words
 
 if TYPE_CHECKING:
     from ._amounts import Seconds, Size
@@ -330,7 +330,7 @@ class Result:
     @property
     def error(self) -> str | None:
         """A sentence about the error, if there was one."""
-        return sentence(self._outcome)
+        return self._outcome.error
 
     @property
     def stdout(self) -> str:
@@ -444,11 +444,6 @@ class TaskFailed(Exception):
 
     def __reduce__(self) -> tuple[Any, ...]:
         return TaskFailed, (self.result,)
-
-
-def sentence(outcome: Outcome) -> str | None:
-    """What went wrong, in words that follow "the task"."""
-    return None if outcome.kind == "done" else describe_failure(outcome.kind, outcome.code, outcome.detail)
 
 
 def environment() -> dict[str, str]:

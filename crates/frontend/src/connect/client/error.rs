@@ -103,6 +103,12 @@ pub enum ClientError {
         /// The file.
         path: PathBuf,
     },
+    /// The master cannot store an input.
+    #[error("the master has no room for {}: its disk or quota is full, or has failed", path.display())]
+    NoRoom {
+        /// The input.
+        path: PathBuf,
+    },
     /// The master does not have a file.
     #[error("the master does not have {digest}")]
     ContentMissing {
@@ -112,6 +118,16 @@ pub enum ClientError {
     /// A transfer failed repeatedly.
     #[error("a transfer failed: {0}")]
     Transfer(#[from] muster_transfer::TransferError),
+}
+
+impl ClientError {
+    /// Returns the local file that has changed or cannot be read, if that is the error.
+    pub(crate) fn changed_path(&self) -> Option<&PathBuf> {
+        let (ClientError::InputChanged { path } | ClientError::File { path, .. }) = self else {
+            return None;
+        };
+        Some(path)
+    }
 }
 
 impl Diagnostic for ClientError {
@@ -130,7 +146,7 @@ impl Diagnostic for ClientError {
             ClientError::File { .. } => "MU0102",
             ClientError::InputChanged { .. } => "MU0306",
             ClientError::ContentMissing { .. } => "MU0307",
-            ClientError::Transfer(_) => "MU0308",
+            ClientError::NoRoom { .. } | ClientError::Transfer(_) => "MU0308",
         }
     }
 
@@ -151,6 +167,7 @@ impl Diagnostic for ClientError {
             | ClientError::File { .. }
             | ClientError::InputChanged { .. }
             | ClientError::ContentMissing { .. }
+            | ClientError::NoRoom { .. }
             | ClientError::Transfer(_) => ExitCode::Failed,
         }
     }

@@ -184,6 +184,10 @@ impl FileTransfers {
                 (ClientError::File { source, .. }, Some(file)) => {
                     unplaced(file, source.to_string());
                 }
+                (
+                    error @ (ClientError::ContentMissing { .. } | ClientError::Transfer(_)),
+                    Some(file),
+                ) if !places.is_for_command() => unplaced(file, error.to_string()),
                 (error, _) => return Err(error),
             }
         }

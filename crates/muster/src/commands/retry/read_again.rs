@@ -9,6 +9,7 @@ use muster_frontend::FileError;
 use muster_frontend::describe::ensemble::{Ensemble, InputFiles, TaskDependency};
 use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::records::remembered_submits::{RememberedSubmit, SubmitContext};
 use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_ensemble,
 };
@@ -23,8 +24,6 @@ use tokio::sync::{mpsc, watch};
 use super::predecessors::redirect;
 use super::{NewNumbers, Retry};
 use crate::submission::{Submission, SubmitArgs, table_digest};
-use crate::submitted::{RememberedSubmit, SubmitContext};
-use crate::task_list::is_same_command;
 
 /// What is sent again of a submit's tasks.
 #[derive(Clone, Copy, Debug)]
@@ -213,7 +212,7 @@ fn select_rows(
             }
             // In a table that has changed, only a command with all values of a row identifies it.
             let is_in_command = |value| record.command.iter().any(|word| word.contains(value));
-            is_same_command(record, &ensemble.command_of(*row))
+            record.has_command(&ensemble.command_of(*row))
                 && (!has_other_table
                     || ensemble
                         .fill(&values, *row)

@@ -8,15 +8,18 @@ use std::time::Duration;
 use muster_frontend::describe::arguments::PlaceholderText;
 use muster_frontend::describe::ensemble::{Ensemble, EnsembleTask};
 use muster_frontend::describe::sandbox_path::local_path;
+use muster_frontend::receive::destinations::Destinations;
 use muster_frontend::receive::download::{TaskStreams, download};
 use muster_frontend::receive::notes::RunNotes;
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::left_results::RecoveredResults;
+use muster_frontend::records::resume_file::ResumeFile;
 use muster_frontend::records::run_record::RunStart;
 use muster_frontend::records::submitted_tasks::{RunPart, add_to_run};
 use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_windowed,
 };
+use muster_frontend::submit::task_rows::TaskRows;
 use muster_frontend::{Arrivals, Client, ClientError, MasterUse, OutcomeWatch, StreamContents};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{Outcome, OutcomeKind};
@@ -33,14 +36,12 @@ use super::failure_limit::{HaltCondition, RunningTasks};
 use super::job_log::{JobLog, LoggedTask};
 use super::progress::Progress;
 use super::result_files::ResultFiles;
-use super::resume_file::ResumeFile;
 use super::streams::{Streams, TaggedStreams};
 use super::window::Window;
 use crate::output::outcome_json;
 use crate::output::{Tally, UnmatchedPatterns, print_warnings, shell_quote, stdout_error};
 use crate::recorder::{EndRecorder, Recorder};
 use crate::runtime::Interrupt;
-use crate::submitted::TaskRows;
 
 /// The execution of an ensemble.
 #[derive(Debug)]
@@ -367,7 +368,7 @@ impl Execution<'_> {
         }
         let place = |task| {
             let row = self.rows.row(task).unwrap_or_default();
-            local_path(&self.ensemble.fill(&self.output_dir, row))
+            Destinations::Below(local_path(&self.ensemble.fill(&self.output_dir, row)))
         };
         let places = &self.places;
         let written = download(self.client, &self.scratch, places, &outcomes, place).await?;

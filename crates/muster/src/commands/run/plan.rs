@@ -7,10 +7,10 @@ use muster_frontend::FileError;
 use muster_frontend::describe::arguments::PlaceholderText;
 use muster_frontend::describe::ensemble::{Ensemble, TaskIdentities, TaskVersions};
 use muster_frontend::receive::result_places::FileTime;
-use muster_frontend::records::comparison::{EarlierTask, Resumed, runs_again};
 use muster_frontend::records::earlier_runs::EarlierRuns;
 use muster_frontend::records::run_record::TaskEntry;
 use muster_proto::diagnostic::ExitCode;
+use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
 
 use super::job_log::{JobLogPath, LoggedEnds};
 use crate::output::{print_warnings, shell_quote};
@@ -150,7 +150,7 @@ fn find_end<'a>(
         Some(_) | None => logged,
     };
     match (has_succeeded, success) {
-        (None, _) => KnownEnd::Plain(EarlierTask::Open),
+        (None, _) => KnownEnd::Plain(EarlierTask::Absent),
         (Some(false), _) => KnownEnd::Plain(EarlierTask::Failed),
         (Some(true), None) => KnownEnd::Plain(EarlierTask::Succeeded),
         (Some(true), Some(entry)) => KnownEnd::Success(entry),

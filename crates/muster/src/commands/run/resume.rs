@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_frontend::describe::ensemble::{Ensemble, InputFiles, TaskDigests};
-use muster_frontend::records::comparison::Resumed;
+use muster_frontend::records::resume_file::ResumeFile;
+use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
+
 use muster_frontend::records::signer::random_key;
 use muster_frontend::submit::submit_ensemble::SubmittedPart;
 use muster_frontend::{Client, NewTasks};
@@ -19,7 +21,6 @@ use muster_proto::task_set::TaskSet;
 use tokio::task::spawn_blocking;
 
 use super::job_log::JobLog;
-use super::resume_file::ResumeFile;
 use crate::args::describe_tasks;
 use crate::error::SystemError;
 
@@ -57,7 +58,7 @@ pub async fn begin(
         found = file.find(client, &ensemble).await?;
         let in_file: BTreeSet<u64> = found.iter().map(|(_, at)| *at).collect();
         let shared = Arc::new(ensemble);
-        let kept = find_unchanged(client, (key, takes_up), &shared)
+        let kept = find_unchanged(client, key, resumed, takes_up, &shared)
             .await?
             .into_iter();
         ensemble = Arc::into_inner(shared).expect("the comparison has ended");
@@ -107,7 +108,9 @@ async fn forget_tasks(client: &Client, key: SubmitKey) -> Result<(), CommandErro
 /// Discards the others, whose results would replace those of their successors.
 async fn find_unchanged(
     client: &Client,
-    (key, takes_up): (SubmitKey, bool),
+    key: SubmitKey,
+    resumed: Resumed,
+    takes_up: bool,
     ensemble: &Arc<Ensemble>,
 ) -> Result<Vec<(TaskId, u64)>, CommandError> {
     let runs = client
@@ -134,10 +137,15 @@ async fn find_unchanged(
         let mut same = Vec::new();
         for (at, run) in pending {
             let now = ensemble.readable_tasks(&mut files, at..at + 1)?.value.tasks;
-            if now
+            let is_same = now
                 .iter()
-                .any(|(_, task)| digests.digest(task) == run.digest)
-            {
+                .any(|(_, task)| digests.digest(task) == run.digest);
+            let earlier = if is_same {
+                EarlierTask::Open
+            } else {
+                EarlierTask::OpenOutdated
+            };
+            if !runs_again(earlier, resumed) {
                 same.push((run.first, at));
             }
         }

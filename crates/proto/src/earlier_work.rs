@@ -1,4 +1,4 @@
-//! Compares earlier work with wanted work (U2).
+//! Compares earlier work with wanted work (U2, U3). Commands decide resumes by it, and masters keys.
 
 /// The earlier outcomes that a run keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,11 @@ pub enum Resumed {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EarlierTask {
     /// There was none, or it was interrupted.
+    Absent,
+    /// A master has it, as it would be submitted now.
     Open,
+    /// A master has it with other inputs or options.
+    OpenOutdated,
     /// It has failed.
     Failed,
     /// It has succeeded, and nothing has changed.
@@ -28,12 +32,12 @@ pub enum EarlierTask {
     LostOutput,
 }
 
-/// Returns whether a wanted task runs. Otherwise its earlier outcome counts.
+/// Returns whether a wanted task runs, and replaces the earlier one. Otherwise that one counts.
 pub fn runs_again(earlier: EarlierTask, resumed: Resumed) -> bool {
     match earlier {
-        EarlierTask::Open => true,
+        EarlierTask::Absent | EarlierTask::OpenOutdated => true,
         EarlierTask::Failed => resumed != Resumed::Ended,
-        EarlierTask::Succeeded => resumed == Resumed::Nothing,
+        EarlierTask::Open | EarlierTask::Succeeded => resumed == Resumed::Nothing,
         EarlierTask::OlderInput | EarlierTask::LostOutput => {
             matches!(resumed, Resumed::Nothing | Resumed::Unchanged)
         }

@@ -5,17 +5,16 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use muster_frontend::records::dirs;
-use muster_frontend::{Client, FileError, TaskRange};
-use muster_proto::MasterId;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::submit::{RowRun, SubmitKey};
-use muster_proto::task_set::TaskSet;
+use muster_proto::task_set::{TaskSet, format_ranges};
+use muster_proto::{MasterId, TaskId};
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
-use crate::args::{BadSelector, MasterAddressArgs, TaskSelector, format_ranges};
+use crate::records::dirs;
+use crate::{Client, FileError, TaskRange};
 
 /// The tasks that `last` selects.
 #[derive(Clone, Debug)]
@@ -73,25 +72,31 @@ impl LastSubmit {
         Ok(())
     }
 
-    /// Returns the last submit to a master. One that has not ended is looked up there.
+    /// Returns the key of the last submit to the master `name`, if that submit has not ended.
     ///
     /// # Errors
-    /// There was none, the master has no task of it, or a file cannot be read or written.
-    pub fn find(master: &MasterAddressArgs) -> Result<LastSubmit, CommandError> {
-        let name = master.name()?;
-        let key = fs::read(path_of(KEYS, &name)?).unwrap_or_default();
-        if let Ok(key) = serde_json::from_slice(&key) {
-            master.with_client(async |client| {
-                let runs = client.submit_by_key(key).await?.map(|it| it.runs);
-                let tasks: TaskSet = runs.iter().flatten().map(RowRun::range).collect();
-                if tasks.is_empty() {
-                    return Err(BadSelector::EmptyLast.into());
-                }
-                let id = client.numbering().await?.master;
-                LastSubmit::write_numbers(client, (&name, id), &Vec::from_iter(tasks.ranges()))
-            })?;
+    /// There is no state directory.
+    pub fn unfinished_key(name: &str) -> Result<Option<SubmitKey>, CommandError> {
+        let key = fs::read(path_of(KEYS, name)?).unwrap_or_default();
+        Ok(serde_json::from_slice(&key).ok())
+    }
+
+    /// Asks the master for the tasks of an unfinished submit. Returns whether it has any.
+    ///
+    /// # Errors
+    /// The master cannot be reached, or the state directory cannot be written.
+    pub async fn complete(
+        client: &Client,
+        name: &str,
+        key: SubmitKey,
+    ) -> Result<bool, CommandError> {
+        let runs = client.submit_by_key(key).await?.map(|it| it.runs);
+        let tasks: TaskSet = runs.iter().flatten().map(RowRun::range).collect();
+        if !tasks.is_empty() {
+            let id = client.numbering().await?.master;
+            LastSubmit::write_numbers(client, (name, id), &Vec::from_iter(tasks.ranges()))?;
         }
-        LastSubmit::read(&name)
+        Ok(!tasks.is_empty())
     }
 
     fn write_numbers(
@@ -114,7 +119,9 @@ impl LastSubmit {
         let known = known.filter_map(|entry| entry.file_name().into_string().ok());
         // Masters of wire version 1 tell no id.
         let is_same = |last: LastSubmit| last.master() == Some(master) && master != MasterId(0);
-        names.extend(known.filter(|other| LastSubmit::read(other).is_ok_and(is_same)));
+        names.extend(
+            known.filter(|other| LastSubmit::read(other).ok().flatten().is_some_and(is_same)),
+        );
         for name in names {
             replace(
                 &path_of(ORIGINS, &name)?,
@@ -128,23 +135,22 @@ impl LastSubmit {
     /// Returns the last submit to the master `name`, as far as its tasks are known here.
     ///
     /// # Errors
-    /// There was none, or its file cannot be read.
-    pub fn read(name: &str) -> Result<LastSubmit, CommandError> {
+    /// Its file cannot be read.
+    pub fn read(name: &str) -> Result<Option<LastSubmit>, CommandError> {
         let path = path_of(NUMBERS, name)?;
         let tasks = match fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             read => read.map_err(|source| FileError::new(&path, source))?,
         };
-        let Ok(TaskSelector::Ranges(ranges)) = TaskSelector::parse(&tasks) else {
-            let name = name.to_owned();
-            return Err(BadSelector::NoLast { name }.into());
+        let parse = |range: &str| {
+            let (first, last) = range.split_once('-').unwrap_or((range, range));
+            Some((TaskId(first.parse().ok()?), TaskId(last.parse().ok()?)))
         };
+        let ranges: Option<Vec<TaskRange>> = tasks.split(',').map(parse).collect();
         let origin = fs::read(path_of(ORIGINS, name)?).unwrap_or_default();
         let origin: Option<Origin> = serde_json::from_slice(&origin).ok();
-        Ok(LastSubmit {
-            ranges,
-            origin: origin.filter(|origin| origin.tasks == tasks),
-        })
+        let origin = origin.filter(|origin| origin.tasks == tasks);
+        Ok(ranges.map(|ranges| LastSubmit { ranges, origin }))
     }
 
     /// Returns the master that has accepted it.
@@ -152,26 +158,15 @@ impl LastSubmit {
         self.origin.as_ref().map(|origin| origin.master)
     }
 
-    /// Checks that a master has these very tasks.
-    ///
-    /// # Errors
-    /// It lacks some, or their numbers name other tasks there.
-    pub fn check(&self, numbering: &Numbering) -> Result<(), BadSelector> {
-        let is_same = self
-            .origin
+    /// Whether a master has these very tasks.
+    pub fn is_in(&self, numbering: &Numbering) -> bool {
+        self.origin
             .as_ref()
-            .is_none_or(|origin| numbering.contains(origin.last));
-        if is_same
+            .is_none_or(|origin| numbering.contains(origin.last))
             && self
                 .ranges
                 .iter()
                 .all(|(_, last)| numbering.is_issued(*last))
-        {
-            return Ok(());
-        }
-        Err(BadSelector::Lost {
-            tasks: self.ranges.clone(),
-        })
     }
 }
 

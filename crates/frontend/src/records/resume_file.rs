@@ -6,18 +6,17 @@ use std::fs::{self, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
-use muster_frontend::describe::ensemble::Ensemble;
-use muster_frontend::records::dirs;
-use muster_frontend::submit::submit_ensemble::SubmittedPart;
-use muster_frontend::{Client, FileError};
-use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::diagnostic::CommandError;
 use muster_proto::numbering::{Numbering, TaskIdentity};
-use muster_proto::task_record::TaskRecord;
+
 use muster_proto::task_set::tasks_of;
 use muster_proto::{Incarnation, TaskId};
 use serde::{Deserialize, Serialize};
 
-use crate::task_list::{TaskFilter, is_same_command};
+use crate::describe::ensemble::Ensemble;
+use crate::records::dirs;
+use crate::submit::submit_ensemble::SubmittedPart;
+use crate::{Client, FileError};
 
 /// The file with the tasks of one job log at one master.
 #[derive(Debug)]
@@ -117,21 +116,18 @@ impl ResumeFile {
         let Some((first, last)) = left.keys().next().zip(left.keys().last()) else {
             return Ok(Vec::new());
         };
-        let add = |record: &TaskRecord| {
-            let number = left.get(&record.task);
-            let place = number.and_then(|number| ensemble.place_of(*number));
-            // The command line may have been edited.
-            if let Some(at) = place.filter(|at| is_same_command(record, &ensemble.command_of(*at)))
-            {
-                found.push((record.task, at));
-            }
-            Ok(())
-        };
-        let listed = TaskFilter::of(vec![(*first, *last)]);
-        match listed.for_each(client, add).await {
-            // A master of an earlier release does not tell it, so all are submitted.
-            Err(error) if error.exit_code() != ExitCode::VersionMismatch => return Err(error),
-            Ok(()) | Err(_) => {}
+        let mut next = Some(*first);
+        while let Some(from) = next.filter(|from| from <= last) {
+            // A master of wire version 1 lists no tasks, so all are submitted.
+            let page = client.list_tasks(from, *last).await?.unwrap_or_default();
+            next = page.last().map(|record| TaskId(record.task.0 + 1));
+            found.extend(page.iter().filter_map(|record| {
+                let at = ensemble.place_of(*left.get(&record.task)?)?;
+                // The command line may have been edited.
+                record
+                    .has_command(&ensemble.command_of(at))
+                    .then_some((record.task, at))
+            }));
         }
         // A command that writes this file gives its tasks no submit. These only have their numbers.
         let mut from = *first;

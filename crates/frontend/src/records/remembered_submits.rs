@@ -9,10 +9,6 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 
-use muster_frontend::describe::ensemble::TaskDependency;
-use muster_frontend::records::dirs;
-use muster_frontend::records::signer::Signer;
-use muster_frontend::{Client, ClientError};
 use muster_proto::limits::SUBMIT_NOTE_BYTES_MAX;
 use muster_proto::numbering::{Numbering, TaskIdentity};
 use muster_proto::submit::{RowRun, SubmitKey};
@@ -20,9 +16,14 @@ use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::{TaskId, os_text};
 use serde::{Deserialize, Serialize};
 
-use super::TaskRows;
+use crate::describe::ensemble::TaskDependency;
+use crate::records::dirs;
+use crate::records::signer::Signer;
+use crate::submit::task_rows::TaskRows;
+use crate::{Client, ClientError};
 
 /// The submits to one master from here.
+#[derive(Debug)]
 pub struct RememberedSubmits(Option<PathBuf>);
 
 /// A line of the file.

@@ -1,8 +1,9 @@
 //! Maps the ids of submitted tasks to rows of the ensemble.
 
-use muster_frontend::TaskRange;
-use muster_frontend::submit::submit_ensemble::SubmittedPart;
 use muster_proto::TaskId;
+
+use crate::TaskRange;
+use crate::submit::submit_ensemble::SubmittedPart;
 
 /// The rows of submitted tasks.
 #[derive(Debug, Default)]

@@ -1,0 +1,205 @@
+//! Turns outcomes into the ended tasks that a program takes.
+
+use std::collections::{BTreeMap, HashMap};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use muster_executor::glob::PathPattern;
+use muster_proto::outcome::{Outcome, OutcomeKind, RunResult};
+use muster_proto::task::OutputLocation;
+use muster_transfer::store_handle::blocking;
+
+use super::QueueState;
+use super::outcome::{DownloadedFiles, EndedTask, ReturnedOutput};
+use crate::describe::sandbox_path::is_pattern;
+use crate::receive::destinations::{
+    Destinations, OutputDestination, find_declared, split_file_name,
+};
+use crate::receive::download::{TaskStreams, download, single_files};
+use crate::receive::result_places::ResultPlaces;
+use crate::{Client, ClientError, StreamContents};
+
+/// Receives the outcomes of one queue.
+#[derive(Debug)]
+pub(super) struct OutcomeReceiver {
+    /// The directory for long standard streams.
+    streams_dir: PathBuf,
+    /// The task whose output was last written to each path: its number, and the time of that.
+    written: Mutex<HashMap<PathBuf, (u64, u64)>>,
+}
+
+impl OutcomeReceiver {
+    pub(super) fn new(streams_dir: PathBuf) -> OutcomeReceiver {
+        OutcomeReceiver {
+            streams_dir,
+            written: Mutex::default(),
+        }
+    }
+
+    /// Downloads the files of outcomes. If a task's files cannot be written here, its ended task has the error.
+    ///
+    /// # Errors
+    /// The master cannot be reached or refuses.
+    pub(super) async fn receive(
+        &self,
+        client: &Client,
+        state: &QueueState,
+        mut outcomes: Vec<Outcome>,
+    ) -> Result<Vec<EndedTask>, ClientError> {
+        let (mut records, mut declared) = (Vec::new(), BTreeMap::<_, Arc<[_]>>::new());
+        outcomes.retain(|outcome| {
+            let Some((record, destinations)) = state.end_task(outcome.task) else {
+                return false;
+            };
+            records.push(record);
+            declared.insert(outcome.task, destinations.into());
+            true
+        });
+        let places = Arc::new(ResultPlaces::default());
+        let destinations = |task| Destinations::Declared(Arc::clone(&declared[&task]));
+        let written = download(client, &self.streams_dir, &places, &outcomes, destinations).await?;
+        let unplaced =
+            BTreeMap::from_iter(places.take_unplaced().into_iter().map(|it| (it.task, it)));
+        let mut ended = Vec::with_capacity(outcomes.len());
+        for ((outcome, record), written) in outcomes.iter().zip(records).zip(written) {
+            let mut files = match &outcome.kind {
+                OutcomeKind::Ran { ran, .. } => list_files(ran, &declared[&outcome.task], written),
+                OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => DownloadedFiles::default(),
+            };
+            if let Some(result) = unplaced.get(&outcome.task) {
+                files.error = Some(format!("{}: {}", result.path.display(), result.error));
+            }
+            // The program may read the streams after the queue and its directory are gone.
+            for stream in [&mut files.stdout, &mut files.stderr] {
+                if matches!(stream, StreamContents::File(_)) {
+                    let downloaded = std::mem::take(stream);
+                    match blocking(move || Ok(downloaded.into_spooled())).await {
+                        Ok(spooled) => *stream = spooled,
+                        Err(error) => files.error = Some(error.to_string()),
+                    }
+                }
+            }
+            let mut task = EndedTask::with_outcome(record, outcome, files);
+            let replaced = self.note_written(&task);
+            let warnings = [task.warning.take(), client.take_restore_warning(), replaced];
+            task.warning = warnings
+                .into_iter()
+                .flatten()
+                .reduce(|all, next| all + "; " + &next);
+            ended.push(task);
+        }
+        Ok(ended)
+    }
+
+    /// Notes the outputs of a task. Returns a warning if one has replaced that of a task which was
+    /// open at the same time.
+    fn note_written(&self, task: &EndedTask) -> Option<String> {
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        if written.len() > WRITTEN_MAX {
+            written.clear();
+        }
+        let (record, mut warning) = (&task.record, None);
+        for path in task
+            .downloaded
+            .outputs
+            .iter()
+            .filter_map(|it| it.path.as_ref())
+        {
+            let other = written.insert(path.clone(), (record.number, record.finished_ms));
+            if let Some((other, _)) =
+                other.filter(|it| it.0 != record.number && it.1 > record.submitted_ms)
+            {
+                warning.get_or_insert_with(|| {
+                    format!(
+                        "its output {} has replaced that of task {other}; give each task its own output directory",
+                        path.display()
+                    )
+                });
+            }
+        }
+        warning
+    }
+}
+
+/// Compares what a task has returned with the outputs that its program has declared.
+fn list_files(
+    ran: &RunResult,
+    declared: &[OutputDestination],
+    written: TaskStreams,
+) -> DownloadedFiles {
+    let names = declared.iter().map(|wanted| &wanted.name);
+    let special = ran
+        .outputs
+        .iter()
+        .filter(|it| it.location == OutputLocation::Special);
+    let mut files = DownloadedFiles {
+        unmatched: names.filter(|name| is_pattern(name)).cloned().collect(),
+        left_out: special.map(|it| it.name.to_string()).collect(),
+        stdout: written.stdout,
+        stderr: written.stderr,
+        ..DownloadedFiles::default()
+    };
+    if declared.iter().any(|wanted| wanted.path.is_none()) {
+        files.site_layout = site_layout(ran);
+    }
+    let mut is_returned = vec![false; declared.len()];
+    for output in single_files(ran) {
+        let name = output.name.as_str().to_owned();
+        files.note_returned(&name);
+        let index = find_declared(declared, &name, output.location)
+            .inspect(|index| is_returned[*index] = true);
+        let path = index.and_then(|index| declared[index].path_of(&name));
+        if path
+            .as_deref()
+            .is_some_and(|path| split_file_name(path).is_none())
+        {
+            files.error = Some(format!("{name} cannot be a file's name"));
+        }
+        if output.location.is_at_site() {
+            files
+                .site_outputs
+                .push((name.clone(), output.file.reference()));
+        }
+        let bytes = output.file.bytes;
+        files.outputs.push(ReturnedOutput { name, path, bytes });
+    }
+    for name in &written.packed_entries {
+        files.note_returned(name.as_str());
+    }
+    files
+        .outputs
+        .extend(written.packed.into_iter().map(|file| ReturnedOutput {
+            name: file.name.as_str().to_owned(),
+            path: Some(file.path),
+            bytes: file.bytes,
+        }));
+    if written.packed_entries.is_empty() {
+        let missing = declared.iter().zip(is_returned);
+        let missing = missing.filter(|(wanted, is_returned)| wanted.required && !is_returned);
+        files.missing = missing.map(|(wanted, _)| wanted.name.clone()).collect();
+    }
+    files
+}
+
+impl DownloadedFiles {
+    fn note_returned(&mut self, name: &str) {
+        self.unmatched
+            .retain(|pattern| !PathPattern::new(pattern).covers(name));
+    }
+}
+
+/// Paths whose last task is known.
+const WRITTEN_MAX: usize = 100_000;
+
+/// See [`DownloadedFiles::site_layout`].
+fn site_layout(ran: &RunResult) -> Vec<String> {
+    let programs = ran
+        .outputs
+        .iter()
+        .filter(|it| it.location.is_at_site() && it.executable);
+    let packs = ran.outputs.iter().filter(|it| it.location.is_pack());
+    programs
+        .map(|it| it.name.to_string())
+        .chain(packs.map(|it| it.file.reference()))
+        .collect()
+}

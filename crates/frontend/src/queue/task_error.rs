@@ -1,0 +1,187 @@
+//! Why a task of a queue has not succeeded. Only Python and C get it as a word, a code and a detail.
+
+use std::{fmt, io};
+
+use muster_proto::outcome::{ArchiveFault, Failure, Resource};
+use muster_proto::task::GO_ON;
+
+/// Why a task has not succeeded. It prints as words that follow "the task".
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TaskError {
+    /// Its master has recorded this failure.
+    Failed(Failure),
+    /// It was not submitted, because an input cannot be read here.
+    InputUnreadable(String),
+    /// It was not submitted, because its predecessor of this number was not.
+    PredecessorNotSubmitted(u64),
+    /// The master has refused it, or one of its inputs.
+    Refused(String),
+    /// Another command has taken its result.
+    ResultTaken,
+    /// One of its files cannot be downloaded.
+    NotDownloaded {
+        /// The file and its error.
+        cause: String,
+        /// The code with which the task has ended.
+        code: i32,
+    },
+}
+
+impl TaskError {
+    /// Returns the released name of its kind.
+    pub fn word(&self) -> &'static str {
+        match self {
+            TaskError::Failed(failure) => match failure {
+                Failure::Exit(_) | Failure::NoCheckpoint(_) => "exit",
+                Failure::Signal(_) => "signal",
+                Failure::Cancelled => "cancelled",
+                Failure::TimeLimit => "time_limit",
+                Failure::NotFound | Failure::NoInterpreter(_) => "not_found",
+                Failure::NotExecutable => "not_executable",
+                Failure::CannotStart(_) => "cannot_start",
+                Failure::InputMissing(_) | Failure::OutputGone(..) => "input_missing",
+                Failure::OutputMissing(_) | Failure::OutputUnchanged(_) => "output_missing",
+                Failure::Dependency(_) => "dependency",
+                Failure::TooMuchOutput => "too_much_output",
+                Failure::LostTooOften => "lost_too_often",
+                Failure::Exhausted { .. } => "exhausted",
+                Failure::BadArchive { .. } => "bad_archive",
+            },
+            TaskError::InputUnreadable(_) => "input_missing",
+            TaskError::PredecessorNotSubmitted(_) => "dependency",
+            TaskError::Refused(_) => "refused",
+            TaskError::ResultTaken => "delivered",
+            TaskError::NotDownloaded { .. } => "not_brought",
+        }
+    }
+
+    /// Returns the exit code that a shell would give, if the program has exited or was not found.
+    pub fn exit_code(&self) -> Option<i32> {
+        match self {
+            TaskError::Failed(Failure::Exit(code)) => Some(*code),
+            TaskError::Failed(Failure::NoCheckpoint(_)) => Some(GO_ON),
+            TaskError::Failed(Failure::NotFound | Failure::NoInterpreter(_)) => Some(127),
+            TaskError::Failed(Failure::NotExecutable) => Some(126),
+            TaskError::Failed(_)
+            | TaskError::InputUnreadable(_)
+            | TaskError::PredecessorNotSubmitted(_)
+            | TaskError::Refused(_)
+            | TaskError::ResultTaken
+            | TaskError::NotDownloaded { .. } => None,
+        }
+    }
+
+    /// Returns the exit code, the signal or the error number; 0 if it has none.
+    pub fn code(&self) -> i32 {
+        if let TaskError::Failed(Failure::Signal(code) | Failure::CannotStart(code))
+        | TaskError::NotDownloaded { code, .. } = self
+        {
+            return *code;
+        }
+        self.exit_code().unwrap_or(0)
+    }
+
+    /// Returns the file or resource concerned, or a sentence; it may be empty.
+    pub fn detail(&self) -> String {
+        match self {
+            TaskError::Failed(failure) => detail_of(failure),
+            TaskError::InputUnreadable(cause)
+            | TaskError::Refused(cause)
+            | TaskError::NotDownloaded { cause, .. } => cause.clone(),
+            TaskError::PredecessorNotSubmitted(number) => {
+                format!("task {number}, which was not submitted")
+            }
+            TaskError::ResultTaken => String::new(),
+        }
+    }
+}
+
+impl fmt::Display for TaskError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (code, detail) = (self.code(), self.detail());
+        match self {
+            TaskError::Failed(Failure::Exit(_) | Failure::NoCheckpoint(_)) => {
+                write!(f, "ended with exit code {code}")
+            }
+            TaskError::Failed(Failure::Signal(_)) => write!(f, "was ended by signal {code}"),
+            TaskError::Failed(Failure::Cancelled) => write!(f, "was cancelled"),
+            TaskError::Failed(Failure::TimeLimit) => write!(f, "ran longer than its limit"),
+            TaskError::Failed(Failure::NotFound | Failure::NoInterpreter(_)) => {
+                write!(f, "names a program that is not there")
+            }
+            TaskError::Failed(Failure::NotExecutable) => {
+                write!(f, "names a program that cannot be executed")
+            }
+            TaskError::Failed(Failure::CannotStart(_)) => write!(
+                f,
+                "could not be started: {}",
+                io::Error::from_raw_os_error(code)
+            ),
+            TaskError::Failed(Failure::InputMissing(_) | Failure::OutputGone(..))
+            | TaskError::InputUnreadable(_) => {
+                write!(f, "has an input that could not be had: {detail}")
+            }
+            TaskError::Failed(Failure::OutputMissing(_) | Failure::OutputUnchanged(_)) => {
+                write!(f, "did not leave {detail}")
+            }
+            TaskError::Failed(Failure::Dependency(_)) | TaskError::PredecessorNotSubmitted(_) => {
+                write!(
+                    f,
+                    "did not run, because {detail} ended otherwise than it needs"
+                )
+            }
+            TaskError::Failed(Failure::TooMuchOutput) => write!(f, "wrote more than it may"),
+            TaskError::Failed(Failure::LostTooOften) => write!(f, "was lost too often"),
+            TaskError::Failed(Failure::Exhausted { .. }) => write!(f, "occupied {detail}"),
+            TaskError::Failed(Failure::BadArchive { .. }) => {
+                write!(f, "has an input that cannot be unpacked: {detail}")
+            }
+            TaskError::Refused(_) => write!(f, "was not taken: {detail}"),
+            TaskError::ResultTaken => {
+                write!(f, "has ended, and another command has taken its result")
+            }
+            TaskError::NotDownloaded { .. } => {
+                write!(f, "has an output that could not be written here: {detail}")
+            }
+        }
+    }
+}
+
+fn detail_of(failure: &Failure) -> String {
+    match failure {
+        Failure::InputMissing(name)
+        | Failure::OutputMissing(name)
+        | Failure::OutputUnchanged(name) => name.to_string(),
+        Failure::OutputGone(_, name) => format!("{name}, which the master does not have any more"),
+        Failure::NoCheckpoint(name) => format!("its checkpoint {name} does not change"),
+        Failure::NoInterpreter(line) => format!("no interpreter {line}"),
+        Failure::Dependency(task) => task.to_string(),
+        Failure::Exhausted {
+            resource,
+            measured,
+            limit,
+        } => {
+            let resource = match resource {
+                Resource::Disk => "disk bytes",
+                Resource::Files => "files",
+                Resource::Memory => "memory bytes",
+                Resource::Processes => "processes",
+            };
+            format!("{measured} of {limit} {resource}")
+        }
+        Failure::BadArchive { name, fault } => match fault {
+            ArchiveFault::Malformed => format!("{name} is no tar archive"),
+            ArchiveFault::LeadsOut => format!("{name} leads out of its directory"),
+            ArchiveFault::Irregular => format!("{name} holds what is no file, directory or link"),
+        },
+        Failure::Exit(_)
+        | Failure::Signal(_)
+        | Failure::Cancelled
+        | Failure::TimeLimit
+        | Failure::NotFound
+        | Failure::NotExecutable
+        | Failure::CannotStart(_)
+        | Failure::TooMuchOutput
+        | Failure::LostTooOften => String::new(),
+    }
+}

@@ -1,0 +1,47 @@
+//! Sends input files to a master, and finds those that cannot be sent.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use muster_proto::task::FileRef;
+use muster_proto::{Digest, SourceUrl};
+use muster_transfer::stream::{RefusalReason, TransferError};
+
+use crate::records::dirs;
+use crate::{Client, ClientError};
+
+/// Sends the files that the master lacks, and the URLs of those that have one. Returns the error of
+/// each file that has changed since it was read, or that the master has no room for.
+///
+/// # Errors
+/// The master cannot be reached or refuses the user.
+pub(crate) async fn send_inputs(
+    client: &Client,
+    files: &[(Digest, PathBuf)],
+    source_urls: &[(FileRef, SourceUrl)],
+) -> Result<BTreeMap<Digest, ClientError>, ClientError> {
+    let (mut parts, mut unsent) = (vec![files], BTreeMap::new());
+    while let Some(part) = parts.pop() {
+        let Err(error) = client.put_files(part).await else {
+            continue;
+        };
+        let is_full = matches!(
+            error,
+            ClientError::Transfer(TransferError::Refused(RefusalReason::Disk))
+        );
+        match part {
+            _ if !is_full && error.changed_path().is_none() => return Err(error),
+            [(digest, path)] if is_full => {
+                unsent.insert(*digest, ClientError::NoRoom { path: path.clone() });
+            }
+            [(digest, _)] => {
+                dirs::forget_digests();
+                unsent.insert(*digest, error);
+            }
+            // Files share streams, so bisection finds the culprits. No file that has arrived is sent again.
+            _ => parts.extend(part.rchunks(part.len().div_ceil(2))),
+        }
+    }
+    client.put_source_urls(source_urls).await?;
+    Ok(unsent)
+}
