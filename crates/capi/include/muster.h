@@ -315,7 +315,7 @@ struct muster_queue *muster_queue_local(int cores);
 struct muster_queue *muster_queue_listen(const char *project, int port);
 
 /**
- * Creates a queue at a running master, given by its project or as HOST:PORT. The master may be away for 15 minutes at a time.
+ * Creates a queue at a running master, given by its project or as HOST:PORT. The master may be away for a minute at a time.
  */
 struct muster_queue *muster_queue_connect(const char *project);
 

@@ -62,7 +62,14 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
         panic!("no list");
     };
     let ended: Vec<_> = ended.iter().map(|it| (it.task.0, it.state)).collect();
-    assert_eq!(ended, [(3, TaskState::Failed), (5, TaskState::Done)]);
+    assert_eq!(
+        ended,
+        [
+            (3, TaskState::Failed),
+            (4, TaskState::Cancelled),
+            (5, TaskState::Done)
+        ]
+    );
 }
 
 #[test]

@@ -196,7 +196,10 @@ fn version_1_gets_only_what_it_reads() {
         let sent = |version| decoded(&encoded_for(version, &samples(kind)[0])).map(|it| it.kind());
         assert_eq!([sent(1), sent(8)], [Some(substitute), Some(kind)]);
     }
-    assert_eq!([1, 2, 7, 8, 9, 10].map(spoken_version), [1, 1, 1, 8, 9, 9]);
+    assert_eq!(
+        [1, 2, 7, 8, 9, 10, 11].map(spoken_version),
+        [1, 1, 1, 8, 9, 10, 10]
+    );
 }
 
 #[test]

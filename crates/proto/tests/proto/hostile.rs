@@ -232,7 +232,7 @@ fn a_header_is_refused_before_its_payload_is_waited_for() {
         (0, 1),
         (25, 1),
         (31, 1),
-        (63, 1),
+        (70, 1),
         (u16::MAX, 1),
         (1, 0),
         (1, 2),

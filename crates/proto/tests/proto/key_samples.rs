@@ -1,11 +1,11 @@
-//! Samples of the frames of version 10: keys of tasks, and retries with other options.
+//! Samples of the frames about keys and retries.
 
 use std::sync::Arc;
 
 use muster_proto::task::TaskBody;
 use muster_proto::wire::{
-    Frame, FrameKind, KeyedTasks, KeysReleased, OptionChanges, ReleaseKeys, RetryChanged, Submit,
-    TaskGroup, WorkKey,
+    Frame, FrameKind, KeyedTasks, KeysReleased, OptionChanges, ReleaseKeys, Retried, RetryChanged,
+    RetryTasks, Submit, TaskGroup, WorkKey,
 };
 use muster_proto::{Span, TaskId};
 
@@ -34,6 +34,14 @@ pub fn of(kind: FrameKind) -> Vec<Frame> {
         }
         .into(),
         KeysReleased {}.into(),
+        RetryTasks {
+            tasks: vec![(TaskId(1), None), (TaskId(300), Some(TaskId(u64::MAX)))],
+        }
+        .into(),
+        Retried {
+            tasks: vec![(TaskId(1), TaskId(300))],
+        }
+        .into(),
         RetryChanged {
             tasks: vec![(TaskId(1), None), (TaskId(300), Some(TaskId(301)))],
             changed: tasks,

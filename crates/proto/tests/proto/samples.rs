@@ -17,9 +17,8 @@ use muster_proto::wire::{
     Demand, DrainChange, DrainWindow, Drains, Explain, ExplainReply, ExplainSubject, Frame,
     FrameKind, HeldAttempt, Hello, Inventory, Offer, Outcomes, OutputChunk, OutputSource,
     OutputUnavailable, PoolCapacity, ReadOutput, ReadOutputReply, Recall, ReplicaHello, Reports,
-    RetainFiles, Retention, RetireTemplates, Retried, RetryTasks, Speculate, Started, Status,
-    StatusReply, Stop, StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Vacate, WaitingTasks,
-    Watch,
+    RetainFiles, Retention, RetireTemplates, Speculate, Started, Status, StatusReply, Stop,
+    StopTasks, Submit, SubmitRefusal, Submitted, TimeLeft, Vacate, WaitingTasks, Watch,
 };
 use muster_proto::{
     AttemptId, AttemptNo, Digest, Epoch, MasterId, RelPath, Resources, Span, TaskId, TaskKey,
@@ -73,12 +72,6 @@ fn time_left() -> Vec<Frame> {
     vec![Frame::from(TimeLeft { span })]
 }
 
-fn retried() -> Frame {
-    Frame::from(Retried {
-        tasks: vec![(TaskId(1), TaskId(300))],
-    })
-}
-
 pub fn demand(drained: &[&str], features: &str) -> Frame {
     let waiting = WaitingTasks {
         resources: Resources::cores(2),
@@ -97,7 +90,6 @@ pub fn demand(drained: &[&str], features: &str) -> Frame {
 }
 
 /// Frames of this kind that together use every variant its payload has. A new kind does not build without its own.
-#[expect(clippy::too_many_lines, reason = "one arm for each kind of frame")]
 pub fn samples(kind: FrameKind) -> Vec<Frame> {
     match kind {
         FrameKind::Hello => vec![hello()],
@@ -115,9 +107,6 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         }
         FrameKind::StopTasks => vec![Frame::from(StopTasks { ranges: ranges() })],
         FrameKind::CancelWaiting => vec![Frame::from(CancelWaiting { ranges: ranges() })],
-        FrameKind::RetryTasks => vec![Frame::from(RetryTasks {
-            tasks: vec![(TaskId(1), None), (TaskId(300), Some(TaskId(u64::MAX)))],
-        })],
         FrameKind::CopyStarted
         | FrameKind::RaiseEpoch
         | FrameKind::DescribeQueue
@@ -134,6 +123,8 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::KeyedTasks
         | FrameKind::ReleaseKeys
         | FrameKind::KeysReleased
+        | FrameKind::RetryTasks
+        | FrameKind::Retried
         | FrameKind::RetryChanged => crate::key_samples::of(kind),
         FrameKind::Drains => drains(),
         FrameKind::Pools => vec![crate::later_samples::pools().into()],
@@ -142,7 +133,6 @@ pub fn samples(kind: FrameKind) -> Vec<Frame> {
         FrameKind::Demand => vec![demand(&[], "")],
         FrameKind::Trust | FrameKind::MasterProcess => vec![about_processes(kind)],
         FrameKind::FindData | FrameKind::FoundData => about_data(kind),
-        FrameKind::Retried => vec![retried()],
         FrameKind::Inventory => vec![inventory(), empty_inventory()],
         FrameKind::RetireTemplates => vec![retire_templates()],
         FrameKind::RetainFiles => vec![Frame::from(RetainFiles {
