@@ -384,10 +384,16 @@ fn check_leftover_results(world: &mut ChaosWorld) {
     let keepers: Vec<ActorId> = world.actors().filter(never_killed).collect();
     for actor in keepers {
         let limit = world.role_config(actor).cache_bytes_max();
+        let needed = match world.state_machine(actor) {
+            Some(RoleMachine::Master(master)) => {
+                world.observer.checkers.kept_for_retries(master.state())
+            }
+            _ => Default::default(),
+        };
         let kept: u64 = world
             .contents(actor)
             .iter()
-            .filter(|(digest, _)| results.contains(digest))
+            .filter(|(digest, _)| results.contains(digest) && !needed.contains(digest))
             .map(|(_, bytes)| bytes)
             .sum();
         if kept > limit {

@@ -30,8 +30,9 @@ mod task_book;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_master::MasterEvent;
+use muster_master::{DurableState, MasterEvent};
 use muster_proto::machine::Record;
+use muster_proto::outcome::OutcomeKind;
 use muster_proto::{MasterId, Peer, Span, TaskId, TaskKey, Time};
 
 pub use cache::CacheChecker;
@@ -210,6 +211,33 @@ impl Checkers {
             .filter(|it| !self.book.made_inputs.contains(it))
             .copied()
             .collect()
+    }
+
+    /// Returns what a master keeps for the retries of its unsuccessful tasks: their checkpoints, and
+    /// the outputs of predecessors that they have not received.
+    pub fn kept_for_retries(&self, state: &DurableState) -> BTreeSet<muster_proto::Digest> {
+        let mut kept = BTreeSet::new();
+        for (_, failed) in state.failed.iter() {
+            let saved = failed
+                .body
+                .checkpoint()
+                .into_iter()
+                .flat_map(|it| it.all_files());
+            kept.extend(saved.map(|it| it.file.digest));
+            let awaited = failed
+                .body
+                .dependencies
+                .iter()
+                .filter(|it| it.output().is_some());
+            for producer in awaited.flat_map(|it| self.book.family(state.master, it.last)) {
+                if let Some((outcome, _)) = &producer.outcome
+                    && let OutcomeKind::Ran { ran, .. } = &outcome.kind
+                {
+                    kept.extend(ran.outputs.iter().map(|it| it.file.digest));
+                }
+            }
+        }
+        kept
     }
 
     /// Returns how much has happened.
