@@ -90,19 +90,24 @@ impl Place {
         } else {
             (None, Some(name))
         };
-        // Without -C, a master of this host counts even if it is not in the catalog of the environment.
+        // Without -C, a master of this host counts if the catalog of the environment lacks its
+        // project. Otherwise only the catalog knows whether a standby has taken over.
         let is_here = self.catalog.is_none()
             && project
                 .as_ref()
                 .is_some_and(|name| projects_here().is_ok_and(|here| here.contains(name)));
-        Some(MasterLocation {
+        let mut master = MasterLocation {
             project,
             address,
             catalog: Some(catalog_addresses(self.catalog.clone()))
-                .filter(|replicas| !replicas.is_empty() && !is_here),
+                .filter(|replicas| !replicas.is_empty()),
             keys: None,
             includes_runs: false,
-        })
+        };
+        if is_here && !master.is_in_catalog() {
+            master.catalog = None;
+        }
+        Some(master)
     }
 
     /// Opens the queue for jobs that run at workers, if they do.

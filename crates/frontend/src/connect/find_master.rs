@@ -123,6 +123,18 @@ impl MasterLocation {
         Ok(found.ok_or(NoMaster::NotInFederation { name })?)
     }
 
+    /// Whether there is a catalog that answers and lists the project. Blocks.
+    pub fn is_in_catalog(&self) -> bool {
+        let ask = || {
+            let (catalog, project) = self.catalog.clone().zip(self.project.as_ref())?;
+            let credentials = Arc::new(user_credentials(self.keys.clone()).ok()?);
+            block_on(find_in_catalog(catalog, project, &credentials))
+                .ok()?
+                .ok()?
+        };
+        ask().is_some()
+    }
+
     /// Returns where the master is looked for if it moves.
     pub fn relocation(&self) -> Relocation {
         let catalog = self
