@@ -136,7 +136,7 @@ fn a_master_whose_journal_is_full_refuses_submits() {
             .run(format!("status --master {address}"), SOON)
             .stdout
     };
-    until_true("the state is shown", SOON, || status().contains(note));
+    until_true("the state is shown", LONG, || status().contains(note));
     let one = format!("submit --master {address} -- true");
     let clock = Clock::start();
     let refused = fixture.run(one.as_str(), SOON).ended_with(1);

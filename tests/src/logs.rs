@@ -36,7 +36,7 @@ fn the_output_of_a_task_can_be_read_while_it_runs_and_afterwards() {
         fixture.run("wait 1 --project p", LONG).ended_with(0).stdout,
         "one\ntwo\n"
     );
-    logs("").ended_with(1);
+    assert_eq!(logs("").ended_with(0).stdout, "one\ntwo\n");
 }
 
 #[test]

@@ -63,6 +63,21 @@ pub fn file_time_now() -> FileTime {
     file_system_time(Path::new(".")).unwrap_or(by_clock)
 }
 
+/// Returns the command of a task as records have it. A digest stands for the end of a long
+/// argument, so that a script on the command line is not stored again for each task.
+pub fn recorded_command(ensemble: &Ensemble, at: u64) -> String {
+    let mut arguments = ensemble.given_command_of(at);
+    for long in arguments
+        .iter_mut()
+        .filter(|it| it.len() > ARGUMENT_BYTES_MAX)
+    {
+        let digest = blake3::hash(long.as_bytes()).to_hex();
+        let start = String::from_iter(long.chars().take(CUT_ARGUMENT_CHARS));
+        *long = format!("{start}... ({} bytes, {})", long.len(), &digest[..16]);
+    }
+    shell_quote(&arguments)
+}
+
 fn text_of(text: impl AsRef<OsStr>) -> String {
     os_text::encode(text.as_ref().as_encoded_bytes()).into_owned()
 }
@@ -130,7 +145,7 @@ impl Recorder {
             entries.push(Entry::Planned(PlannedTask {
                 number,
                 identity: self.identities.of(ensemble, number),
-                command: shell_quote(&ensemble.given_command_of(at)),
+                command: recorded_command(ensemble, at),
                 place: place.unwrap_or_default(),
                 outputs: ensemble.results_of(at, OutputLocation::Master),
                 site_outputs: ensemble.results_of(at, OutputLocation::Site),
@@ -154,7 +169,7 @@ impl Recorder {
         let entries = ends.into_iter().map(|(at, mut entry)| {
             entry.number = ensemble.number_of(at);
             entry.identity = self.identities.of(ensemble, entry.number);
-            entry.command = shell_quote(&ensemble.given_command_of(at));
+            entry.command = recorded_command(ensemble, at);
             let earlier = self
                 .earlier_start
                 .filter(|_| at >= ensemble.unsubmitted_count());
@@ -250,3 +265,7 @@ impl EndRecorder {
 const DELIVERED_MAX: usize = 1_000;
 /// Planned tasks that are written at once.
 const ENTRIES_PER_WRITE: usize = 1_000;
+/// The longest argument that the entry of a task has whole.
+const ARGUMENT_BYTES_MAX: usize = 4_096;
+/// The characters that it has of a longer one.
+const CUT_ARGUMENT_CHARS: usize = 200;

@@ -13,7 +13,8 @@ use muster_proto::diagnostic::ExitCode;
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
 
 use super::job_log::{JobLogPath, LoggedEnds};
-use crate::output::{print_warnings, shell_quote};
+use crate::output::print_warnings;
+use crate::recorder::recorded_command;
 
 /// What a run knows of its tasks beyond their descriptions.
 #[derive(Debug)]
@@ -140,7 +141,7 @@ fn find_end<'a>(
         .flatten()
         .filter(|entry| entry.failure.is_none());
     let logged = logged.get(&at).copied();
-    let last_of_command = || earlier.has_succeeded(&shell_quote(&ensemble.given_command_of(at)));
+    let last_of_command = || earlier.has_succeeded(&recorded_command(ensemble, at));
     let has_succeeded = match entry {
         Some(end) if !job_log.is_named => end.map(|_| success.is_some()),
         // The logged task had the same command, and was another or an earlier one.
