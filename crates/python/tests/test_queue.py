@@ -430,6 +430,15 @@ def test_fifty_thousand_tasks_are_taken_without_workers(home: Path) -> None:
         assert sum(result.status == "cancelled" for result in queue.as_completed()) == 50_000
 
 
+def test_a_result_that_an_earlier_release_has_pickled_names_its_failure(federation: muster.Federation) -> None:
+    earlier = copy.copy(federation.wait_for(federation.submit("exit 3"), 30))
+    del earlier._outcome.error
+    earlier._outcome.detail = ""
+    result = muster.Result.__new__(muster.Result)
+    result.__setstate__((earlier.task, earlier.id, earlier._outcome, {}, {}))
+    assert (result.exit_code, result.error) == (3, "ended with status exit 3")
+
+
 def test_results_are_copied_and_pickled_and_everything_says_what_it_is(federation: muster.Federation) -> None:
     task = federation.submit("echo out; echo err >&2; exit 3", tag={"x": 1}, outputs=["none*"])
     result = federation.wait(30)

@@ -425,11 +425,16 @@ class Result:
 
     def __setstate__(self, state: Any) -> None:
         self.task, self.id, self._outcome, self.outputs, self.staying = state
+        outcome = state[2]
+        if not hasattr(outcome, "error"):
+            # An earlier release has pickled a detail instead of the sentence.
+            words = ("ended with status", outcome.kind, outcome.code, outcome.detail)
+            outcome.error = None if self.ok else " ".join(str(word) for word in words if word)
 
 
 #: What an outcome consists of.
 _RECORDED = (
-    "number", "task", "kind", "code", "detail", "worker", "site", "attempts", "seconds", "cpu_seconds", "rss_bytes", "submitted_ms",
+    "number", "task", "kind", "code", "error", "worker", "site", "attempts", "seconds", "cpu_seconds", "rss_bytes", "submitted_ms",
     "finished_ms", "outputs", "staying", "missing", "note", "stdout", "stderr",
 )  # fmt: skip
 
