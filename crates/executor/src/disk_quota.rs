@@ -70,7 +70,8 @@ impl DiskQuota {
         }
     }
 
-    fn find_exceeded_limit(&mut self, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
+    /// Measures the sandbox, and returns the exit reason of a run that exceeds a limit.
+    pub fn find_exceeded_limit(&mut self, sandbox: &Sandbox) -> io::Result<Option<ExitReason>> {
         let used = self.measure(sandbox)?;
         self.peak = self.peak.max(used.bytes);
         let bytes_max = self.bytes_max.unwrap_or(u64::MAX);

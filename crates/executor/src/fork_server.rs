@@ -14,7 +14,7 @@ use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_proto::wire::OutputSource;
-use muster_store::content::FULL_BYTES;
+
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{
     AddressFamily, SendAncillaryBuffer, SendAncillaryMessage, SendFlags, SocketFlags, SocketType,
@@ -151,7 +151,10 @@ impl ForkServer {
         }
         drop(running);
         let probe = self.config.state_dir.join("slots").join("probe");
-        let written = fs::write(&probe, [0; FULL_BYTES as usize]);
+        let written =
+            muster_store::publish::write_file(&probe, muster_store::Durability::Unsynced, |file| {
+                io::Write::write_all(file, &[0; PROBE_BYTES])
+            });
         // One that stays is written again by the next probe.
         let _ = fs::remove_file(&probe);
         written
@@ -295,3 +298,6 @@ const _: () = assert!(
     3 * PATH_BYTES_MAX + 48 < super::fork_server_main::REQUEST_BYTES_MAX,
     "a request always fits"
 );
+
+/// The free bytes without which a host cannot start a slot.
+const PROBE_BYTES: usize = 64 << 10;

@@ -32,6 +32,19 @@ pub(super) struct UserDirectory {
 }
 
 impl UserDirectory {
+    /// Returns whether its disk or quota is full.
+    pub fn is_full(&self) -> bool {
+        muster_store::FileSystem::of(&self.dir).is_ok_and(|it| {
+            // On a file server the probe has a name, which the user's other tasks should not see.
+            it.find_lack_of_space(if it.is_remote() {
+                &self.marker
+            } else {
+                &self.dir
+            })
+            .is_some()
+        })
+    }
+
     /// Opens the directory. `None` if this host does not see it, or another one.
     pub fn open(place: &InPlace) -> Option<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -59,6 +72,8 @@ pub(super) struct Heartbeat {
     place: (u64, u64),
     inode: u64,
     name: String,
+    /// Whether a claim has taken its only name, so that it ends with that claim.
+    is_renamed: bool,
     file: File,
     beats: u64,
     renew_at: Time,
@@ -80,11 +95,31 @@ impl Heartbeat {
             inode: rustix::fs::fstat(&file)?.st_ino,
             name,
             file,
+            is_renamed: false,
             beats: 0,
             renew_at: now,
         };
         beat.renew(now)?;
         Ok(beat)
+    }
+
+    /// Gives the file the name of a claim, unless that exists. Without hard links it is renamed.
+    fn link_as(&mut self, name: &str) -> Result<(), Errno> {
+        let marker = &self.marker;
+        match rustix::fs::linkat(marker, &self.name, marker, name, AtFlags::empty()) {
+            Err(errno) if muster_store::content::cannot_link(&errno.into()) => {
+                rustix::fs::renameat_with(
+                    marker,
+                    &self.name,
+                    marker,
+                    name,
+                    rustix::fs::RenameFlags::NOREPLACE,
+                )?;
+                self.is_renamed = true;
+                Ok(())
+            }
+            linked => linked,
+        }
     }
 
     /// Tells other workers that this one is alive, if it is time to.
@@ -133,14 +168,10 @@ impl RunClaim {
             None => Heartbeat::start(directory, now)?,
         };
         own.renew(now)?;
-        let link = || {
-            let marker = &directory.marker;
-            rustix::fs::linkat(marker, &own.name, marker, name, AtFlags::empty())
-        };
-        let mut linked = link();
+        let mut linked = own.link_as(name);
         if linked == Err(Errno::EXIST) && has_ended(directory, name, (own.inode, now), other)? {
             rustix::fs::unlinkat(&directory.marker, name, AtFlags::empty())?;
-            linked = link();
+            linked = own.link_as(name);
         }
         let marker = directory.marker.try_clone()?;
         match linked {
@@ -164,7 +195,7 @@ impl RunClaim {
 
     /// Ends the claim, and returns the file for the next run.
     pub fn end(mut self) -> Option<Heartbeat> {
-        self.beat.take()
+        self.beat.take().filter(|beat| !beat.is_renamed)
     }
 }
 

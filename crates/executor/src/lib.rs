@@ -47,6 +47,7 @@ mod remove_tree;
 mod result_log;
 mod running_program;
 mod sandbox;
+mod second_name;
 mod short_link;
 mod slot_supervisor;
 mod software;
@@ -69,5 +70,6 @@ pub use message::{
     MalformedFrame, MissingOutput, MissingReason, RUNS_QUEUED_MAX, RunInPlace, RunSpec, SharedSpec,
     ToSupervisor, encode,
 };
+pub use remove_tree::remove_tree;
 pub use result_log::read_results;
 pub use sys::save_address_space;

@@ -348,6 +348,8 @@ pub enum ExitReason {
     NoSpace,
     /// As [`ExitReason::NoSpace`], and the disk is as good as full without the run.
     DiskFull,
+    /// It ran in the user's directory, whose disk or quota was full at its end.
+    DirectoryFull,
     /// A stream exceeded `stream_bytes_max`, or the outputs exceeded `output_bytes_max` or their greatest number.
     TooMuchOutput,
     /// It exceeded the limit of a resource.

@@ -11,6 +11,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use muster_proto::Digest;
 use muster_proto::task::{FileAttributes, InputFile, InputKind};
+use muster_store::content::cannot_link;
 use muster_store::content::{CheckoutMode, ContentError, ContentStore, FileUse};
 use rustix::fs::{AtFlags, Mode, Stat, Timespec, Timestamps};
 use rustix::io::Errno;
@@ -108,14 +109,15 @@ impl PrivateCopies {
             self.create_copy(store, name, input.file.bytes)?;
         }
         let file = file_name(name);
-        rustix::fs::linkat(
-            &self.dir,
-            &file,
-            sandbox,
-            path_of(&input.name),
-            AtFlags::empty(),
-        )
-        .map_err(io::Error::from)?;
+        let target = path_of(&input.name);
+        match rustix::fs::linkat(&self.dir, &file, sandbox, &target, AtFlags::empty()) {
+            Err(errno) if cannot_link(&errno.into()) => {
+                // Without hard links the run takes the copy itself, and the next run gets a new one.
+                self.copies.remove(&name);
+                return Ok(rustix::fs::renameat(&self.dir, &file, sandbox, &target)?);
+            }
+            linked => linked?,
+        }
         let copy = PrivateCopy {
             bytes: input.file.bytes,
             last_run: self.runs,

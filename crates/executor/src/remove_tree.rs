@@ -16,7 +16,7 @@ use super::open_within::open_within;
 
 /// Removes the directory `path` with its contents. A missing directory is no error. Links within the path are
 /// followed, a link at its end is not.
-pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
+pub fn remove_tree(path: &Path) -> io::Result<()> {
     let name = path.file_name().ok_or(io::ErrorKind::InvalidFilename)?;
     let name = CString::new(name.as_encoded_bytes())?;
     let parent = match path.parent() {

@@ -15,7 +15,7 @@ use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-use muster_store::content::{ContentStore, FULL_BYTES};
+use muster_store::content::ContentStore;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, Stat, StatVfs};
 use rustix::io::Errno;
 use rustix::path::Arg;
@@ -192,12 +192,6 @@ impl Sandbox {
         self.private_copies
             .iter_mut()
             .try_for_each(PrivateCopies::drop_idle)
-    }
-
-    /// Returns whether its disk is full: of bytes or of files.
-    pub fn is_full(&self) -> io::Result<bool> {
-        let disk = rustix::fs::fstatvfs(&self.top)?;
-        Ok(disk.f_bavail.saturating_mul(disk.f_frsize) < FULL_BYTES || lacks_files(&disk))
     }
 
     /// Returns whether its disk has so little space without any task that it is no task's fault.

@@ -2,6 +2,7 @@
 //! are dead.
 
 mod end_task;
+mod full_disk;
 mod interruption;
 mod prepare_software;
 
@@ -41,7 +42,6 @@ use super::message::{
     RunInPlace, RunSpec, SharedSpec, ToSupervisor, encode,
 };
 use super::orphan_guard::OrphanGuard;
-use super::place_inputs::FILE_TIME_SLACK_MS;
 use super::result_log::ResultLog;
 use super::running_program::{CHECK_INTERVAL, RunningProgram, Upkeep};
 use super::sandbox::Sandbox;
@@ -259,8 +259,11 @@ impl<'a> SlotSupervisor<'a> {
                         let saving =
                             self.saving(run, &program, before.as_ref(), self.sandbox.dir())?;
                         let mut finished = self.build_result(run, program, saving)?;
-                        if let Upkeep::Quota(quota) = &upkeep {
-                            finished.disk_bytes = quota.peak;
+                        if let Upkeep::Quota(quota) = &mut upkeep {
+                            if finished.reason == ExitReason::NoSpace {
+                                quota.find_exceeded_limit(&self.sandbox)?;
+                            }
+                            finished.disk_bytes += quota.peak;
                         }
                         if finished.has_failed() {
                             keep_sandbox(self.kept_dir, run, self.sandbox.dir());
@@ -288,9 +291,13 @@ impl<'a> SlotSupervisor<'a> {
             // It would write to a file that is no longer read.
             self.kill_survivors(None)?;
         }
-        self.store.note_full_disk();
+        if finished.reason != ExitReason::Exited(0) {
+            self.store.note_full_disk();
+        }
         self.sandbox.reset()?;
-        if finished.reason == ExitReason::NoSpace && self.sandbox.is_nearly_full()? {
+        if finished.reason == ExitReason::NoSpace
+            && (self.sandbox.is_nearly_full()? || self.store.note_full_disk())
+        {
             finished.reason = ExitReason::DiskFull;
         }
         if !self.sandbox.is_in_place()? {
@@ -360,7 +367,9 @@ impl<'a> SlotSupervisor<'a> {
             self.beat = claim.end();
         }
         let saving = self.saving(run, &program, named.as_ref(), directory.dir.as_fd())?;
+        let is_full = directory.is_full();
         let mut finished = self.build_result(run, program, saving)?;
+        full_disk::fail_in_place(&mut finished, is_full);
         finished.outputs = user_directory::lower_limits(&in_place.place);
         finished.missing = before.find_missing(directory.dir.as_fd(), run, &finished.reason);
         if run
@@ -463,17 +472,6 @@ impl<'a> SlotSupervisor<'a> {
         })
     }
 
-    /// Returns whether the disk is full, or was at some time since `start`.
-    fn has_lacked_space(&self, start: Time) -> io::Result<bool> {
-        // In this order: others note that the disk is full before they free space.
-        if self.sandbox.is_full()? {
-            return Ok(true);
-        }
-        let run_ms = self.clock.now().since(start).0 / 1_000;
-        let start_ms = wall_ms().saturating_sub(run_ms + FILE_TIME_SLACK_MS);
-        self.store.was_full_since(start_ms)
-    }
-
     /// Collects streams and outputs into the result. All processes of the task are dead.
     fn build_result(
         &mut self,
@@ -496,11 +494,15 @@ impl<'a> SlotSupervisor<'a> {
         );
         if matches!(
             finished.reason,
-            ExitReason::Exited(1..) | ExitReason::Signalled(_)
+            ExitReason::Exited(_)
+                | ExitReason::Signalled(_)
+                | ExitReason::Stopped
+                | ExitReason::TimedOut
         ) && self.has_lacked_space(program.started)?
         {
-            // Whatever the program reports, elsewhere it might have had space.
+            // Most scripts go on after a failed write, so not even a success is trusted (W4).
             finished.reason = ExitReason::NoSpace;
+            finished.disk_bytes = self.streams.bytes()?;
         }
         finished.ran_in_bash = self.starter.has_started_bash;
         finished.killed_processes = program.killed_processes;

@@ -72,6 +72,16 @@ impl Streams {
         self.err.file.set_len(0)
     }
 
+    /// Returns the bytes of both files.
+    pub fn bytes(&self) -> io::Result<u64> {
+        Ok(self.out.bytes()? + self.err.bytes()?)
+    }
+
+    /// Sends both files to their file server, and returns the first error that it has had with them.
+    pub fn sync(&self) -> io::Result<()> {
+        self.out.file.sync_data().and(self.err.file.sync_data())
+    }
+
     /// Returns whether one of them exceeds the limit of `run`.
     pub fn exceed_limit(&self, run: &RunSpec) -> io::Result<bool> {
         Ok(self.out.bytes()?.max(self.err.bytes()?) > run.stream_bytes_max)

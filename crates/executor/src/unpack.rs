@@ -344,9 +344,18 @@ impl<'a> Unpacker<'a> {
         let to = self.open_or_create_dir(to)?;
         let (parent, last) = self.prepare_entry(name)?;
         let old = os_text::decode(old);
-        match rustix::fs::linkat(&to, &*old, parent, &*last, AtFlags::empty()) {
-            Err(Errno::NOENT | Errno::PERM) => Err(ArchiveFault::Malformed.into()),
-            linked => Ok(linked?),
+        match crate::second_name::link_or_copy(to.as_fd(), &old, parent.as_fd(), &last) {
+            Err(error)
+                if matches!(
+                    Errno::from_io_error(&error),
+                    Some(Errno::NOENT | Errno::PERM)
+                ) =>
+            {
+                Err(ArchiveFault::Malformed.into())
+            }
+            linked => {
+                Ok(linked.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))?)
+            }
         }
     }
 }

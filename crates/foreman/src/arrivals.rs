@@ -21,7 +21,7 @@ pub(crate) struct Arrivals {
     complete: Vec<AttemptId>,
     /// Delays complete results while there is other work, so that they are spooled together.
     linger: Linger,
-    fetches: ResultFetches<AttemptId>,
+    pub fetches: ResultFetches<AttemptId>,
 }
 
 impl Arrivals {
@@ -34,6 +34,7 @@ impl Arrivals {
         urgency: Urgency,
         out: &mut Vec<Effect>,
     ) -> Option<ArrivingResult> {
+        let before = self.remove(attempt);
         if files.is_empty() {
             self.complete.push(attempt);
         }
@@ -42,7 +43,8 @@ impl Arrivals {
             self.fetches
                 .start(result.link, file, urgency, Some(attempt), out);
         }
-        self.results.insert(attempt, result)
+        self.results.insert(attempt, result);
+        before
     }
 
     /// Fetches a file that belongs to no result.
@@ -109,7 +111,40 @@ impl Arrivals {
 
     /// Removes a result.
     pub fn remove(&mut self, attempt: AttemptId) -> Option<ArrivingResult> {
-        self.results.remove(&attempt)
+        self.results
+            .remove(&attempt)
+            .inspect(|result| self.fetches.cancel(attempt, result))
+    }
+
+    /// Defers all results but one, and returns each file that these have given up, once per result.
+    pub fn defer(&mut self) -> Vec<Digest> {
+        let mut dropped = Vec::new();
+        for attempt in self.fetches.defer() {
+            if let Some(result) = self.results.get_mut(&attempt) {
+                let files = result.ran.files().map(|file| file.digest);
+                dropped.extend(files.filter(|digest| result.missing.insert(*digest)));
+            }
+        }
+        dropped
+    }
+
+    /// Fetches the deferred results whose turn it is. A child that has lost its link reports them again.
+    pub fn resume(&mut self, is_linked: impl Fn(LinkId) -> bool, out: &mut Vec<Effect>) {
+        while let resumed @ [_, ..] = &self.fetches.take_resumed()[..] {
+            for attempt in resumed {
+                if let Some(result) = self.results.get(attempt).filter(|it| is_linked(it.link)) {
+                    for file in result.ran.files() {
+                        self.fetches.start(
+                            result.link,
+                            file,
+                            Urgency::default(),
+                            Some(*attempt),
+                            out,
+                        );
+                    }
+                }
+            }
+        }
     }
 
     /// Forgets the fetches from a lost link.

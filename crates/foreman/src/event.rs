@@ -68,6 +68,20 @@ impl Record for SpoolEvent {
         }
     }
 
+    fn files(&self) -> Vec<Digest> {
+        if let SpoolEvent::Spooled(results) = self {
+            results
+                .iter()
+                .flat_map(|it| it.ran.files())
+                .map(|file| file.digest)
+                .collect()
+        } else if let SpoolEvent::Kept(_, files) = self {
+            files.iter().map(|file| file.digest).collect()
+        } else {
+            Vec::new()
+        }
+    }
+
     fn decode(bytes: &[u8]) -> Result<Self, InvalidRecord> {
         let [kind, schema, payload @ ..] = bytes else {
             return Err(InvalidRecord::Malformed);

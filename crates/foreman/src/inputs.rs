@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use muster_proto::Time;
 use muster_proto::machine::{FetchResult, Gate, Output};
 use muster_proto::outcome::{AttemptEnd, Failure, Loss, RunResult};
 use muster_proto::{Digest, LinkId, Role, TaskKey};
@@ -14,16 +15,30 @@ impl Foreman {
     /// Handles the end of a fetch, from a parent or a child.
     pub(crate) fn finish_fetch(
         &mut self,
+        now: Time,
         link: LinkId,
         digest: Digest,
         result: FetchResult,
         out: &mut Vec<Effect>,
     ) {
-        if !self.parents.contains(link) {
-            return self.finish_output_fetch(link, digest, result, out);
+        if self.parents.contains(link) {
+            self.finish_input_fetch(link, digest, result, out);
+        } else {
+            self.finish_output_fetch(link, digest, result, out);
         }
-        self.is_disk_full = result == FetchResult::DiskFull;
-        if self.is_disk_full {
+        self.relieve_disk(now, result, out);
+    }
+
+    fn finish_input_fetch(
+        &mut self,
+        link: LinkId,
+        digest: Digest,
+        result: FetchResult,
+        out: &mut Vec<Effect>,
+    ) {
+        let is_disk_full = result == FetchResult::DiskFull;
+        if is_disk_full {
+            self.disk.refused_inputs.insert(digest);
             self.park_all_but_first();
         }
         match self.cache.finish_fetch(link, digest, result) {
@@ -49,7 +64,7 @@ impl Foreman {
             }
             FetchCompletion::Ignored => {}
         }
-        if self.is_disk_full && self.cache.bytes_of(digest).is_none() {
+        if is_disk_full && self.cache.bytes_of(digest).is_none() {
             // Nothing needs the file any more: the part that has arrived is deleted.
             let gate = Gate::Durable(self.journal.last());
             out.push(Output::Forget { digest, gate });

@@ -34,6 +34,8 @@ pub(crate) struct Lease {
     pub clock: RunClock,
     /// Whether its child was told to give it back. No other child gets it then.
     pub is_revoked: bool,
+    /// Whether it has requested its inputs, which pins them.
+    pub pins_inputs: bool,
 }
 
 /// The state of a leased task.
@@ -202,6 +204,7 @@ impl Foreman {
                 stage: LeaseStage::Parked,
                 clock: RunClock::default(),
                 is_revoked: false,
+                pins_inputs: false,
             },
         );
         if is_ahead {
@@ -217,6 +220,10 @@ impl Foreman {
             return;
         };
         let Some(task) = lease.assigned() else { return };
+        if !lease.pins_inputs {
+            self.needs_tick = true;
+            return self.park(key);
+        }
         if !task.body.dependencies.is_empty() {
             lease.stage = LeaseStage::Waiting { child: None };
             return self.successors.note_staged(key);
@@ -350,6 +357,7 @@ impl Foreman {
                 stage: LeaseStage::Leased { child },
                 clock,
                 is_revoked: false,
+                pins_inputs: false,
             },
         );
     }
@@ -405,16 +413,15 @@ impl Foreman {
     pub(crate) fn end_lease(&mut self, key: TaskKey) -> Option<Lease> {
         self.sched.remove(key);
         self.end_speculative_run(key);
+        self.unpin_inputs(key);
+        if self.disk.too_large.remove(&key).is_some() {
+            self.sched.forget_too_large(key);
+        }
         let lease = self.leases.remove(&key)?;
         self.admission.unpark(key);
         self.end_waits(key, &lease);
         if let LeaseStage::Waiting { child: Some(child) } = lease.stage {
             self.end_arrival(child, key);
-        }
-        if let Some(task) = lease.assigned()
-            && lease.stage != LeaseStage::Parked
-        {
-            self.cache.release_inputs(key, &task.template, &task.body);
         }
         Some(lease)
     }

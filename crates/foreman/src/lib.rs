@@ -25,6 +25,7 @@ mod arrivals;
 mod children;
 mod demand;
 mod event;
+mod full_disk;
 mod inputs;
 mod leases;
 mod leases_ahead;
@@ -37,6 +38,7 @@ mod parents;
 mod projects;
 mod recall;
 mod results;
+mod retention;
 mod site_data;
 mod site_rules;
 mod spool;
@@ -55,7 +57,8 @@ pub use task_log::LocalRequest;
 use std::collections::BTreeMap;
 
 use muster_proto::limits::SETTLE;
-use muster_proto::machine::{Deadline, Gate, Input, Machine, Output, Relation};
+use muster_proto::machine::StoreEvent;
+use muster_proto::machine::{Deadline, Input, Machine, Output, Relation};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{CloseCode, ExplainSubject, Frame};
 use muster_proto::{AttemptId, LinkId, Lsn, MasterId, Role, Span, TaskKey, Time, WallStart};
@@ -133,8 +136,7 @@ pub struct Foreman {
     arrivals: Arrivals,
 
     cache: Cache,
-    /// Whether the disk had no space for the last fetched file.
-    is_disk_full: bool,
+    disk: full_disk::DiskPressure,
     admission: Admission<TaskKey>,
 
     outbox: Outbox,
@@ -193,7 +195,7 @@ impl Foreman {
             attempts: AttemptCounts::default(),
             arrivals: Arrivals::default(),
             cache,
-            is_disk_full: false,
+            disk: full_disk::DiskPressure::default(),
             admission: Admission::default(),
             outbox: Outbox::default(),
             queries: UserQueries::default(),
@@ -258,6 +260,7 @@ impl Foreman {
         }
         self.end_quarantines(now);
         self.return_stranded();
+        self.update_pressure(out);
         self.admit_parked(out);
         if self.is_open() {
             self.yield_replaced(now, out);
@@ -273,21 +276,11 @@ impl Foreman {
         self.send_pools(out);
         self.outbox.flush(self.journal.gates(), out);
         self.parents.end_turn(self.journal.gates().recorded);
+        self.evict_files(out);
         self.send_offers(out);
         self.report_activity_if_due(now, out);
         // After the reports, so that an inventory that follows them need not list their attempts.
         self.finish_restart(now, out);
-        let evicted = if self.is_disk_full {
-            self.cache.evict_all()
-        } else {
-            self.cache.evict()
-        };
-        let gate = Gate::Durable(self.journal.last());
-        out.extend(
-            evicted
-                .into_iter()
-                .map(|digest| Output::Forget { digest, gate }),
-        );
         for (link, answer) in self.queries.take_answers(now, &self.children) {
             out.push(send_now(link, self.complete_answer(now, answer)));
         }
@@ -388,6 +381,7 @@ impl Foreman {
             self.send_room(out);
         }
         if self.parents.contains(link) {
+            self.note_absent_masters(now, link);
             self.disconnect_parent(link, out);
         } else {
             let at_stake = |key| {
@@ -437,10 +431,15 @@ impl Machine for Foreman {
             },
             Input::LinkDown { link } => self.disconnect(now, link, out),
             Input::Frame { link, frame } => self.handle_frame(now, link, frame, out),
-            Input::Fetched { link, digest, end } => self.finish_fetch(link, digest, end, out),
+            Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
             Input::Arriving { digest } => self.start_streaming(digest),
             Input::Missed { digest } => self.replace_missing_input(digest, out),
-            Input::Announced { .. } => {}
+            Input::Store(StoreEvent::Measured(space)) => self.cache.set_space(now, space),
+            Input::Store(StoreEvent::CleanRequested) => self.disk.is_clean_requested = true,
+            Input::Store(
+                StoreEvent::SenderGone { .. } | StoreEvent::Saved(_) | StoreEvent::Loaded(..),
+            )
+            | Input::Announced { .. } => {}
             Input::Drain => self.is_draining = true,
             Input::Local(ForemanInput::Rules(rules)) => self.set_rules(rules),
             Input::Local(ForemanInput::Found(request, found)) => {

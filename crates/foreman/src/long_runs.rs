@@ -123,6 +123,7 @@ impl Foreman {
     fn list_for_parent(&self, held: HeldAttempt, out: &mut Vec<Effect>) {
         if let Some(link) = self.parents.link_to(held.attempt.key.master) {
             let frame = Inventory {
+                retained: Vec::new(),
                 held: vec![held],
                 last: false,
                 settled: false,

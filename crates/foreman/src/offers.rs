@@ -203,6 +203,7 @@ impl Foreman {
         if !self.offers.has_changed && !may_have_stranded {
             return;
         }
+        self.return_too_large();
         for (key, loss) in self.sched.take_stranded() {
             self.lose_lease(key, loss);
         }
@@ -241,9 +242,11 @@ impl Foreman {
 
     /// Tells parents what the site can run, if they do not know it. A draining foreman offers nothing, nor does a site that is not open.
     pub(crate) fn send_offers(&mut self, out: &mut Vec<Effect>) {
-        let was_disk_full = std::mem::replace(&mut self.offers.is_disk_full, self.is_disk_full);
+        // Masters then take their site outputs home.
+        let is_disk_full = self.disk.is_full() || self.cache.exceeds_room();
+        let was_disk_full = std::mem::replace(&mut self.offers.is_disk_full, is_disk_full);
         let has_changed =
-            std::mem::take(&mut self.offers.has_changed) || was_disk_full != self.is_disk_full;
+            std::mem::take(&mut self.offers.has_changed) || was_disk_full != is_disk_full;
         if !has_changed && self.is_open() && !self.parents.needs_update() {
             return;
         }
@@ -260,7 +263,7 @@ impl Foreman {
             counted: self.offers.counted(),
             sites: self.sites_below(),
             protection: self.children.protection(),
-            is_disk_full: self.is_disk_full,
+            is_disk_full,
         };
         self.parents.send_offer(&offer, out);
     }

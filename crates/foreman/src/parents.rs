@@ -6,13 +6,12 @@ use std::sync::Arc;
 use muster_proto::limits::TEMPLATES_PER_MASTER_MAX;
 use muster_proto::machine::{Gate, Output};
 use muster_proto::outcome::{AttemptEnd, AttemptReport, Loss};
-use muster_proto::task::{FileRef, Template};
+use muster_proto::task::Template;
 use muster_proto::wire::{
-    Ack, Assign, Cancel, CloseCode, Drains, HeldAttempt, RetainFiles, Retention, RetireTemplates,
-    Stop,
+    Ack, Assign, Cancel, CloseCode, Drains, HeldAttempt, RetireTemplates, Stop,
 };
 use muster_proto::{
-    AttemptId, AttemptNo, Digest, Epoch, LinkId, MasterId, Peer, TaskKey, TemplateId, Time,
+    AttemptId, AttemptNo, Epoch, LinkId, MasterId, Peer, TaskKey, TemplateId, Time,
 };
 use muster_sched::{ClassId, ClassSpec, Scheduler, send_inventory, send_now, send_results};
 
@@ -30,6 +29,8 @@ pub(crate) struct KnownMaster {
     pub classes: BTreeMap<TemplateId, ClassId>,
     /// Hosts that its tasks are kept away from, as it has told.
     pub drains: Option<Drains>,
+    /// The time at which the link to it was last lost.
+    pub disconnected_at: Option<Time>,
 }
 
 impl KnownMaster {
@@ -62,6 +63,7 @@ impl Foreman {
         self.return_stranded();
         self.send_offers(out);
         self.send_results(link, &peer, out);
+        self.send_retained(link, &peer, out);
         self.send_inventory(now, link, &peer, out);
         let is_own = |task: TaskKey| self.parents.brings(link, task.master);
         self.cache.resume_fetches(link, is_own, out);
@@ -188,44 +190,6 @@ impl Foreman {
             attempts.map(|(task, attempt_no)| AttemptId::new(ack.master, *task, *attempt_no));
         let spooled = attempts.filter(|attempt| self.spool.results.contains_key(attempt));
         self.release_results(spooled.collect(), out);
-    }
-
-    /// Retains files of results until their master frees them, or ends that.
-    pub(crate) fn set_retention(
-        &mut self,
-        link: LinkId,
-        retain: &RetainFiles,
-        out: &mut Vec<Effect>,
-    ) {
-        let master = retain.master;
-        // Data may be found, and freed, before the first task of its master comes.
-        let is_first = self.parents.contains(link) && !self.spool.masters.contains_key(&master);
-        if !is_first && !self.parents.brings(link, master) {
-            return;
-        }
-        let last: BTreeMap<Digest, Retention> = retain.files.iter().copied().collect();
-        let (mut kept, mut freed) = (Vec::new(), Vec::new());
-        for (digest, retention) in last {
-            let is_retained = self.spool.retained.contains_key(&(master, digest));
-            match (retention, self.cache.bytes_of(digest)) {
-                (Retention::Kept, Some(bytes)) if !is_retained => {
-                    kept.push(FileRef { digest, bytes })
-                }
-                (Retention::Freed, _) if is_retained => freed.push(digest),
-                (Retention::Kept | Retention::Freed, _) => {}
-            }
-        }
-        kept.iter()
-            .for_each(|file| self.cache.begin_retention(*file));
-        freed
-            .iter()
-            .for_each(|digest| self.cache.end_retention(*digest));
-        if !kept.is_empty() {
-            self.record(SpoolEvent::Kept(master, kept), out);
-        }
-        if !freed.is_empty() {
-            self.record(SpoolEvent::Freed(master, freed), out);
-        }
     }
 
     /// Keeps the tasks of a master away from hosts of this site and those below. Any parent may be the first to bring its tasks.

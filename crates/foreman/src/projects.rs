@@ -38,6 +38,9 @@ impl Foreman {
             if self.spool.projects.get(&project.master) != Some(&project) {
                 let master = project.master;
                 self.may_have_replaced |= project.is_replaced;
+                if project.is_replaced {
+                    self.free_outputs_of(master, out);
+                }
                 self.record(SpoolEvent::Project(project), out);
                 self.set_weight(master);
                 self.pass_on_project(master, out);

@@ -62,7 +62,9 @@ impl Foreman {
                     let attempts = passed_on.entry((child, key.master)).or_default();
                     attempts.push((key.task, attempt_no));
                 }
-                None if is_waiting || lease.stage == LeaseStage::Ready => {
+                None if is_waiting
+                    || matches!(lease.stage, LeaseStage::Ready | LeaseStage::Parked) =>
+                {
                     self.lose_lease(key, Loss::Evicted);
                 }
                 Some(_) | None => {}

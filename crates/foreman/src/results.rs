@@ -51,16 +51,11 @@ impl Foreman {
                 self.end_other_run(attempt, child);
             }
             match report.end {
-                AttemptEnd::Lost(loss) => {
-                    if self.is_leased(attempt, child) && !self.take_back(child, attempt.key, loss) {
-                        self.handle_loss(now, child, attempt.key, loss);
-                    } else if self.is_forwarded(attempt, child) {
-                        self.lose_lease(attempt.key, loss);
-                    } else if self.sched.second_child_of(attempt.key) == Some(child) {
-                        self.end_speculative_run(attempt.key);
-                        self.report_paced_start(attempt.key);
-                    }
+                AttemptEnd::TooLarge(bytes) if self.is_leased(attempt, child) => {
+                    self.try_larger_disk(attempt.key, bytes)
                 }
+                AttemptEnd::TooLarge(_) => self.accept_loss(now, child, attempt, Loss::DiskFull),
+                AttemptEnd::Lost(loss) => self.accept_loss(now, child, attempt, loss),
                 AttemptEnd::Ran(ran) if is_batch && self.is_complete(attempt, child, &ran) => {
                     self.note_run(now, child, attempt.key, &ran);
                     self.free_slot(attempt.key, &ran);
@@ -75,9 +70,31 @@ impl Foreman {
         self.spool_results(results, out);
     }
 
+    /// Handles a loss that a child reports.
+    fn accept_loss(&mut self, now: Time, child: ChildId, attempt: AttemptId, loss: Loss) {
+        if self.is_leased(attempt, child) && !self.take_back(child, attempt.key, loss) {
+            self.handle_loss(now, child, attempt.key, loss);
+        } else if self.is_forwarded(attempt, child) {
+            self.lose_lease(attempt.key, loss);
+        } else if self.sched.second_child_of(attempt.key) == Some(child) {
+            self.end_speculative_run(attempt.key);
+            self.report_paced_start(attempt.key);
+        }
+    }
+
     /// Handles the loss of a leased attempt. Another child of the site tries it if that is the host's fault and not the task's;
     /// otherwise the parent decides.
     fn handle_loss(&mut self, now: Time, child: ChildId, key: TaskKey, loss: Loss) {
+        // Neither the task nor the child is to blame for inputs that a full disk has dropped here.
+        let has_dropped_inputs = self
+            .leases
+            .get(&key)
+            .is_some_and(|it| !it.pins_inputs && it.assigned().is_some());
+        let loss = if loss == Loss::NotStaged && has_dropped_inputs {
+            Loss::Evicted
+        } else {
+            loss
+        };
         let is_aborted = loss == Loss::Evicted && self.sched.is_aborted(key);
         let loss = if is_aborted { Loss::FastAbort } else { loss };
         if self.sched.note_loss(now, key, loss) {
@@ -127,10 +144,13 @@ impl Foreman {
 
     /// Ends the lease of an attempt in the scheduler. An interrupted task may come back.
     fn free_slot(&mut self, key: TaskKey, ran: &RunResult) {
+        let task = self.leases.get(&key).and_then(Lease::assigned);
+        if let Some(task) = task {
+            self.cache.drop_superseded(&task.body, ran);
+        }
         if ran.interruption.is_some() {
             self.sched.interrupt(key, ran.measured.wall);
         } else {
-            let task = self.leases.get(&key).and_then(Lease::assigned);
             let saved = task.map_or(Span::ZERO, |task| task.body.saved_time());
             self.sched.complete(key, saved + ran.measured.wall);
         }
@@ -302,7 +322,6 @@ impl Foreman {
     ) {
         match self.arrivals.finish_fetch(link, digest, result, out) {
             ResultFetchEnd::Stored(file, waiting) => {
-                self.is_disk_full = false;
                 for attempt in waiting {
                     if self.arrivals.add_file(link, attempt, digest) {
                         self.cache.insert_pinned(file);
@@ -313,7 +332,7 @@ impl Foreman {
                 self.finish_data_fetch(link, digest, Ok(file), out);
                 self.cache.unpin(digest);
             }
-            ResultFetchEnd::Retried => self.is_disk_full = result == FetchResult::DiskFull,
+
             ResultFetchEnd::Failed(waiting) => {
                 // The site below has found the file, so another request may succeed.
                 self.finish_data_fetch(link, digest, Err(DataUnavailable::NoSite), out);
@@ -321,7 +340,7 @@ impl Foreman {
                     self.give_up_result(link, attempt);
                 }
             }
-            ResultFetchEnd::Ignored => {}
+            ResultFetchEnd::Retried | ResultFetchEnd::Ignored => {}
         }
     }
 

@@ -33,6 +33,18 @@ pub struct Spool {
 }
 
 impl Spool {
+    /// Returns the files of which the foreman may have the only copy.
+    pub fn files(&self) -> BTreeSet<Digest> {
+        let of_results = self
+            .results
+            .values()
+            .flat_map(|ran| ran.files())
+            .map(|file| file.digest);
+        of_results
+            .chain(self.retained.keys().map(|(_, digest)| *digest))
+            .collect()
+    }
+
     /// Applies an event. The same events give the same spool.
     pub fn apply(&mut self, event: &SpoolEvent) {
         match event {

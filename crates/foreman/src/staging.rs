@@ -26,6 +26,15 @@ impl Foreman {
                 let task = leases.get(&key).and_then(Lease::assigned);
                 task.map_or(0, |task| cache.unpinned_bytes(&task.template, &task.body))
             };
+            // Results go first: they leave the disk by themselves, and free the disks of workers.
+            if self.disk.has_refused_results
+                && self
+                    .admission
+                    .first()
+                    .is_some_and(|key| missing_of(key) > 0)
+            {
+                return;
+            }
             let admitted = self.admission.admit_next(cache.bytes_needed(), missing_of);
             let Some(key) = admitted else { return };
             self.stage(key, out);
@@ -42,6 +51,7 @@ impl Foreman {
         let (template, body) = (&task.template, &task.body);
         let missing = self.cache.request_inputs(key, template, body, link, out);
         lease.stage = LeaseStage::Staging { missing };
+        lease.pins_inputs = true;
         if missing == 0 {
             self.enqueue(key, QueueEnd::Back, None);
         }
@@ -53,16 +63,27 @@ impl Foreman {
         let is_staging = |lease: &Lease| matches!(lease.stage, LeaseStage::Staging { .. });
         let staging = self.leases.iter().filter(|(_, lease)| is_staging(lease));
         let staging: BTreeSet<TaskKey> = staging.map(|(key, _)| *key).collect();
-        for key in staging.into_iter().skip(1) {
-            let Some(lease) = self.leases.get_mut(&key) else {
-                continue;
-            };
+        staging.into_iter().skip(1).for_each(|key| self.park(key));
+        self.admission.limit(self.cache.bytes_needed());
+    }
+
+    /// Makes a lease that no child holds wait for space, without its inputs.
+    pub(crate) fn park(&mut self, key: TaskKey) {
+        self.unpin_inputs(key);
+        self.sched.remove(key);
+        if let Some(lease) = self.leases.get_mut(&key) {
             lease.stage = LeaseStage::Parked;
-            if let Some(task) = lease.assigned() {
-                self.cache.release_inputs(key, &task.template, &task.body);
-            }
             self.admission.park(key);
         }
-        self.admission.limit(self.cache.bytes_needed());
+    }
+
+    /// Lets the cache evict the inputs of a lease. Its parent still has them.
+    pub(crate) fn unpin_inputs(&mut self, key: TaskKey) {
+        if let Some(lease) = self.leases.get_mut(&key)
+            && std::mem::take(&mut lease.pins_inputs)
+            && let Some(task) = lease.assigned()
+        {
+            self.cache.release_inputs(key, &task.template, &task.body);
+        }
     }
 }

@@ -126,7 +126,8 @@ impl Foreman {
     }
 
     fn full_disk_note(&self) -> Option<String> {
-        self.is_disk_full
+        self.disk
+            .is_full()
             .then(|| "the disk is full or fails: files wait until there is space".to_owned())
     }
 }

@@ -34,6 +34,7 @@ impl Master {
         {
             self.intermediate_outputs
                 .set_disk_full(peer, offer.is_disk_full);
+            self.full_sites.is_stale |= offer.is_disk_full;
         }
         self.event_log
             .mark_slots_changed(self.children.child_at(link));
@@ -62,6 +63,7 @@ impl Master {
         self.event_log.mark_slots_changed(child);
         self.note_activity(now, |table| table.disconnect(link));
         self.fetches.disconnect(link);
+        self.full_sites.moving.retain(|_, source| *source != link);
         // Tasks that waited for a file from this site wait for the site now.
         for digest in self.awaited_outputs.digests() {
             self.await_site(now, digest);
@@ -98,6 +100,7 @@ impl Master {
                 self.reconcile_attempt(now, link, child, held, out);
             }
         }
+        self.free_unknown_outputs(link, &inventory.retained);
         if !inventory.last {
             return;
         }

@@ -1,6 +1,7 @@
 //! Delivers outcomes to the users that watch their tasks, a window at a time.
 
 use std::collections::BTreeSet;
+use std::collections::VecDeque;
 
 use muster_proto::batch::cut;
 use muster_proto::limits::OUTCOMES_OUT_MAX;
@@ -8,6 +9,7 @@ use muster_proto::machine::Output;
 use muster_proto::outcome::Outcome;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{CloseCode, Delivered, Outcomes, Watch};
+use muster_proto::{Digest, machine::StoreRequest};
 use muster_proto::{LinkId, TaskId, Time};
 use muster_sched::{SeqMap, send_after};
 
@@ -27,6 +29,8 @@ pub(crate) struct Watcher {
     ranges: Vec<(TaskId, TaskId)>,
     /// Outcomes that were sent and not acknowledged.
     in_flight: BTreeSet<TaskId>,
+    /// Those of them that are not sent yet, in order, each with the pack of streams that it waits for.
+    pub queue: VecDeque<(Outcome, Option<Digest>)>,
     /// The number of watched tasks that have no outcome.
     open: u64,
     /// Watched tasks whose outcome came since outcomes were last sent.
@@ -44,6 +48,7 @@ impl Watcher {
             future_from: None,
             ranges: Vec::new(),
             in_flight: BTreeSet::new(),
+            queue: VecDeque::new(),
             open: 0,
             new: Vec::new(),
             is_behind: false,
@@ -94,6 +99,27 @@ impl Watcher {
             }
         }
         outcomes
+    }
+
+    /// Queues outcomes, and returns those before the first that waits for its streams.
+    fn await_streams(
+        &mut self,
+        outcomes: Vec<Outcome>,
+        state: &crate::DurableState,
+    ) -> Vec<Outcome> {
+        for outcome in outcomes {
+            let pack = state.packed_streams.get(&outcome.task).copied();
+            self.queue.push_back((outcome, pack));
+        }
+        let ready = self
+            .queue
+            .iter()
+            .take_while(|(_, pack)| pack.is_none())
+            .count();
+        self.queue
+            .drain(..ready)
+            .map(|(outcome, _)| outcome)
+            .collect()
     }
 
     /// Returns the number of outcomes of watched tasks that wait for room in the window.
@@ -215,11 +241,22 @@ impl Master {
     /// Sends watchers the outcomes that they lack, as far as their windows allow.
     pub(crate) fn push_outcomes(&mut self, out: &mut Vec<Effect>) {
         for (link, watcher) in &mut self.watchers {
-            if !watcher.is_behind && watcher.new.is_empty() {
+            if !watcher.is_behind && watcher.new.is_empty() && watcher.queue.is_empty() {
                 continue;
             }
-            let next = watcher.take_next(&self.state.undelivered);
-            let mut unsent = watcher.unsent_count(&self.state.undelivered) + next.len() as u64;
+            let mut next = watcher.take_next(&self.state.undelivered);
+            next.iter()
+                .for_each(|outcome| self.streams.remove(outcome.task));
+            if !self.state.packed_streams.is_empty() || !watcher.queue.is_empty() {
+                next = watcher.await_streams(next, &self.state);
+                if let Some(&(_, Some(pack))) = watcher.queue.front()
+                    && self.streams.loading.insert(pack)
+                {
+                    out.push(Output::Store(StoreRequest::Load(pack)));
+                }
+            }
+            let mut unsent = watcher.unsent_count(&self.state.undelivered)
+                + (next.len() + watcher.queue.len()) as u64;
             let mut batches = cut(next, Outcome::weight);
             if batches.is_empty() && watcher.open == 0 && watcher.in_flight.is_empty() {
                 // An empty frame tells the user that there is nothing left to wait for.

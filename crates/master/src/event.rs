@@ -73,6 +73,8 @@ pub enum MasterEvent {
     KeysReclaimed(Vec<TaskId>),
     /// These tasks have keys no longer.
     KeysReleased(Vec<TaskId>),
+    /// The streams of these outcomes are in this file, and not in memory.
+    StreamsPacked(Digest, Vec<TaskId>),
     /// A site has read these contents from this path of its data directories.
     DataRead(Digest, RelPath),
     /// An invited person submits the next tasks, from the first to the last.
@@ -165,6 +167,9 @@ impl Record for MasterEvent {
             MasterEvent::LeasedAhead(leased) => write(buffer, (27, PLAIN), leased),
             MasterEvent::KeysReclaimed(tasks) => write(buffer, (28, PLAIN), tasks),
             MasterEvent::KeysReleased(tasks) => write(buffer, (29, PLAIN), tasks),
+            MasterEvent::StreamsPacked(digest, tasks) => {
+                write(buffer, (30, PLAIN), &(digest, tasks))
+            }
             MasterEvent::Restored(part) => write(buffer, (11, TAGGED), part),
         }
     }
@@ -204,6 +209,9 @@ impl Record for MasterEvent {
             (27, 1) => read(payload).map(MasterEvent::LeasedAhead),
             (28, 1) => read(payload).map(MasterEvent::KeysReclaimed),
             (29, 1) => read(payload).map(MasterEvent::KeysReleased),
+            (30, 1) => {
+                read(payload).map(|(digest, tasks)| MasterEvent::StreamsPacked(digest, tasks))
+            }
             (11, TAGGED) => read(payload).map(MasterEvent::Restored),
             (kind, schema) => crate::legacy::decode(kind, schema, payload),
         }
@@ -219,6 +227,7 @@ impl Record for MasterEvent {
             }) => task_files(contents.as_deref(), tasks.iter().map(|(_, body)| body)),
             MasterEvent::Accounted(outcomes) => outcomes.iter().flat_map(outcome_files).collect(),
             MasterEvent::Kept(_, files) => files.iter().map(|file| file.digest).collect(),
+            MasterEvent::StreamsPacked(digest, _) => vec![*digest],
             MasterEvent::Continued(_, inputs) => digests(inputs),
             MasterEvent::Ready(tasks) => digests(tasks.iter().flat_map(|(_, inputs)| inputs)),
             MasterEvent::Received(_, made) => digests(made.iter().flat_map(MadeInput::all_files)),

@@ -252,7 +252,7 @@ impl Master {
             Some(WaitReason::AtLimit { most }) => {
                 format!("{task} waits: {most} of its ensemble run, as many as may run at once")
             }
-            Some(WaitReason::NoRoom) => format!("{task} is next; all suitable workers are busy"),
+            Some(WaitReason::NoRoom) => self.too_large.describe_next(task),
             None => format!("{task} waits"),
         }
     }

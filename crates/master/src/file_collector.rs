@@ -1,7 +1,9 @@
 //! Tracks the files that may be deleted, and the uses of files that the journal does not know.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
+use muster_proto::Span;
 use muster_proto::limits::{ANNOUNCED_GRACE, UNNEEDED_GRACE};
 use muster_proto::machine::Deadline;
 use muster_proto::outcome::RunResult;
@@ -18,6 +20,12 @@ pub(crate) struct FileCollector {
     arriving: BTreeMap<Digest, u32>,
     /// Files for submits that have not come, by the time until which they are kept.
     announced: FileTimers,
+    /// Those files, each with the open connections that have announced it.
+    senders: BTreeSet<(Digest, u64)>,
+    /// Those files whose last connection has broken.
+    orphaned: BTreeSet<Digest>,
+    /// The part of their grace period that files do not get, because the disk is short of space.
+    grace_cut: Span,
     /// Files whose references are counted again at the end of the turn.
     candidates: Vec<Digest>,
     /// Unreferenced files, by the time at which they are deleted here.
@@ -63,13 +71,67 @@ impl FileCollector {
     }
 
     /// Keeps a file until a submit names it: its user relies on the answer that it is here.
-    pub fn keep_for_submit(&mut self, now: Time, digest: Digest) {
+    pub fn keep_for_submit(&mut self, now: Time, digest: Digest, sender: u64) {
         self.announced.set(now + ANNOUNCED_GRACE, digest);
+        self.senders.insert((digest, sender));
+        self.orphaned.remove(&digest);
     }
 
-    /// Notes that a submit has named a file.
-    pub fn mark_submitted(&mut self, digest: Digest) {
+    /// Releases the files that a connection has announced. If it broke, they stay until the disk is
+    /// full, because the user may send the rest over the next one.
+    pub fn end_sender(&mut self, sender: u64, may_return: bool) {
+        let own = Vec::from_iter(self.senders.iter().filter(|(_, it)| *it == sender).copied());
+        for (digest, sender) in own {
+            self.senders.remove(&(digest, sender));
+            if self.first_sender(digest).is_some() {
+                continue;
+            }
+            if may_return {
+                self.orphaned.insert(digest);
+            } else {
+                self.end_announcement(digest);
+            }
+        }
+    }
+
+    /// Releases the files of broken connections.
+    pub fn release_orphaned(&mut self) {
+        for digest in std::mem::take(&mut self.orphaned) {
+            self.end_announcement(digest);
+        }
+    }
+
+    /// Sets the grace period of files in the master's store, also of those whose period runs.
+    pub fn set_grace(&mut self, grace: Span) {
+        self.grace_cut = Span(UNNEEDED_GRACE.0 - grace.0);
+    }
+
+    /// Whether one arriving result is all that the live state keeps a file for.
+    pub fn is_only_arriving(&self, digest: Digest) -> bool {
+        self.arriving.get(&digest) == Some(&1) && !self.announced.contains(digest)
+    }
+
+    fn end_announcement(&mut self, digest: Digest) {
+        while let Some(entry) = self.first_sender(digest) {
+            self.senders.remove(&entry);
+        }
+        self.orphaned.remove(&digest);
         self.announced.remove(digest);
+        self.candidates.push(digest);
+    }
+
+    fn first_sender(&self, digest: Digest) -> Option<(Digest, u64)> {
+        self.senders
+            .range((digest, 0)..=(digest, u64::MAX))
+            .next()
+            .copied()
+    }
+
+    /// Notes that a submit has named a file. The next submit may have announced it already.
+    pub fn mark_submitted(&mut self, now: Time, digest: Digest) {
+        if self.announced.contains(digest) {
+            self.announced.set(now + NEXT_SUBMIT_GRACE, digest);
+        }
     }
 
     /// Notes files that may have no reference.
@@ -79,8 +141,10 @@ impl FileCollector {
 
     /// Returns each candidate once, with the files whose submit has not come in time.
     pub fn take_candidates(&mut self, now: Time) -> Vec<Digest> {
+        while let Some(digest) = self.announced.pop_due(now) {
+            self.end_announcement(digest);
+        }
         let mut candidates = std::mem::take(&mut self.candidates);
-        candidates.extend(std::iter::from_fn(|| self.announced.pop_due(now)));
         candidates.sort_unstable();
         candidates.dedup();
         candidates
@@ -103,7 +167,7 @@ impl FileCollector {
 
     /// Takes the next file whose grace period is over, and that is neither arriving nor announced.
     pub fn pop_due_here(&mut self, now: Time) -> Option<Digest> {
-        std::iter::from_fn(|| self.due_here.pop_due(now))
+        std::iter::from_fn(|| self.due_here.pop_due(now + self.grace_cut))
             .find(|digest| !self.arriving.contains_key(digest) && !self.announced.contains(*digest))
     }
 
@@ -114,7 +178,20 @@ impl FileCollector {
 
     /// Returns the time at which the first timer ends.
     pub fn deadline(&self) -> Option<Deadline> {
-        let timers = [&self.due_here, &self.announced, &self.due_at_sites];
-        timers.into_iter().filter_map(FileTimers::deadline).min()
+        let here = self.due_here.deadline().map(|it| Deadline {
+            at: Time(it.at.0 - self.grace_cut.0),
+            ..it
+        });
+        [
+            here,
+            self.announced.deadline(),
+            self.due_at_sites.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 }
+
+/// The time in which a submit follows whose files were sent together with those of the one before.
+const NEXT_SUBMIT_GRACE: Span = Span::secs(5);

@@ -8,8 +8,16 @@ use muster_proto::task::FileRef;
 use crate::{Effect, Master};
 
 impl Master {
+    /// Whether the durable state needs a file of this store.
+    pub(crate) fn needs_file(&self, digest: muster_proto::Digest) -> bool {
+        self.state.is_referenced(digest)
+            || self.is_kept_here(digest)
+            || self.state.lineage.is_only_passed_on(digest)
+    }
+
     /// Deletes files that neither the durable state nor an arriving result has referred to for a grace period.
     pub(crate) fn delete_unreferenced(&mut self, now: Time, out: &mut Vec<Effect>) {
+        self.adjust_grace(now);
         self.files.add_candidates(self.state.take_unreferenced());
         for digest in self.files.take_candidates(now) {
             self.files.schedule_here(now, digest);
@@ -43,7 +51,7 @@ impl Master {
             }
         }
         while let Some(digest) = self.files.pop_due_here(now) {
-            if !self.state.is_referenced(digest) && !self.is_kept_here(digest) {
+            if !self.needs_file(digest) {
                 out.push(Output::Forget {
                     digest,
                     gate: Gate::Durable(self.journal.last()),

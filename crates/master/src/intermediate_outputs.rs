@@ -66,6 +66,11 @@ impl IntermediateOutputs {
         }
     }
 
+    /// The foremen whose disks are full.
+    pub fn full_sites(&self) -> &BTreeSet<Peer> {
+        &self.full_sites
+    }
+
     /// Takes the unused outputs whose holders have full disks.
     pub fn take_at_full_sites<'a>(
         &mut self,

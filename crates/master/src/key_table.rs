@@ -76,6 +76,7 @@ impl DurableState {
         if let Some(outcome) = entry.held.take() {
             for_each_file(&outcome, |digest| self.remove_reference(digest));
         }
+        self.release_pack(task);
         Some(entry)
     }
 

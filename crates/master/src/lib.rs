@@ -36,6 +36,8 @@ mod failed_tasks;
 mod file_collector;
 mod file_timers;
 mod files;
+mod full_disk;
+mod full_sites;
 mod history;
 mod identity;
 mod inspect;
@@ -49,6 +51,7 @@ mod lineage;
 mod load_samples;
 mod made_inputs;
 mod output_cache;
+mod packed_streams;
 mod phases;
 mod predecessor_runs;
 mod progress;
@@ -78,6 +81,7 @@ mod task_list;
 mod task_states;
 mod template_classes;
 mod template_numbers;
+mod too_large;
 mod unsuccessful_tasks;
 mod variants;
 
@@ -180,6 +184,10 @@ pub struct Master {
     recovery: Option<Recovery>,
     fetches: ResultFetches<TaskId>,
     files: FileCollector,
+    disk: full_disk::OwnDisk,
+    full_sites: full_sites::FullSites,
+    too_large: too_large::TooLargeTasks,
+    streams: packed_streams::UnsentStreams,
     /// The timers after which failed tasks are dropped.
     failed_timers: FailedTaskTimers,
     live_keys: LiveKeys,
@@ -237,6 +245,10 @@ impl Master {
         Self {
             config,
             live_keys: LiveKeys::of(now, &state),
+            streams: packed_streams::UnsentStreams::of(&state),
+            disk: full_disk::OwnDisk::default(),
+            full_sites: full_sites::FullSites::default(),
+            too_large: too_large::TooLargeTasks::default(),
             state,
             journal: JournalPosition::new(lsn),
             event_log: EventLog::new(config.logged.is_some(), unlogged),
@@ -329,6 +341,8 @@ impl Master {
         self.refit_second_tries();
         self.cancel_some(now, out);
         self.finish_stopping(now, out);
+        self.fail_too_large(now, out);
+        self.resume_deferred(out);
         self.sched.set_has_unknown_leases(self.recovery.is_some());
         self.start_successors(now, out);
         self.release_dependents(now, out);
@@ -344,9 +358,11 @@ impl Master {
         }
         self.recall_tasks(now, out);
         self.push_outcomes(out);
+        self.pack_streams(now, out);
         self.retire_templates();
         self.outbox.flush(self.journal.gates(), out);
         self.delete_unreferenced(now, out);
+        self.bring_outputs_home(now, out);
         self.sample_load(now, out);
         for (link, answer) in self.queries.take_answers(now, &self.children) {
             out.push(send_now(link, self.complete_answer(now, answer)));
@@ -516,7 +532,8 @@ impl Machine for Master {
             Input::Missed { digest } => self.fetch_from_site(now, digest, out),
             // An outcome is recorded when its files are stored as a whole.
             Input::Arriving { .. } => {}
-            Input::Announced { digest } => self.files.keep_for_submit(now, digest),
+            Input::Announced { digest, sender } => self.files.keep_for_submit(now, digest, sender),
+            Input::Store(event) => self.handle_store_event(now, event, out),
             Input::Drain => self.is_draining = true,
             Input::Local(LogReply { link, frame }) => out.push(send_now(link, frame)),
         }
@@ -541,6 +558,7 @@ impl Machine for Master {
             recovery,
             self.stopping_deadline(),
             self.files.deadline(),
+            self.too_large.deadline(),
             self.awaited_outputs.deadline(),
             self.failed_timers.deadline(),
             self.live_keys.deadline(),

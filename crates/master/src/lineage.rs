@@ -1,12 +1,17 @@
 //! The lineage of site outputs: the tasks that made them, so that lost outputs can be computed again.
 //!
 //! It is a part of the durable state: the same events give the same lineage.
+//!
+//! Several tasks may have the same contents as an output, because a step may pass its input on
+//! unchanged. Each task keeps its own entry. Only the source of the contents can make them without
+//! having them, so it is the one that runs again. A step that has passed them on runs again when
+//! its own input has come back with other bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use muster_proto::batch::cut;
-use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ReturnedFile, RunResult};
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ReturnedFile};
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::{Digest, Span, TaskId};
 use serde::{Deserialize, Serialize};
@@ -18,8 +23,10 @@ use crate::snapshot::{ITEM_BYTES, StatePart};
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     makers: BTreeMap<TaskId, Maker>,
-    /// The task that made each output.
+    /// The source of each output: a task that does not depend on these contents.
     made: BTreeMap<Digest, TaskId>,
+    /// Each output with the tasks that have it as an input too.
+    passed_on: BTreeSet<(Digest, TaskId)>,
     /// Tasks that recompute outputs, with these outputs.
     recomputing: BTreeMap<TaskId, Vec<Digest>>,
     /// All outputs that are being recomputed.
@@ -76,6 +83,19 @@ impl Lineage {
         Some((task, self.makers.get(&task)?))
     }
 
+    /// The tasks that have passed these contents on unchanged.
+    pub(crate) fn passers(&self, digest: Digest) -> impl Iterator<Item = (TaskId, &Maker)> {
+        let entries = self
+            .passed_on
+            .range((digest, TaskId(0))..=(digest, TaskId(u64::MAX)));
+        entries.filter_map(|(_, task)| Some((*task, self.makers.get(task)?)))
+    }
+
+    /// Whether a site output has no source, so that only the master's own copy can replace it.
+    pub fn is_only_passed_on(&self, digest: Digest) -> bool {
+        !self.made.contains_key(&digest) && self.passers(digest).next().is_some()
+    }
+
     /// Whether an output is being recomputed.
     pub fn is_pending(&self, digest: Digest) -> bool {
         self.pending.contains(&digest)
@@ -97,9 +117,18 @@ impl Lineage {
     }
 
     /// Notes that `task` recomputes the outputs of the task `of`.
-    pub(crate) fn begin(&mut self, task: TaskId, of: TaskId) {
+    pub(crate) fn begin(&mut self, task: TaskId, of: TaskId, bodies: &[TaskBody]) {
         let maker = self.makers.get(&of);
-        let outputs = maker.map_or_else(Vec::new, |maker| maker.outputs.clone());
+        let mut outputs = maker.map_or_else(Vec::new, |maker| maker.outputs.clone());
+        // It must not wait for itself.
+        let shared = maker.into_iter().flat_map(|it| it.template.files());
+        let inputs: BTreeSet<Digest> = shared
+            .chain(bodies.iter().flat_map(TaskBody::files))
+            .map(|it| it.file.digest)
+            .collect();
+        outputs.retain(|it| {
+            !inputs.contains(it) && self.made.get(it).is_none_or(|source| *source == of)
+        });
         self.pending.extend(&outputs);
         self.recomputing.insert(task, outputs);
     }
@@ -123,15 +152,20 @@ impl Lineage {
             return wanted.map(|_| Recomputed::default());
         };
         let has_read = wanted.is_none()
-            && !(self.made.is_empty() && self.pending.is_empty())
+            && !(self.makers.is_empty() && self.pending.is_empty())
             && !matches!(ran.result, Err(Failure::InputMissing(_)));
         if has_read {
-            for input in template.files().chain(body.files()).filter(|it| {
-                self.made.contains_key(&it.file.digest) || self.pending.contains(&it.file.digest)
-            }) {
-                self.readers
-                    .entry(input.file.digest)
-                    .or_insert(outcome.task);
+            for digest in template
+                .files()
+                .chain(body.files())
+                .map(|it| it.file.digest)
+            {
+                if self.made.contains_key(&digest)
+                    || self.pending.contains(&digest)
+                    || self.is_only_passed_on(digest)
+                {
+                    self.readers.entry(digest).or_insert(outcome.task);
+                }
             }
         }
         // Outputs that have gone home stay those of the first run, as do links and empty directories.
@@ -139,9 +173,22 @@ impl Lineage {
             it.location.is_pack()
                 || it.location.is_kept() && !it.location.is_at_site() && !it.location.is_unchanged()
         };
-        let first_run = body.progress.as_ref().and_then(|it| it.recomputes);
-        let first_run = first_run.filter(|_| ran.outputs.iter().any(has_gone_home));
-        self.add_maker(outcome.task, ran, (template, body), is_kept);
+        let origin = body.progress.as_ref().and_then(|it| it.recomputes);
+        let first_run = origin.filter(|_| ran.outputs.iter().any(has_gone_home));
+        let outputs: Vec<Digest> = ran
+            .staying()
+            .map(|file| file.digest)
+            .filter(is_kept)
+            .collect();
+        if !outputs.is_empty() && ran.result.is_ok() {
+            let maker = Maker {
+                template: Arc::clone(template),
+                body,
+                wall: ran.measured.wall,
+                outputs,
+            };
+            self.add_maker(outcome.task, maker, wanted.as_deref().unwrap_or_default());
+        }
         let mut changed = Recomputed::default();
         for digest in wanted? {
             self.pending.remove(&digest);
@@ -149,7 +196,10 @@ impl Lineage {
                 changed.reader = changed.reader.or(self.readers.get(&digest).copied());
                 // After a failure, the site may still return with it.
                 changed.lost.extend(ran.result.is_ok().then_some(digest));
-                self.forget(digest);
+                match origin.filter(|_| ran.result.is_ok()) {
+                    Some(origin) => self.forget_of(digest, origin),
+                    None => self.forget(digest),
+                }
             }
         }
         if !changed.lost.is_empty() {
@@ -164,39 +214,24 @@ impl Lineage {
         Some(changed)
     }
 
-    /// Notes that a task made the outputs that are kept.
-    fn add_maker(
-        &mut self,
-        task: TaskId,
-        ran: &RunResult,
-        (template, body): (&Arc<Template>, TaskBody),
-        is_kept: impl Fn(&Digest) -> bool,
-    ) {
-        let outputs = ran.staying().map(|file| file.digest).filter(is_kept);
-        let outputs: Vec<Digest> = outputs.collect();
-        if outputs.is_empty() || ran.result.is_err() {
+    /// Notes that a task made the outputs that are kept. It has recomputed those of `wanted`.
+    fn add_maker(&mut self, task: TaskId, mut maker: Maker, wanted: &[Digest]) {
+        let inputs: BTreeSet<Digest> = maker.inputs().collect();
+        for digest in &maker.outputs {
+            self.gone.remove(digest);
+        }
+        // Contents that another maker reads may be an ancestor of this task, as in `gzip` and `gunzip`.
+        maker.outputs.retain(|it| {
+            inputs.contains(it) || !self.needed.contains_key(it) || wanted.contains(it)
+        });
+        if maker.outputs.is_empty() {
             return;
         }
-        let maker = Maker {
-            template: Arc::clone(template),
-            body,
-            wall: ran.measured.wall,
-            outputs,
-        };
-        // An earlier maker of the same may be the last that needs an input.
-        let inputs: Vec<Digest> = maker.inputs().collect();
-        for input in &inputs {
-            *self.needed.entry(*input).or_default() += 1;
-        }
-        for digest in &maker.outputs {
-            let reader = self.readers.get(digest).copied();
-            self.forget(*digest);
-            self.readers.extend(reader.map(|reader| (*digest, reader)));
-        }
+        let own = maker.outputs.iter().filter(|it| !inputs.contains(it));
+        let replaced = Vec::from_iter(own.filter_map(|it| Some((*it, *self.made.get(it)?))));
+        // First, because an earlier source may be the last that needs an input.
         self.insert_maker(task, maker);
-        for input in inputs {
-            *self.needed.entry(input).or_default() -= 1;
-        }
+        self.remove_entries(replaced);
     }
 
     /// Notes that no site keeps an output any more. It is forgotten when no other output is made of
@@ -212,33 +247,71 @@ impl Lineage {
 
     /// Forgets how an output was made, and those outputs that were only kept in mind for it.
     pub(crate) fn forget(&mut self, digest: Digest) {
-        let mut forgotten = vec![digest];
-        while let Some(digest) = forgotten.pop() {
-            self.gone.remove(&digest);
-            // The reader of a lost output counts when it comes back with other bytes.
-            if !self.pending.contains(&digest) {
-                self.readers.remove(&digest);
+        self.remove_entries(self.entries_of(digest));
+        self.drop_reader(digest);
+    }
+
+    /// Forgets contents that the task `origin` did not give again. Later steps still have them as outputs.
+    fn forget_of(&mut self, digest: Digest, origin: TaskId) {
+        let is_own = |(_, task): &(Digest, TaskId)| {
+            let progress = self
+                .makers
+                .get(task)
+                .and_then(|it| it.body.progress.as_ref());
+            self.made.get(&digest) == Some(task)
+                || progress.and_then(|it| it.recomputes).unwrap_or(*task) == origin
+        };
+        self.remove_entries(self.entries_of(digest).into_iter().filter(is_own).collect());
+        self.drop_reader(digest);
+    }
+
+    fn entries_of(&self, digest: Digest) -> Vec<(Digest, TaskId)> {
+        let tasks = self
+            .passers(digest)
+            .map(|(task, _)| task)
+            .chain(self.made.get(&digest).copied());
+        tasks.map(|task| (digest, task)).collect()
+    }
+
+    /// Forgets the reader of contents that cannot come back with other bytes any more.
+    fn drop_reader(&mut self, digest: Digest) {
+        if !self.pending.contains(&digest)
+            && !self.made.contains_key(&digest)
+            && self.passers(digest).next().is_none()
+        {
+            self.readers.remove(&digest);
+        }
+    }
+
+    /// Removes outputs from their makers, and then the outputs that only these have needed.
+    fn remove_entries(&mut self, mut entries: Vec<(Digest, TaskId)>) {
+        while let Some((digest, task)) = entries.pop() {
+            if self.passed_on.remove(&(digest, task)) {
+                self.unneeded.push(digest);
+            } else if self.made.get(&digest) == Some(&task) {
+                self.made.remove(&digest);
+                self.gone.remove(&digest);
             }
-            let Some(task) = self.made.remove(&digest) else {
+            self.drop_reader(digest);
+            let Some(mut maker) = self.makers.remove(&task) else {
                 continue;
             };
-            let Some(maker) = self.makers.get_mut(&task) else {
-                continue;
-            };
+            let before = maker.needed_inputs();
             maker.outputs.retain(|output| *output != digest);
-            if !maker.outputs.is_empty() {
-                continue;
+            for input in maker.needed_inputs() {
+                *self.needed.entry(input).or_default() += 1;
             }
-            let maker = self.makers.remove(&task);
-            for input in maker.iter().flat_map(Maker::inputs) {
-                if let Some(count) = self.needed.get_mut(&input) {
-                    *count -= 1;
-                    if *count == 0 {
-                        self.needed.remove(&input);
-                        self.unneeded.push(input);
-                        let is_unused =
-                            self.gone.contains(&input) && !self.pending.contains(&input);
-                        forgotten.extend(is_unused.then_some(input));
+            if !maker.outputs.is_empty() {
+                self.makers.insert(task, maker);
+            }
+            for input in before {
+                let count = self.needed.entry(input).or_insert(1);
+                *count -= 1;
+                if *count == 0 {
+                    self.needed.remove(&input);
+                    self.unneeded.push(input);
+                    if self.gone.contains(&input) && !self.pending.contains(&input) {
+                        entries.extend(self.entries_of(input));
                     }
                 }
             }
@@ -295,7 +368,8 @@ impl Lineage {
 
     /// Notes that no site keeps an output of a maker that a compaction has written.
     pub(crate) fn restore_gone(&mut self, digest: Digest) {
-        self.gone.insert(digest);
+        self.gone
+            .extend(self.made.contains_key(&digest).then_some(digest));
     }
 
     /// Adds a task that recomputes outputs, as a compaction has written it.
@@ -305,12 +379,15 @@ impl Lineage {
     }
 
     fn insert_maker(&mut self, task: TaskId, maker: Maker) {
-        let outputs = maker.outputs.iter();
-        self.made.extend(outputs.map(|digest| (*digest, task)));
+        let inputs: BTreeSet<Digest> = maker.inputs().collect();
         for digest in &maker.outputs {
-            self.gone.remove(digest);
+            if inputs.contains(digest) {
+                self.passed_on.insert((*digest, task));
+            } else {
+                self.made.insert(*digest, task);
+            }
         }
-        for input in maker.inputs() {
+        for input in maker.needed_inputs() {
             *self.needed.entry(input).or_default() += 1;
         }
         self.makers.insert(task, maker);
@@ -325,6 +402,19 @@ impl Lineage {
 }
 
 impl Maker {
+    /// Returns the inputs that must stay, or stay computable, for its outputs. If it only passes
+    /// inputs on, these do not count: they would keep themselves for ever.
+    fn needed_inputs(&self) -> BTreeSet<Digest> {
+        let mut inputs: BTreeSet<Digest> =
+            self.inputs().filter(|_| !self.outputs.is_empty()).collect();
+        if self.outputs.iter().all(|it| inputs.contains(it)) {
+            for output in &self.outputs {
+                inputs.remove(output);
+            }
+        }
+        inputs
+    }
+
     fn inputs(&self) -> impl Iterator<Item = Digest> {
         let inputs = self.template.files().chain(self.body.files());
         inputs.map(|input| input.file.digest)

@@ -35,7 +35,7 @@ impl DurableState {
         let exists = |input: &InputFile| {
             let digest = input.file.digest;
             self.site_outputs.contains_key(&digest)
-                || self.lineage.maker(digest).is_some()
+                || self.maker_of(digest).is_some()
                 || self.lineage.is_pending(digest)
                 || self.reference_count(digest) > 0
         };

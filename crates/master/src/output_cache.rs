@@ -17,7 +17,7 @@ use crate::{DurableState, Effect, Master, MasterEvent};
 pub(crate) struct OutputCache {
     outputs: BTreeMap<TaskId, Vec<ReturnedFile>>,
     files: usize,
-    bytes: u64,
+    pub bytes: u64,
 }
 
 /// The order in which cached outputs are dropped.
@@ -164,15 +164,17 @@ impl Master {
     }
 
     /// Drops the oldest outputs beyond the limits; all of them, if results have no room on the disk.
-    /// Otherwise those stay that a failed task has not received: its retry reads them.
+    /// Those stay that a failed task has not received: its retry reads them.
     pub(crate) fn evict_outputs(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let has_no_room = self.is_disk_full(now);
         let (state, eviction) = (&self.state, &mut self.eviction);
-        let (cache, has_no_room) = (&state.output_cache, self.fetches.out_of_space_count() > 0);
+        let cache = &state.output_cache;
         let mut files = cache.files.saturating_sub(eviction.pinned_size.0);
         let mut bytes = cache.bytes.saturating_sub(eviction.pinned_size.1);
         let (mut dropped, mut awaited) = (Vec::new(), None);
         while let Some(&(at, task)) = eviction.due.front() {
-            let is_full = files > OUTPUT_CACHE_FILES_MAX || bytes > eviction.bytes_max;
+            let is_full = files > OUTPUT_CACHE_FILES_MAX
+                || bytes > eviction.bytes_max.min(self.disk.cache_bytes_max);
             if now < at && !is_full && !has_no_room {
                 break;
             }
@@ -183,7 +185,7 @@ impl Master {
             files = files.saturating_sub(outputs.len());
             bytes = bytes.saturating_sub(disk_bytes(outputs));
             let awaited = awaited.get_or_insert_with(|| state.awaited_by_failed());
-            if has_no_room || !awaited.contains(&task) || eviction.incomplete.remove(&task) {
+            if !awaited.contains(&task) || eviction.incomplete.remove(&task) {
                 dropped.push(task);
             } else if eviction.pinned.insert(task) {
                 eviction.pinned_size.0 += outputs.len();

@@ -6,14 +6,45 @@
 use std::sync::Arc;
 
 use muster_proto::limits::{FOREMAN_GRACE, TASK_NUMBER_MAX};
+use muster_proto::task::TaskBody;
 use muster_proto::{AttemptNo, Digest, TaskId, Time};
 use muster_sched::QueueEnd;
 
 use crate::site_outputs::retains_outputs;
+use crate::{DurableState, Maker};
 use crate::{Effect, Master, MasterEvent, Submitted};
 
 /// The session under which a master submits tasks itself.
 pub const RECOMPUTE_SESSION: u64 = u64::MAX;
+
+impl DurableState {
+    /// Returns the task to run for lost contents: their source, or else a step that has passed them
+    /// on and has other bytes to read by now.
+    pub(crate) fn maker_of(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
+        let reads_other_bytes = |(_, maker): &(TaskId, &Maker)| {
+            let body = self.with_new_inputs(&maker.body);
+            maker
+                .template
+                .files()
+                .chain(body.files())
+                .all(|input| input.file.digest != digest)
+        };
+        self.lineage
+            .maker(digest)
+            .or_else(|| self.lineage.passers(digest).find(reads_other_bytes))
+    }
+
+    /// Returns a task with the present contents of the outputs that it reads.
+    fn with_new_inputs(&self, body: &TaskBody) -> TaskBody {
+        let mut body = body.clone();
+        for made in body.progress.iter_mut().flat_map(|it| &mut it.made_inputs) {
+            if let Some(new) = self.recomputed.update(made) {
+                *made = new;
+            }
+        }
+        body
+    }
+}
 
 impl Master {
     /// Runs the task that made an output again, unless that is under way. Returns whether the output may come back.
@@ -21,10 +52,13 @@ impl Master {
         if self.state.lineage.is_pending(digest) {
             return true;
         }
-        let Some((of, maker)) = self.state.lineage.maker(digest) else {
+        let Some((of, maker)) = self.state.maker_of(digest) else {
             return false;
         };
-        let (contents, mut body) = (Arc::clone(&maker.template), maker.body.clone());
+        let (contents, mut body) = (
+            Arc::clone(&maker.template),
+            self.state.with_new_inputs(&maker.body),
+        );
         body.progress
             .get_or_insert_default()
             .recomputes

@@ -62,16 +62,12 @@ impl Master {
                 self.give_slot(now, task, out);
             }
             match end {
-                AttemptEnd::Lost(loss) => {
-                    if self.is_leased_ahead(attempt, child) {
-                        self.take_back_successor(now, task);
-                    } else if self.is_leased(attempt, child)
-                        && !self.take_back(now, child, task, loss)
-                    {
-                        self.lose_attempt(now, task, loss, out);
-                    } else if self.sched.second_child_of(attempt.key) == Some(child) {
-                        self.end_speculative_run(task);
+                AttemptEnd::Lost(loss) => self.accept_loss(now, child, attempt, loss, out),
+                AttemptEnd::TooLarge(bytes) => {
+                    if self.is_leased(attempt, child) {
+                        self.note_too_large(now, task, bytes);
                     }
+                    self.accept_loss(now, child, attempt, Loss::DiskFull, out);
                 }
                 AttemptEnd::Ran(ran) => {
                     outcomes.extend(self.accept_run(now, link, attempt, ran, out));
@@ -79,6 +75,24 @@ impl Master {
             }
         }
         self.account(now, outcomes, out);
+    }
+
+    fn accept_loss(
+        &mut self,
+        now: Time,
+        child: ChildId,
+        attempt: AttemptId,
+        loss: Loss,
+        out: &mut Vec<Effect>,
+    ) {
+        let task = attempt.key.task;
+        if self.is_leased_ahead(attempt, child) {
+            self.take_back_successor(now, task);
+        } else if self.is_leased(attempt, child) && !self.take_back(now, child, task, loss) {
+            self.lose_attempt(now, task, loss, out);
+        } else if self.sched.second_child_of(attempt.key) == Some(child) {
+            self.end_speculative_run(task);
+        }
     }
 
     pub(crate) fn mark_started(&mut self, now: Time, link: LinkId, frame: &Started) {
@@ -122,6 +136,7 @@ impl Master {
                 self.refused.remove(&outcome.task);
                 self.second_tries.tasks.remove(&outcome.task);
                 self.dependents.note_end(outcome.task);
+                self.streams.add(outcome);
                 let event = TaskEvent::of_outcome(outcome);
                 self.history.add(now, outcome.task, event);
                 let has_checkpoint =
@@ -477,7 +492,8 @@ impl Master {
         out: &mut Vec<Effect>,
     ) {
         match self.fetches.finish(link, digest, result, out) {
-            ResultFetchEnd::Stored(_, waiting) => {
+            ResultFetchEnd::Stored(file, waiting) => {
+                self.end_move(link, digest, Some(file), out);
                 self.files.add_candidates([digest]);
                 let complete: Vec<Outcome> = waiting
                     .into_iter()
@@ -487,6 +503,7 @@ impl Master {
                 self.requeue_waiting(digest);
             }
             ResultFetchEnd::Failed(waiting) => {
+                self.end_move(link, digest, None, out);
                 if result == FetchResult::Absent {
                     self.handle_absent_output(now, link, digest, out);
                 } else {
@@ -496,7 +513,8 @@ impl Master {
                     self.give_up_result(now, link, digest, task, out);
                 }
             }
-            ResultFetchEnd::Retried | ResultFetchEnd::Ignored => {}
+            ResultFetchEnd::Retried => self.defer_stuck_results(out),
+            ResultFetchEnd::Ignored => {}
         }
     }
 
@@ -556,6 +574,7 @@ impl Master {
             .release_without_slot(result.child, self.key(task));
         self.continuations.holding.remove(&task);
         self.files.end_arrival(&result.ran);
+        self.fetches.cancel(task, result);
     }
 
     /// Gives up a result because one of its files cannot be had: the child may drop it, and the task is tried again.

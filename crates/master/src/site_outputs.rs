@@ -61,6 +61,7 @@ impl Master {
             }
             let digests: Vec<Digest> = files.iter().map(|file| file.digest).collect();
             self.record(MasterEvent::Kept(peer, files), out);
+            self.full_sites.is_stale = true;
             for digest in &digests {
                 self.requeue_waiting(*digest);
             }
@@ -178,11 +179,20 @@ impl Master {
         let Err(Failure::InputMissing(name)) = &ran.result else {
             return None;
         };
+        // Its own producer has other bytes by now, even if a later step still has the lost ones.
+        if !self
+            .state
+            .recomputed
+            .updates(&self.state.open.get(&task)?.body)
+            .is_empty()
+        {
+            return None;
+        }
         let may_come = |input: &&InputFile| {
             let digest = input.file.digest;
             let is_kept = self.state.site_outputs.contains_key(&digest);
             let may_be_made =
-                self.state.lineage.is_pending(digest) || self.state.lineage.maker(digest).is_some();
+                self.state.lineage.is_pending(digest) || self.state.maker_of(digest).is_some();
             input.name == *name && (is_kept || may_be_made)
         };
         let input = self.state.inputs(task).find(may_come);
@@ -231,7 +241,8 @@ impl Master {
         }
     }
 
-    /// Whether a site output is kept here, because a worker of this master made it.
+    /// Whether a site output is kept here, because a worker of this master made it or its site
+    /// was full.
     pub(crate) fn is_kept_here(&self, digest: Digest) -> bool {
         let output = self.state.site_outputs.get(&digest);
         output.is_some_and(|output| !retains_outputs(&output.holder))

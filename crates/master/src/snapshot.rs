@@ -142,7 +142,7 @@ impl RecordedState for DurableState {
         parts
             .chain(submitters)
             .chain(ended.map(MasterEvent::SessionsEnded))
-            .chain(data)
+            .chain(data.chain(self.pack_records()))
             .chain(
                 self.outdated
                     .iter()

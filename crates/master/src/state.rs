@@ -76,6 +76,8 @@ pub struct DurableState {
     /// Which tasks were submitted together.
     pub(crate) submits: Submits,
     pub(crate) keys: KeyTable,
+    /// The files that hold the streams of undelivered outcomes, and of those that keys hold.
+    pub(crate) packed_streams: BTreeMap<TaskId, Digest>,
     /// Times in which tasks are kept away from hosts.
     pub drains: Vec<DrainWindow>,
     /// Tasks accepted since the journal began.
@@ -114,7 +116,7 @@ pub struct SharedTemplate {
 /// An output that stays at its site. A part of the journal's format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteOutput {
-    /// The foreman that keeps it; or the worker that made it, if it is kept at the master.
+    /// The foreman that keeps it; or, if it is kept at the master, the worker that made it or the master.
     pub holder: Peer,
     /// Its length.
     pub bytes: u64,
@@ -172,16 +174,8 @@ impl DurableState {
                 self.lineage.free(*digest);
             }),
             MasterEvent::Restored(part) => self.restore(part),
-            MasterEvent::SubmittedBy(first, last, name) => {
-                if self.submitters.len() >= SUBMITTERS_MAX {
-                    let open = self.open.keys().next();
-                    let failed = self.failed.iter().next().map(|(task, _)| task);
-                    let oldest = [open, self.undelivered.keys().next(), failed];
-                    let oldest = oldest.into_iter().flatten().min();
-                    self.submitters.forget_before(oldest.unwrap_or(*first));
-                }
-                self.submitters.add(*first, *last, name);
-            }
+            MasterEvent::SubmittedBy(first, last, name) => self.add_submitter(*first, *last, name),
+            MasterEvent::StreamsPacked(digest, tasks) => self.strip_streams(*digest, tasks),
             MasterEvent::Drained(windows) => self.drains.clone_from(windows),
             MasterEvent::Continued(task, saved) => self.merge_inputs(*task, saved),
             MasterEvent::Received(task, made) => self.receive_inputs(*task, made),
@@ -319,7 +313,7 @@ impl DurableState {
         }
         if *session == RECOMPUTE_SESSION {
             self.add_users(*template, tasks.len() as u64);
-            return self.lineage.begin(*first, TaskId(*sequence));
+            return self.lineage.begin(*first, TaskId(*sequence), tasks);
         }
         self.add_users(*template, tasks.len() as u64 + 1);
         // Each group of a submit has a record of its own.
@@ -342,6 +336,17 @@ impl DurableState {
         }
     }
 
+    fn add_submitter(&mut self, first: TaskId, last: TaskId, name: &str) {
+        if self.submitters.len() >= SUBMITTERS_MAX {
+            let open = self.open.keys().next();
+            let failed = self.failed.iter().next().map(|(task, _)| task);
+            let oldest = [open, self.undelivered.keys().next(), failed];
+            let oldest = oldest.into_iter().flatten().min();
+            self.submitters.forget_before(oldest.unwrap_or(first));
+        }
+        self.submitters.add(first, last, name);
+    }
+
     fn keep_at_site(&mut self, peer: &Peer, files: &[FileRef]) {
         for file in files {
             let output = SiteOutput {
@@ -349,6 +354,8 @@ impl DurableState {
                 bytes: file.bytes,
             };
             let before = self.site_outputs.insert(file.digest, output);
+            // The site of an output that has moved home is connected, and is told at once.
+            let before = before.filter(|_| peer.role != muster_proto::peer::Role::Master);
             let before = before.map(|output| (output.holder, file.digest));
             self.surplus_copies.extend(before);
             self.surplus_copies.remove(&(peer.clone(), file.digest));
@@ -542,6 +549,7 @@ impl DurableState {
                 self.cache_outputs(task, &ran.outputs);
             }
             self.hold_for_key(&outcome);
+            self.release_pack(task);
             for_each_file(&outcome, |digest| self.remove_reference(digest));
         }
     }

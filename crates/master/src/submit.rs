@@ -56,7 +56,7 @@ impl Master {
             return out.push(send_now(link, reply(Err(refusal))));
         }
         for input in submit.files() {
-            self.files.mark_submitted(input.file.digest);
+            self.files.mark_submitted(now, input.file.digest);
         }
         let first = self.state.numbering.next_task();
         let Submit {

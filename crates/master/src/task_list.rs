@@ -202,6 +202,7 @@ impl LogEntry {
             | MasterEvent::KeysReclaimed(_)
             | MasterEvent::KeysReleased(_)
             | MasterEvent::DataRead(..)
+            | MasterEvent::StreamsPacked(..)
             | MasterEvent::Restored(_) => return None,
         };
         Some(LogEntry {

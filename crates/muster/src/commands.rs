@@ -9,6 +9,7 @@ pub mod catalog;
 pub mod completions;
 pub mod data;
 pub mod demo;
+pub mod disk;
 pub mod drain;
 pub mod events;
 pub mod exec;

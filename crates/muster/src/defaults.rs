@@ -4,7 +4,31 @@
 pub const FOREMAN_PORT: u16 = 9124;
 
 /// The default size limit of a file cache. Files that tasks need at the moment may exceed it.
-pub const CACHE_BYTES: u64 = 50 << 30;
+const CACHE_BYTES: u64 = 50 << 30;
 
 /// The directory for sandboxes of failed tasks, in the state directory of the user who runs the worker.
 pub const KEPT_SANDBOXES: &str = "failed";
+
+/// The same in a home directory on a file server, whose quota is often 50 GB for everything.
+const HOME_CACHE_BYTES: u64 = 5 << 30;
+
+/// Returns the size limit of a cache in `dir`, which may not exist yet.
+pub fn cache_bytes(dir: &std::path::Path) -> u64 {
+    use std::os::unix::fs::MetadataExt;
+
+    let is_remote_home = || {
+        let dir = dir
+            .ancestors()
+            .find_map(|it| std::fs::File::open(it).ok())?;
+        let home = std::fs::metadata(std::env::var_os("HOME")?).ok()?;
+        Some(
+            muster_store::FileSystem::of(&dir).ok()?.is_remote()
+                && dir.metadata().ok()?.dev() == home.dev(),
+        )
+    };
+    if is_remote_home() == Some(true) {
+        HOME_CACHE_BYTES
+    } else {
+        CACHE_BYTES
+    }
+}

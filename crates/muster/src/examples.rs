@@ -28,6 +28,10 @@ runs
     muster runs
     muster runs last
     muster runs 12 --json
+disk
+    muster disk
+    muster disk --clean
+    muster disk --json
 exec
     muster exec make test
     make -j 8 SHELL='muster exec sh'

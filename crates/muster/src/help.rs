@@ -118,6 +118,10 @@ pub const GROUPS: &[(&str, &[(&str, &str)])] = &[
             ("top", "Show a project in the terminal"),
             ("web", "Show a project and its federation in the browser"),
             ("workers", "List the workers at all sites"),
+            (
+                "disk",
+                "Show and free the disk space that Muster takes here",
+            ),
             ("report", "Write a report with charts"),
             ("timeline", "Write all runs as a timeline"),
             ("events", "Print the event log"),

@@ -69,6 +69,7 @@ enum Command {
     Explain(explain::ExplainArgs),
     Logs(logs::LogsArgs),
     Runs(commands::runs::RunsArgs),
+    Disk(commands::disk::DiskArgs),
     Retry(retry::RetryArgs),
     Shell(shell::ShellArgs),
     Drain(drain::DrainArgs),
@@ -144,6 +145,7 @@ impl Command {
             Command::Cancel(args) => cancel::cancel(args),
             Command::Explain(args) => explain::explain(args),
             Command::Logs(args) => logs::logs(args),
+            Command::Disk(args) => commands::disk::disk(args),
             Command::Runs(args) => commands::runs::runs(args),
             Command::Retry(args) => retry::retry(args),
             // Its exit codes are those of any program.
@@ -208,6 +210,7 @@ impl Command {
             | Command::Explain(_)
             | Command::Logs(_)
             | Command::Runs(_)
+            | Command::Disk(_)
             | Command::Retry(_)
             | Command::Shell(_)
             | Command::Drain(_)

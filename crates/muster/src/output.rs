@@ -23,7 +23,7 @@ pub use muster_proto::shell::quote_line as shell_quote;
 pub use on_done::run_on_done;
 pub use outcome_json::outcome_json;
 pub use pool_notes::print_pool_notes;
-pub use print::{print, print_error, stdout_error};
+pub use print::{print, print_error, stdout_error, store_printed};
 pub use report_page::write_page;
 pub use result_notes::{describe_notes, describe_unplaced};
 pub use run_notes::{UnreadPipe, hint_at_expanded_input, print_warnings, warn_of_variables};

@@ -53,6 +53,7 @@ impl ParentLink for ClientLink {
 /// Connects to a foreman or master.
 pub async fn connect(address: SocketAddr, role: Role, keys: &Path) -> Result<Client, CommandError> {
     let options = ClientOptions {
+        durability: muster_store::Durability::Synced,
         address,
         role,
         project: None,

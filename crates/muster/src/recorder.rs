@@ -55,12 +55,7 @@ pub fn describe_start(job_log: Option<&Path>) -> RunStart {
 
 /// Returns the present time by the file system of the current directory, or else by the clock.
 pub fn file_time_now() -> FileTime {
-    let now_ms = wall_ms();
-    let by_clock = (
-        (now_ms / 1_000) as i64,
-        (now_ms % 1_000) as i64 * 1_000_000 + 999_999,
-    );
-    file_system_time(Path::new(".")).unwrap_or(by_clock)
+    file_system_time(Path::new("."))
 }
 
 /// Returns the command of a task as records have it. A digest stands for the end of a long
@@ -226,10 +221,13 @@ impl EndRecorder {
             .take_files(outcome.task)
             .into_iter()
             .take(DELIVERED_MAX);
+        let length =
+            |(path, _): (std::path::PathBuf, u64)| path.symlink_metadata().map_or(0, |it| it.len());
         let mut entry = TaskEntry {
             is_cancelled: outcome.is_cancelled(),
             task: outcome.task,
             delivered_ms: wall_ms(),
+            delivered_bytes: files.clone().map(length).collect(),
             delivered: files
                 .map(|(path, digest)| (start.recorded_path(&path), digest))
                 .collect(),

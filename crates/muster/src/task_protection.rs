@@ -88,6 +88,17 @@ impl ProtectionArgs {
             Some(worker.state_dir.clone()),
             dirs::state().ok(),
             identity.map(Path::to_owned),
+            dirs::named_scratch().map(|base| dirs::own_below(&base)),
+            // The workers of other jobs on this node.
+            worker
+                .state_dir
+                .ancestors()
+                .find(|dir| {
+                    dir.parent().is_some_and(|base| {
+                        crate::commands::worker::state_dir::jobs_below(base) == *dir
+                    })
+                })
+                .map(Path::to_owned),
         ];
         let hidden = keys
             .iter()

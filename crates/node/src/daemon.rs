@@ -17,6 +17,7 @@ mod offered_data;
 mod project_name;
 mod state;
 mod stopped_master;
+mod store_dir;
 mod task_log;
 mod worker;
 
@@ -47,6 +48,7 @@ pub use muster_foreman::{SiteRules, SiteState};
 pub use muster_transfer::host_share::ShareDir;
 pub use state::host_name;
 pub use stopped_master::StoppedMaster;
+pub use store_dir::{OWNER_LINK, STORE_DIR, STORES_DIR, clean_stopped_foreman};
 pub use task_log::task_log_files;
 pub use worker::{FileSource, ParentSource, WorkerOptions, lock_state_dir, run_worker};
 
@@ -67,6 +69,10 @@ pub struct DaemonOptions {
     pub link_rate: Option<LinkRate>,
     /// The directory through which processes of one host and site share files, if they do.
     pub share_dir: Option<ShareDir>,
+    /// The directory for the store of a foreman or a new master, if that is not the state directory.
+    pub scratch_dir: Option<PathBuf>,
+    /// Whether a master or foreman syncs the files that its journal names.
+    pub durability: muster_store::Durability,
 }
 
 impl DaemonOptions {

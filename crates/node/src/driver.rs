@@ -45,12 +45,14 @@ mod pushed_files;
 mod reconnect;
 mod shutdown_signals;
 mod status;
+mod store_tasks;
 mod submit_guard;
 
 pub use journal_writer::{JournalBackend, JournalLost};
 pub use mirror_feed::{MirrorFeed, Successor};
 pub(crate) use shutdown_signals::ENDING_SIGNALS;
 pub use shutdown_signals::listen_for_shutdown;
+pub use store_tasks::CLEAN_REQUEST_FILE;
 
 /// The environment in which a driver runs a state machine.
 pub struct DriverConfig<M, L, H> {

@@ -3,6 +3,7 @@
 mod batch_program;
 mod features;
 mod gpu_features;
+mod node_disk;
 
 use std::env;
 use std::fs;
@@ -17,12 +18,12 @@ use jiff::{Timestamp, ZonedDateTime};
 use muster_proto::Span;
 use muster_proto::quantity::parse_span;
 use muster_transport::clock::wall_ms;
-use rustix::fs::StatVfsMountFlags;
 use rustix::process::{Resource, getrlimit};
 
 pub use batch_program::{SLURM_COMMANDS, real_program};
 pub use features::host_features;
 pub use gpu_features::gpu_features;
+pub use node_disk::{job_scratch_dirs, temporary_dirs};
 
 /// Returns the number of cores that this process may use.
 pub fn cores() -> u32 {
@@ -54,15 +55,6 @@ pub fn job_time_left() -> Option<Span> {
     parse_span(String::from_utf8_lossy(&answer).trim()).ok()
 }
 
-/// Returns the directory for temporary files that the batch system has made for the job of this process, if there is one.
-pub fn job_scratch() -> Option<PathBuf> {
-    scratch_of(&variable).filter(|dir| {
-        // Tasks may bring programs along.
-        let found = rustix::fs::statvfs(dir);
-        found.is_ok_and(|found| !found.f_flag.contains(StatVfsMountFlags::NOEXEC))
-    })
-}
-
 /// Returns the number of the batch job of this process, as its batch system shows it.
 pub fn job_number() -> Option<String> {
     if let Some(path) = variable("_CONDOR_JOB_AD") {
@@ -76,6 +68,11 @@ pub fn job_number() -> Option<String> {
     }
     let number = JOB_NUMBERS.into_iter().find_map(variable);
     number.filter(|_| is_batch_job(&variable))
+}
+
+/// Whether this process belongs to a batch job.
+pub fn is_in_batch_job() -> bool {
+    is_batch_job(&variable)
 }
 
 /// The variables with the number of a batch job.

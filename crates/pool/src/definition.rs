@@ -70,6 +70,9 @@ pub struct Definition {
     pub environment: BTreeMap<String, String>,
     /// A directory that the nodes see, for the scripts and outputs of jobs. By default they are in the pool's directory.
     pub job_dir: Option<String>,
+    /// The directory for the caches and sandboxes of its workers, which may name variables of the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scratch: Option<String>,
     /// The address at which workers find the foreman.
     pub parent: Option<String>,
     /// What its user wants of it now.
@@ -168,6 +171,7 @@ impl Definition {
             options: Vec::new(),
             environment: BTreeMap::new(),
             job_dir: None,
+            scratch: None,
             parent: None,
             desired: Desired::Running,
             resumed: 0,

@@ -20,6 +20,8 @@ pub struct JobFiles {
     pub directory: String,
     /// The program.
     pub program: String,
+    /// The program that the job runs if `program` is in a scratch directory which its host lacks.
+    pub installed_program: Option<String>,
     /// The identity of the worker.
     pub identity: String,
     /// The keys and the files of the pool, which the worker hides from tasks.
@@ -57,7 +59,37 @@ pub fn job_script(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
             ""
         };
     }
+    if let Some(scratch) = &definition.scratch {
+        script += &format!("export MUSTER_SCRATCH={}\n", quote_with_variables(scratch));
+    }
+    if let Some(installed) = &files.installed_program {
+        script += &format!(
+            "muster={}\n[ -x \"$muster\" ] || muster={}\n",
+            quote(&files.program),
+            quote(installed)
+        );
+    }
     script + &worker_lines(definition, &worker_command(definition, job, files))
+}
+
+/// Quotes a path so that only `$NAME` and `${NAME}` are expanded. An unset one ends the script.
+fn quote_with_variables(path: &str) -> String {
+    let mut parts = path.split('$');
+    let mut quoted = quote(parts.next().unwrap_or_default());
+    for part in parts {
+        let is_letter = |letter: char| letter.is_ascii_alphanumeric() || letter == '_';
+        let braced = part.strip_prefix('{').and_then(|it| it.split_once('}'));
+        let (name, rest) = braced
+            .unwrap_or_else(|| part.split_at(part.find(|it| !is_letter(it)).unwrap_or(part.len())));
+        let is_name =
+            name.chars().all(is_letter) && name.starts_with(|first: char| !first.is_ascii_digit());
+        quoted += &if is_name {
+            format!("\"${{{name}:?}}\"{}", quote(rest))
+        } else {
+            quote(&format!("${part}"))
+        };
+    }
+    quoted
 }
 
 /// Returns the command line of the worker, quoted for the shell.
@@ -67,7 +99,11 @@ fn worker_command(definition: &Definition, job: &Job, files: &JobFiles) -> Strin
         .map(|_| format!(".\"${}\"", definition.system.node_variable()))
         .unwrap_or_default();
     let mut words = vec![
-        quote(&files.program),
+        if files.installed_program.is_some() {
+            "\"$muster\"".to_owned()
+        } else {
+            quote(&files.program)
+        },
         "worker".to_owned(),
         quote(&files.parent),
         quote(&format!("--site={}", files.site)),
@@ -177,4 +213,13 @@ fn worker_lines(definition: &Definition, worker: &str) -> String {
         script.push('\n');
     }
     script + "exit \"$code\"\n"
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_scratch_directory_expands_variables_and_nothing_else() {
+        let quoted = super::quote_with_variables("/a b/$JOB/${USER}x/$(id)");
+        assert_eq!(quoted, r#"'/a b/'"${JOB:?}"/"${USER:?}"x/'$(id)'"#);
+    }
 }

@@ -179,6 +179,7 @@ fn serve(definition: &Definition, class: &ClassSpec, node: &Node) -> (bool, u32)
         assert_eq!(plan.submit.len(), 1, "one task needs one job");
         let name = definition.job_name(number);
         let files = JobFiles {
+            installed_program: None,
             name: name.clone(),
             site: "site".to_owned(),
             parent: "head:9124".to_owned(),

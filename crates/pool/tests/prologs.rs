@@ -46,6 +46,7 @@ fn run(prolog: &str, checks_prolog: bool, has_bash: bool) -> Ran {
         ..Definition::new("p", "0a", BatchSystem::Slurm)
     };
     let files = JobFiles {
+        installed_program: None,
         name: definition.job_name(1),
         site: "site".to_owned(),
         parent: "head:9124".to_owned(),

@@ -161,6 +161,7 @@ fn jobs_of_other_systems_are_found_by_name_or_number() {
 fn a_script_becomes_its_worker_or_passes_signals_on() {
     let mut definition = definition(BatchSystem::Slurm);
     let files = JobFiles {
+        installed_program: None,
         name: "muster-p-0a-1".to_owned(),
         site: "campus".to_owned(),
         parent: "head:9124".to_owned(),

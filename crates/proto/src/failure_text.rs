@@ -58,19 +58,32 @@ pub fn describe_failure(failure: &Failure) -> String {
             limit,
         } => describe_limit(*resource, *measured, *limit),
         Failure::BadArchive { name, fault } => {
-            let why = match fault {
-                ArchiveFault::Malformed => {
-                    "it is no tar archive, compressed by gzip or not, or is cut short, or has a file or link in the place of a directory of the inputs"
-                }
-                ArchiveFault::LeadsOut => "a name or link in it leads out of it",
-                ArchiveFault::Irregular => "it holds something that is no file, directory or link",
-            };
+            let why = describe_archive(*fault);
             let name = escape_control(name.as_str());
             format!("could not start: {name} cannot be unpacked; {why}")
         }
+        Failure::NoRoom(bytes) => format!(
+            "needs at least {} of disk space, and no worker or site that it has tried has room \
+             for that; MUSTER_SCRATCH or `pool add --scratch` names a larger disk",
+            binary_bytes(*bytes)
+        ),
+        Failure::DirectoryFull => String::from(
+            "ended while the disk or quota of its directory was full, so its files may be cut \
+             short; free some space and run it again",
+        ),
         Failure::LostTooOften => {
             "was lost with its worker too often and given up; it may need more --memory".to_owned()
         }
+    }
+}
+
+fn describe_archive(fault: ArchiveFault) -> &'static str {
+    match fault {
+        ArchiveFault::Malformed => {
+            "it is no tar archive, compressed by gzip or not, or is cut short, or has a file or link in the place of a directory of the inputs"
+        }
+        ArchiveFault::LeadsOut => "a name or link in it leads out of it",
+        ArchiveFault::Irregular => "it holds something that is no file, directory or link",
     }
 }
 
@@ -107,7 +120,7 @@ fn describe_limit(resource: Resource, measured: u64, limit: u64) -> String {
 }
 
 /// Formats bytes in powers of 1024, in the largest unit that leaves two digits.
-fn binary_bytes(bytes: u64) -> String {
+pub fn binary_bytes(bytes: u64) -> String {
     let unit = ["B", "KiB", "MiB", "GiB"].iter().enumerate();
     let fitting = unit.rev().find(|(power, _)| bytes >> (10 * power) >= 10);
     let (power, unit) = fitting.unwrap_or((0, &"B"));

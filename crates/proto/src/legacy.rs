@@ -6,6 +6,7 @@
 //! as paths, resources and failures; golden files guard those.
 
 pub mod frames;
+pub(crate) mod full_disks;
 pub mod outcome;
 pub mod task;
 

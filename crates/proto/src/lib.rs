@@ -42,6 +42,7 @@ pub mod rng;
 pub mod served_people;
 pub mod shell;
 pub mod site_task;
+pub mod space;
 pub mod submit;
 pub mod tagged;
 pub mod task;

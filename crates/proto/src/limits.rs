@@ -46,6 +46,18 @@ pub const FILE_BYTES_MAX: u64 = OUTPUT_BYTES_MAX;
 /// The number of lost attempts (worker gone, link lost, ...) after which a task fails.
 pub const LOSSES_PER_TASK_MAX: u32 = 100;
 
+/// The children of one parent whose disks may prove too small for a task before it is given up.
+pub const DISKS_TRIED_MAX: usize = 8;
+
+/// The time that such a task waits for another child to connect.
+pub const LARGER_DISK_GRACE: Span = Span::secs(15);
+
+/// Bytes of the streams of unsent outcomes that a master holds in memory. More go to its store.
+pub const UNSENT_STREAM_BYTES_MAX: usize = 512 << 10;
+
+/// The time after which a foreman with a full disk drops the site outputs of an absent master.
+pub const ABSENT_MASTER_GRACE: Span = Span::secs(7 * 24 * 3_600);
+
 // Frames and links.
 
 /// Files and directories in a task's sandbox, beyond which it is ended: removing a million takes seconds.

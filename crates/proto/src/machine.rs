@@ -3,6 +3,8 @@
 use crate::digest::Digest;
 use crate::ids::{LinkId, Lsn};
 use crate::peer::Peer;
+use crate::space::DiskSpace;
+use crate::task::FileRef;
 use crate::time::Time;
 use crate::wire::{CloseCode, Frame};
 
@@ -94,16 +96,49 @@ pub enum Input<L> {
     Announced {
         /// The contents.
         digest: Digest,
+        /// The number of the user's bulk connection.
+        sender: u64,
     },
     /// Requested contents are not in the store, although the state machine may list them.
     Missed {
         /// The contents.
         digest: Digest,
     },
+    /// An event of the store.
+    Store(StoreEvent),
     /// The process shuts down: accept nothing new, and return leases that can be returned.
     Drain,
     /// An input of this role.
     Local(L),
+}
+
+/// What a store tells its state machine, besides the ends of fetches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreEvent {
+    /// The space of its disk has changed.
+    Measured(DiskSpace),
+    /// An operator asks that all files which are not needed be deleted.
+    CleanRequested,
+    /// The bulk connection of a user has ended.
+    SenderGone {
+        /// Its number, as in [`Input::Announced`].
+        sender: u64,
+        /// Whether it broke, so that the user may come back.
+        may_return: bool,
+    },
+    /// The answer to [`StoreRequest::Save`]; none if the disk has failed.
+    Saved(Option<FileRef>),
+    /// The answer to [`StoreRequest::Load`]; none if the file is missing or damaged.
+    Loaded(Digest, Option<Vec<u8>>),
+}
+
+/// Moves a part of a state machine's own state between memory and the store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StoreRequest {
+    /// Store these bytes as a file.
+    Save(Vec<u8>),
+    /// Read such a file.
+    Load(Digest),
 }
 
 /// The relation of a peer to this process.
@@ -192,6 +227,8 @@ pub enum Output<E, C> {
         /// The condition for it: no reference may come back after a crash.
         gate: Gate,
     },
+    /// A request to the store.
+    Store(StoreRequest),
     /// Close a link.
     Close {
         /// The link.
@@ -214,7 +251,7 @@ pub trait Record: Sized {
     /// The bytes are of a kind or schema this release does not know, or damaged.
     fn decode(bytes: &[u8]) -> Result<Self, InvalidRecord>;
 
-    /// Returns the contents that it names. A standby gets them before the record.
+    /// Returns the contents that it names. They are synced, and a standby gets them, before the record.
     fn files(&self) -> Vec<Digest> {
         Vec::new()
     }

@@ -34,6 +34,20 @@ pub enum AttemptEnd {
     Ran(Arc<RunResult>),
     /// The attempt was lost without a result. The task needs another one.
     Lost(Loss),
+    /// The attempt was lost because its files exceed the room of the child, even without others.
+    /// They take at least so many bytes.
+    TooLarge(u64),
+}
+
+impl AttemptEnd {
+    /// Returns the reason why there is no result.
+    pub fn loss(&self) -> Option<Loss> {
+        match self {
+            AttemptEnd::Ran(_) => None,
+            AttemptEnd::Lost(loss) => Some(*loss),
+            AttemptEnd::TooLarge(_) => Some(Loss::DiskFull),
+        }
+    }
 }
 
 /// The measurements of an attempt at its worker.
@@ -324,6 +338,10 @@ pub enum Failure {
     NoCheckpoint(RelPath),
     /// It needs this output of this task, which the master does not have.
     OutputGone(TaskId, RelPath),
+    /// No worker or site that it has tried has room for its files, which take at least so many bytes.
+    NoRoom(u64),
+    /// It ran in the user's directory, whose disk or quota was full at its end.
+    DirectoryFull,
 }
 
 /// The reason why an archive is not unpacked.
@@ -523,7 +541,7 @@ impl AttemptReport {
     pub fn weight(&self) -> usize {
         match &self.end {
             AttemptEnd::Ran(ran) => ran.weight() + 32,
-            AttemptEnd::Lost(_) => 32,
+            AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => 32,
         }
     }
 }

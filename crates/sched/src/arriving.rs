@@ -1,5 +1,10 @@
 //! Results whose files a parent fetches from a child before it acknowledges them.
+//!
+//! On a full disk each of several results may hold a part of its files, so that none completes.
+//! Then one result goes on. The others are deferred: they give up what has arrived, and stay at
+//! their children. They are resumed in groups that double in size (X11).
 
+use std::collections::VecDeque;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -12,6 +17,9 @@ use crate::ChildId;
 
 /// Attempts to fetch a file of a result before the result is given up.
 const FETCH_ATTEMPTS_MAX: u8 = 3;
+
+/// Attempts on a full disk after which a fetch is stuck. A driver makes one a second.
+const FULL_DISKS_MAX: u8 = 2;
 
 /// A result of which some files are still at the child.
 #[derive(Debug)]
@@ -30,6 +38,10 @@ pub struct ArrivingResult {
 #[derive(Debug)]
 pub struct ResultFetches<K> {
     fetches: BTreeMap<(LinkId, Digest), ResultFetch<K>>,
+    /// Results that are not fetched for lack of space, in the order in which they are resumed.
+    deferred: VecDeque<K>,
+    /// The results for which the deferred ones wait.
+    admitted: BTreeSet<K>,
 }
 
 #[derive(Debug)]
@@ -39,6 +51,10 @@ struct ResultFetch<K> {
     failures: u8,
     /// Whether the disk had no space for the file at the last attempt.
     is_out_of_space: bool,
+    /// The attempts that have found the disk full since results were last deferred.
+    full_disks: u8,
+    /// Whether the file is wanted even if no result waits for it.
+    is_requested: bool,
     /// The results that wait for the file.
     waiting: BTreeSet<K>,
 }
@@ -52,7 +68,7 @@ pub enum ResultFetchEnd<K> {
     Retried,
     /// The file cannot be had. These results waited for it.
     Failed(BTreeSet<K>),
-    /// No such fetch was under way.
+    /// No such fetch was under way, or the disk is full and nothing waits for the file.
     Ignored,
 }
 
@@ -60,11 +76,13 @@ impl<K> Default for ResultFetches<K> {
     fn default() -> Self {
         Self {
             fetches: BTreeMap::new(),
+            deferred: VecDeque::new(),
+            admitted: BTreeSet::new(),
         }
     }
 }
 
-impl<K: Ord> ResultFetches<K> {
+impl<K: Ord + Copy> ResultFetches<K> {
     /// Fetches a file over `link`, unless that is under way; `result` waits for it, if one is given.
     pub fn start<E, C>(
         &mut self,
@@ -87,9 +105,12 @@ impl<K: Ord> ResultFetches<K> {
                 urgency,
                 failures: 0,
                 is_out_of_space: false,
+                full_disks: 0,
+                is_requested: false,
                 waiting: BTreeSet::new(),
             }
         });
+        fetch.is_requested |= result.is_none();
         fetch.waiting.extend(result);
     }
 
@@ -111,7 +132,10 @@ impl<K: Ord> ResultFetches<K> {
                 return ResultFetchEnd::Stored(FileRef { digest, bytes }, fetch.waiting);
             }
             FetchResult::Failed if fetch.failures + 1 < FETCH_ATTEMPTS_MAX => fetch.failures += 1,
-            FetchResult::DiskFull => {}
+            FetchResult::DiskFull if fetch.waiting.is_empty() && !fetch.is_requested => {
+                return ResultFetchEnd::Ignored;
+            }
+            FetchResult::DiskFull => fetch.full_disks = fetch.full_disks.saturating_add(1),
             FetchResult::Failed | FetchResult::Absent => {
                 return ResultFetchEnd::Failed(fetch.waiting);
             }
@@ -125,6 +149,75 @@ impl<K: Ord> ResultFetches<K> {
         });
         self.fetches.insert((link, digest), fetch);
         ResultFetchEnd::Retried
+    }
+
+    /// Notes that a result does not wait for its files any more.
+    pub fn cancel(&mut self, key: K, result: &ArrivingResult) {
+        for digest in &result.missing {
+            if let Some(fetch) = self.fetches.get_mut(&(result.link, *digest)) {
+                fetch.waiting.remove(&key);
+            }
+        }
+        if !result.missing.is_empty() {
+            self.deferred.retain(|other| *other != key);
+        }
+    }
+
+    /// Whether every fetch has found the disk full again, after idle files were deleted.
+    pub fn is_stuck(&self) -> bool {
+        !self.fetches.is_empty()
+            && self
+                .fetches
+                .values()
+                .all(|fetch| fetch.full_disks >= FULL_DISKS_MAX)
+    }
+
+    /// Defers all results but the one that lacks least, and returns them. If a single one is stuck,
+    /// the next deferred one gets its turn, because this one may never fit.
+    pub fn defer(&mut self) -> Vec<K> {
+        let mut lacking: BTreeMap<K, u64> = BTreeMap::new();
+        for fetch in self.fetches.values() {
+            for key in &fetch.waiting {
+                let sum = lacking.entry(*key).or_default();
+                *sum = sum.saturating_add(fetch.bytes);
+            }
+        }
+        let least = lacking
+            .iter()
+            .min_by_key(|(_, bytes)| **bytes)
+            .map(|(key, _)| *key);
+        let kept = least.filter(|_| lacking.len() > 1 || self.deferred.is_empty());
+        for fetch in self.fetches.values_mut() {
+            fetch.waiting.retain(|key| Some(*key) == kept);
+            fetch.full_disks = 0;
+        }
+        let others: Vec<K> = lacking
+            .into_keys()
+            .filter(|key| Some(*key) != kept)
+            .collect();
+        self.deferred.extend(&others);
+        self.admitted = kept.into_iter().collect();
+        others
+    }
+
+    /// Takes the deferred results whose turn it is. The caller fetches their files.
+    pub fn take_resumed(&mut self) -> Vec<K> {
+        if self.deferred.is_empty()
+            || self
+                .fetches
+                .values()
+                .any(|it| !it.waiting.is_disjoint(&self.admitted))
+        {
+            return Vec::new();
+        }
+        let count = (2 * self.admitted.len()).clamp(1, self.deferred.len());
+        self.admitted = self.deferred.drain(..count).collect();
+        self.admitted.iter().copied().collect()
+    }
+
+    /// Whether a file or a deferred result waits for space.
+    pub fn lacks_space(&self) -> bool {
+        !self.deferred.is_empty() || self.fetches.values().any(|it| it.is_out_of_space)
     }
 
     /// Drops the fetches from a lost link.

@@ -4,6 +4,8 @@
 //! unacknowledged result needs it; beyond the byte limit the least recently used unpinned files are evicted. The driver
 //! moves the bytes.
 
+mod limit;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_proto::limits::{BUSIEST_MAX, DISK_BLOCK_BYTES};
@@ -11,6 +13,7 @@ use muster_proto::machine::{FetchResult, Urgency};
 use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
 use muster_proto::wire::{CacheStatus, FileUse};
 use muster_proto::{Digest, LinkId, TaskKey};
+use muster_proto::{Time, space::DiskSpace};
 
 /// The input files of a task, each once, under the name that comes first.
 pub fn inputs<'a>(template: &'a Template, body: &'a TaskBody) -> BTreeMap<Digest, &'a InputFile> {
@@ -21,8 +24,18 @@ pub fn inputs<'a>(template: &'a Template, body: &'a TaskBody) -> BTreeMap<Digest
     files
 }
 
+/// The bytes of the input files of a task.
+pub fn input_bytes(template: &Template, body: &TaskBody) -> u64 {
+    inputs(template, body)
+        .values()
+        .fold(0, |sum, it| sum.saturating_add(it.file.bytes))
+}
+
 /// Attempts to fetch a file before its tasks are told that it cannot be had.
 const FETCH_ATTEMPTS_MAX: u8 = 3;
+
+/// The time of use that puts a file before all others, and has it evicted at once.
+const OBSOLETE: u64 = 0;
 
 /// The index of one content store.
 #[derive(Debug)]
@@ -35,7 +48,7 @@ pub struct Cache {
     stored: StoredSize,
     /// Bytes of pinned files, stored or not.
     bytes_needed: u64,
-    bytes_max: u64,
+    limit: limit::CacheLimit,
     clock: u64,
     /// Counters of past events; what is stored is counted on request.
     counts: CacheStatus,
@@ -75,6 +88,8 @@ struct CachedFile {
     urgency: Option<Urgency>,
     /// Whether it came into the store in another way while it was to be fetched.
     has_arrived: bool,
+    /// Whether it is evicted as soon as it is idle, because no later task reads it.
+    is_obsolete: bool,
 }
 
 impl CachedFile {
@@ -89,6 +104,7 @@ impl CachedFile {
             fetches: 0,
             urgency: None,
             has_arrived: false,
+            is_obsolete: false,
         }
     }
 }
@@ -156,7 +172,7 @@ impl Cache {
             retentions: BTreeMap::new(),
             stored: StoredSize::default(),
             bytes_needed: 0,
-            bytes_max,
+            limit: limit::CacheLimit::new(bytes_max),
             clock: 0,
             counts: CacheStatus::default(),
         };
@@ -180,6 +196,7 @@ impl Cache {
         }
         entry.pins += 1;
         entry.wanted += 1;
+        entry.is_obsolete = false;
         self.counts.wanted += 1;
         match &mut entry.state {
             FileState::Stored => {
@@ -449,8 +466,15 @@ impl Cache {
 
     /// Evicts idle files until the byte limit is kept, as far as pins allow; returns them, for the store to delete.
     pub fn evict(&mut self) -> Vec<Digest> {
+        self.evict_beyond(self.limit.bytes_max())
+    }
+
+    fn evict_beyond(&mut self, bytes_max: u64) -> Vec<Digest> {
+        self.limit.note_size(self.stored.disk_bytes);
         let mut evicted = Vec::new();
-        while self.stored.disk_bytes > self.bytes_max {
+        while self.stored.disk_bytes > bytes_max
+            || self.idle.first().is_some_and(|(used, _)| *used == OBSOLETE)
+        {
             let Some((_, digest)) = self.idle.pop_first() else {
                 break;
             };
@@ -466,10 +490,37 @@ impl Cache {
 
     /// Evicts every idle file, because the disk is full; returns them, for the store to delete.
     pub fn evict_all(&mut self) -> Vec<Digest> {
-        let bytes_max = std::mem::take(&mut self.bytes_max);
-        let evicted = self.evict();
-        self.bytes_max = bytes_max;
-        evicted
+        self.evict_beyond(0)
+    }
+
+    /// Has a file evicted as soon as nothing needs it, unless a task requests it before.
+    pub fn mark_obsolete(&mut self, digest: Digest) {
+        if let Some(entry) = self.files.get_mut(&digest) {
+            entry.is_obsolete = true;
+            if self.idle.remove(&(entry.last_used, digest)) {
+                self.mark_idle(digest);
+            }
+        }
+    }
+
+    /// Sizes the cache by a measurement of its disk.
+    pub fn set_space(&mut self, now: Time, space: DiskSpace) {
+        self.limit.set_space(now, space, self.stored.disk_bytes);
+    }
+
+    /// The last measurement of the disk.
+    pub fn space(&self) -> DiskSpace {
+        self.limit.space
+    }
+
+    /// Bytes of the stored files, in whole disk blocks.
+    pub fn bytes_stored(&self) -> u64 {
+        self.stored.disk_bytes
+    }
+
+    /// Whether files that cannot be evicted take more than the disk or its quota allows.
+    pub fn exceeds_room(&self) -> bool {
+        self.idle.is_empty() && self.stored.disk_bytes > self.limit.room()
     }
 
     /// Bytes of the pinned files, stored or not.
@@ -509,7 +560,7 @@ impl Cache {
         CacheStatus {
             files: self.files.values().filter(is_stored).count() as u64,
             bytes: self.stored.bytes,
-            bytes_max: self.bytes_max,
+            bytes_max: self.limit.bytes_max(),
             busiest: self.busiest(),
             ..self.counts.clone()
         }
@@ -596,7 +647,11 @@ impl Cache {
         if let Some(entry) = self.files.get_mut(&digest)
             && !self.retentions.contains_key(&digest)
         {
-            entry.last_used = self.clock;
+            entry.last_used = if entry.is_obsolete {
+                OBSOLETE
+            } else {
+                self.clock
+            };
             self.idle.insert((entry.last_used, digest));
         }
     }

@@ -55,6 +55,7 @@ pub fn send_inventory<E, C>(
             held,
             last,
             settled,
+            retained: Vec::new(),
         });
         out.push(Output::Send { link, frame, gate });
     }

@@ -57,7 +57,7 @@ pub use arriving::{ArrivingResult, ResultFetchEnd, ResultFetches};
 pub use assignment::Assignment;
 pub use attempt_counts::AttemptCounts;
 pub use broadcast_tree::BroadcastTrees;
-pub use cache::{Cache, FetchCompletion, InputState};
+pub use cache::{Cache, FetchCompletion, InputState, input_bytes};
 pub use child_registry::{ChildRegistry, ExpiredChild};
 pub use debounce::Debounce;
 pub use demand_shares::DemandShares;

@@ -48,6 +48,7 @@ mod speculation;
 mod stragglers;
 mod suitability;
 mod task_table;
+mod too_large;
 
 pub use child::{ChildId, ChildKind};
 pub use class::{ClassId, ClassSpec, LimitGroup};
@@ -94,6 +95,8 @@ pub struct Scheduler {
     /// The unfinished tasks that were aborted as stragglers.
     aborts: BTreeMap<TaskKey, Aborts>,
     affinities: BTreeMap<TaskKey, Affinity>,
+    /// The children whose disks were too small for each task.
+    too_small: BTreeMap<TaskKey, Vec<ChildId>>,
     limits: Limits,
     project: ProjectResources,
     /// The tasks with a speculative run.
@@ -161,6 +164,7 @@ impl Scheduler {
             arrival_front: (1 << 63) - 1,
             aborts: BTreeMap::new(),
             affinities: BTreeMap::new(),
+            too_small: BTreeMap::new(),
             limits: Limits::default(),
             project: ProjectResources::default(),
             run_twice: BTreeSet::new(),

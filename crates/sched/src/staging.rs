@@ -1,6 +1,7 @@
 //! Requests and releases all inputs of a task, as foremen and workers do before it is placed or run.
 
 use muster_proto::machine::{Output, Urgency};
+use muster_proto::outcome::RunResult;
 use muster_proto::task::{TaskBody, Template};
 use muster_proto::{Digest, LinkId, TaskKey};
 
@@ -54,6 +55,20 @@ impl Cache {
         }
         digests.retain(|digest| !self.is_pinned(*digest));
         digests
+    }
+
+    /// Marks the snapshot from which a run has continued as obsolete, if its result supersedes it.
+    pub fn drop_superseded(&mut self, body: &TaskBody, ran: &RunResult) {
+        if let Some(previous) = body.checkpoint()
+            && (ran.result.is_ok() || ran.checkpoint().is_some())
+        {
+            let kept: std::collections::BTreeSet<Digest> =
+                ran.files().map(|file| file.digest).collect();
+            let files = previous.all_files().map(|input| input.file.digest);
+            files
+                .filter(|digest| !kept.contains(digest))
+                .for_each(|digest| self.mark_obsolete(digest));
+        }
     }
 
     /// Bytes that the inputs of a task would add to the needed ones.

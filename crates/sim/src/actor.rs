@@ -29,6 +29,11 @@ pub trait RoleStateMachine:
         contents: &BTreeMap<Digest, u64>,
     ) -> Self;
 
+    /// Returns the contents that a record of this role names.
+    fn files_of(_part: &Self::Config, _record: &[u8]) -> Vec<Digest> {
+        Vec::new()
+    }
+
     /// Changes the name in the configuration of a worker.
     fn rename(_part: &mut Self::Config, _name: &str) {}
 }

@@ -63,6 +63,7 @@ impl Machine for DemandReader {
             Input::Fetched { .. }
             | Input::Arriving { .. }
             | Input::Announced { .. }
+            | Input::Store(_)
             | Input::Missed { .. }
             | Input::Drain
             | Input::Local(_) => {}

@@ -92,6 +92,8 @@ pub struct MasterSettings {
     pub site_grace: SiteGrace,
     /// The size limit of the delivered outputs that it keeps.
     pub output_cache_bytes: u64,
+    /// The bytes of unsent streams that it holds in memory, if not the usual.
+    pub unsent_stream_bytes: Option<usize>,
     /// The counted resources of its project.
     pub resources: Counted,
     /// Identifies the directory of its journal. It grows with each restore.
@@ -231,6 +233,15 @@ fn decode_records<E: Record>(records: &[Vec<u8>]) -> impl Iterator<Item = E> {
 impl RoleStateMachine for RoleMachine {
     type Config = RoleConfig;
 
+    fn files_of(part: &RoleConfig, record: &[u8]) -> Vec<Digest> {
+        let files = if let RoleConfig::Master { .. } = part {
+            MasterEvent::decode(record).map(|it| it.files())
+        } else {
+            muster_foreman::SpoolEvent::decode(record).map(|it| it.files())
+        };
+        files.unwrap_or_default()
+    }
+
     fn start(
         now: Time,
         part: &RoleConfig,
@@ -339,6 +350,11 @@ fn start_master(
     let master = Master::new(now, config, files, events)
         .with_site_grace(now, settings.site_grace)
         .with_output_cache(settings.output_cache_bytes)
+        .with_unsent_streams(
+            settings
+                .unsent_stream_bytes
+                .unwrap_or(muster_proto::limits::UNSENT_STREAM_BYTES_MAX),
+        )
         .with_resources(settings.resources.clone());
     match settings.project {
         Some(name) => master.with_project(name, muster_proto::served_people::OWNER.to_owned()),
@@ -428,7 +444,8 @@ fn pass_input<M, L, E, C>(
         Input::Frame { link, frame } => Input::Frame { link, frame },
         Input::Fetched { link, digest, end } => Input::Fetched { link, digest, end },
         Input::Arriving { digest } => Input::Arriving { digest },
-        Input::Announced { digest } => Input::Announced { digest },
+        Input::Announced { digest, sender } => Input::Announced { digest, sender },
+        Input::Store(event) => Input::Store(event),
         Input::Missed { digest } => Input::Missed { digest },
         Input::Drain => Input::Drain,
     };
@@ -469,6 +486,7 @@ fn convert_output<E: Record, C>(
         Output::Hurry { digest, urgency } => Output::Hurry { digest, urgency },
         Output::Forget { digest, gate } => Output::Forget { digest, gate },
         Output::Close { link, code } => Output::Close { link, code },
+        Output::Store(request) => Output::Store(request),
         Output::Local(own) => Output::Local(convert_local(own)?),
     })
 }

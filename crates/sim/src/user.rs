@@ -416,6 +416,7 @@ impl Machine for User {
             Input::Fetched { link, digest, end } => self.handle_fetched(link, digest, end, out),
             Input::Arriving { .. }
             | Input::Announced { .. }
+            | Input::Store(_)
             | Input::Missed { .. }
             | Input::Drain
             | Input::Local(_) => {}

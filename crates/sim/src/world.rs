@@ -18,10 +18,13 @@ mod mutants;
 mod peer_transfer;
 mod process;
 mod runs;
+mod scheduled_event;
 mod site_data;
 mod stale_frames;
+mod stores;
 mod transfers;
 
+use scheduled_event::ScheduledEvent;
 use std::collections::{BTreeMap, VecDeque};
 
 use muster_proto::limits::ELSEWHERE_BYTES_MIN;
@@ -29,9 +32,8 @@ use muster_proto::machine::{Input, Output};
 use muster_proto::outcome::Loss;
 use muster_proto::peer::Role;
 use muster_proto::wire::Frame;
-use muster_proto::{AttemptId, Digest, LinkId, Lsn, Peer, Span, Time};
+use muster_proto::{Digest, LinkId, Lsn, Peer, Span, Time};
 use muster_sched::{BroadcastTrees, SmallMap};
-use muster_worker::OutputRead;
 
 use crate::actor::{
     ActorId, ActorSpec, LocalEffect, LocalInput, Observation, Observer, RoleStateMachine, RunSpec,
@@ -98,6 +100,10 @@ pub struct WorldConfig {
     pub fetch_failure_permille: u64,
     /// Fetches that find the disk full, per thousand.
     pub disk_full_permille: u64,
+    /// The size of the disks of foremen and workers, if it is limited. Each grows to hold its largest task.
+    pub cache_disk_bytes: Option<u64>,
+    /// Whether a crash drops the files that were not synced.
+    pub has_power_cuts: bool,
     /// Throughput of one transfer, in bytes per second.
     pub transfer_bytes_per_s: u64,
     /// Contents above this size are forwarded while they still arrive.
@@ -145,6 +151,8 @@ impl Default for WorldConfig {
             stopwatch: None,
             fetch_failure_permille: 0,
             disk_full_permille: 0,
+            cache_disk_bytes: None,
+            has_power_cuts: false,
             transfer_bytes_per_s: 100_000_000,
             stream_above_bytes: 1 << 20,
             peer_transfer_bytes_min: ELSEWHERE_BYTES_MIN,
@@ -155,85 +163,6 @@ impl Default for WorldConfig {
             mutant: None,
         }
     }
-}
-
-/// An event in the queue.
-#[derive(Debug)]
-enum ScheduledEvent {
-    Wake {
-        actor: ActorId,
-        incarnation: u32,
-    },
-    Dial {
-        actor: ActorId,
-        incarnation: u32,
-        dial: usize,
-    },
-    PacketArrived {
-        conn: ConnId,
-        from: Side,
-    },
-    IdleTimeout {
-        conn: ConnId,
-        side: Side,
-        silence_no: u32,
-    },
-    FsyncDone {
-        actor: ActorId,
-        incarnation: u32,
-    },
-    FetchDone {
-        actor: ActorId,
-        incarnation: u32,
-        fetch: u64,
-    },
-    FetchStarted {
-        actor: ActorId,
-        incarnation: u32,
-        fetch: u64,
-    },
-    RunDone {
-        actor: ActorId,
-        incarnation: u32,
-        run: u64,
-    },
-    RunLost {
-        actor: ActorId,
-        incarnation: u32,
-        run: u64,
-        attempt: AttemptId,
-        loss: Loss,
-    },
-    KillDone {
-        actor: ActorId,
-        incarnation: u32,
-        run: u64,
-    },
-    RecallDone {
-        actor: ActorId,
-        incarnation: u32,
-        run: u64,
-    },
-    OutputRead {
-        actor: ActorId,
-        incarnation: u32,
-        request: Box<OutputRead>,
-    },
-    DataRead {
-        actor: ActorId,
-        incarnation: u32,
-        request: Box<muster_foreman::DataRequest>,
-    },
-    Restart {
-        actor: ActorId,
-    },
-    Resume {
-        actor: ActorId,
-    },
-    Heal {
-        from: ActorId,
-        to: ActorId,
-    },
 }
 
 /// A host with its current process.
@@ -259,6 +188,7 @@ struct Host<B: RoleStateMachine> {
 struct HostDetails<B: RoleStateMachine> {
     spec: ActorSpec<B::Config>,
     contents: BTreeMap<Digest, u64>,
+    store: stores::StoreState,
     /// Its channels to other workers of its site, once used.
     peer_channel: Option<LinkChannels>,
     /// The time until which it handles tasks that have arrived.
@@ -390,6 +320,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             details: Box::new(HostDetails {
                 spec: actor_spec,
                 contents: BTreeMap::new(),
+                store: stores::StoreState::default(),
                 peer_channel: None,
                 busy_until: Time(0),
                 backlog: Vec::new(),
@@ -479,8 +410,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             && self.actors[actor.0].is_paused
         {
             self.actors[actor.0].details.backlog.push(event);
-            return;
+        } else {
+            self.apply_event(event);
         }
+    }
+
+    fn apply_event(&mut self, event: ScheduledEvent) {
         match event {
             ScheduledEvent::Wake { actor, incarnation } => self.wake(actor, incarnation),
             ScheduledEvent::Dial {
@@ -536,6 +471,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 incarnation,
                 request,
             } => self.output_read(actor, incarnation, request),
+            ScheduledEvent::StoreAnswered {
+                actor,
+                incarnation,
+                event,
+            } => self.store_answered(actor, incarnation, *event),
             ScheduledEvent::DataRead {
                 actor,
                 incarnation,
@@ -560,6 +500,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             | ScheduledEvent::KillDone { actor, .. }
             | ScheduledEvent::RecallDone { actor, .. }
             | ScheduledEvent::DataRead { actor, .. }
+            | ScheduledEvent::StoreAnswered { actor, .. }
             | ScheduledEvent::OutputRead { actor, .. } => Some(actor),
             ScheduledEvent::PacketArrived { conn, from } => self.endpoint_actor(conn, from.other()),
             ScheduledEvent::IdleTimeout { conn, side, .. } => self.endpoint_actor(conn, side),
@@ -752,11 +693,6 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Returns how often its process has started.
     pub fn incarnation(&self, actor: ActorId) -> u32 {
         self.actors[actor.0].incarnation
-    }
-
-    /// Puts contents into an actor's store, as a user does with inputs.
-    pub fn put_content(&mut self, actor: ActorId, digest: Digest, bytes: u64) {
-        self.actors[actor.0].details.contents.insert(digest, bytes);
     }
 
     /// Returns whether a crash could lose records.

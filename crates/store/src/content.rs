@@ -1,12 +1,12 @@
 //! The content store: files named by the digest of their contents.
 //!
-//! It is a cache. `objects/a/<digest>` holds the contents of that digest, read-only; `objects-x/a/<digest>` the same
+//! `objects/a/<digest>` holds the contents of that digest, read-only; `objects-x/a/<digest>` the same
 //! as a program; `tmp/` what is being written; `partial/` what arrives in parts; `proofs/a/<digest>` the hashes that
 //! prove parts of large contents. A name appears only when its bytes are complete and verified, so several processes
 //! (a worker and its slot supervisors) share a store without any lock.
 //!
-//! Nothing is synced, because contents can be fetched again and the disk is slow. A crash may therefore leave
-//! truncated or corrupt objects. [`ContentStore::verify`] finds them; ask it when scanning a store after a crash.
+//! A copy of a file is not synced, so a power cut may leave it truncated. [`ContentStore::verify`]
+//! finds that. The only copy is synced before a journal names it; see `durable`.
 //!
 //! Which contents are worth keeping, what uses them, and how they are transferred is decided elsewhere.
 
@@ -24,6 +24,7 @@ use muster_proto::Digest;
 use rustix::fs::OFlags;
 
 mod checkout;
+mod durable;
 mod error;
 mod full_disk;
 mod hash_cache;
@@ -32,6 +33,7 @@ mod list;
 mod parallel_hash;
 mod partial;
 mod proof;
+mod reserve;
 mod seal;
 mod store_copy;
 mod tree_hasher;
@@ -39,9 +41,9 @@ mod user_attributes;
 mod verified_write;
 mod writer;
 
-pub use checkout::{COPIED_BYTES_MAX, CheckoutMode, ExclusiveLink, FileUse};
+pub use checkout::{COPIED_BYTES_MAX, CheckoutMode, ExclusiveLink, FileUse, cannot_link};
 pub use error::ContentError;
-pub use full_disk::FULL_BYTES;
+
 pub use hash_cache::{HashCache, SETTLED_NS, Stamp};
 pub use interleave::ProofInterleaver;
 pub use list::{Listing, StoredFile};
@@ -53,6 +55,7 @@ pub use verified_write::{VerifiedWriter, WriteProgress};
 pub use writer::Writer;
 
 use crate::dirfd::{DirFd, Removed};
+use crate::{Durability, FileSystem};
 use full_disk::FullDiskTime;
 use tree_hasher::{TreeHash, TreeHasher};
 use user_attributes::{AttributeSeal, attribute_seal};
@@ -62,6 +65,11 @@ use writer::{TempFile, random_path, split_path, try_lock};
 #[derive(Debug)]
 pub struct ContentStore {
     root: PathBuf,
+    file_system: FileSystem,
+    durability: Durability,
+    sync_state: Mutex<durable::SyncState>,
+    /// Whether the file that keeps space for the journal is there.
+    has_reserve: Mutex<bool>,
     full_disk: FullDiskTime,
     corrupt_found: AtomicU64,
     /// Bytes reserved for contents that are arriving.
@@ -84,6 +92,10 @@ impl ContentStore {
         builder.recursive(true).mode(0o700).create(dir)?;
         let store = Self {
             root: dir.into(),
+            file_system: FileSystem::of(File::open(dir)?)?,
+            durability: Durability::Unsynced,
+            sync_state: Mutex::default(),
+            has_reserve: Mutex::new(false),
             full_disk: FullDiskTime::open(dir)?,
             corrupt_found: AtomicU64::new(0),
             reserved_bytes: Arc::default(),
@@ -103,6 +115,17 @@ impl ContentStore {
             DirFd::open(&dir)?;
         }
         Ok(store)
+    }
+
+    /// Says whether the store holds the only copies of files.
+    #[must_use]
+    pub fn with_durability(self, durability: Durability) -> Self {
+        Self { durability, ..self }
+    }
+
+    /// The file system of the store.
+    pub fn file_system(&self) -> FileSystem {
+        self.file_system
     }
 
     /// The directory of the store.
@@ -178,6 +201,7 @@ impl ContentStore {
     /// # Errors
     /// No file can be created.
     pub fn writer(&self, bytes_max: u64) -> Result<Writer<'_>, ContentError> {
+        self.restore_reserve()?;
         Writer::new(self, bytes_max)
     }
 
@@ -219,6 +243,10 @@ impl ContentStore {
     /// [`ContentError::NotAFile`] also for links: an output of a task must be the task's own file.
     pub fn adopt(&self, path: &Path) -> Result<(Digest, u64), ContentError> {
         let mut source = SourceFile::open(path, OFlags::NONBLOCK | OFlags::NOFOLLOW)?;
+        if self.file_system.is_remote() {
+            // The program may have ignored the error of its `close`. A sync reports it once more.
+            source.file.sync_data()?;
+        }
         // NFS refuses to lock a file that is open for reading only. What cannot be locked is copied.
         let is_alone =
             source.file.metadata()?.nlink() == 1 && try_lock(&source.file).unwrap_or(false);
@@ -245,7 +273,6 @@ impl ContentStore {
     /// # Errors
     /// The directory cannot be changed.
     pub fn remove(&self, digest: Digest) -> Result<bool, ContentError> {
-        self.note_full_disk();
         let mut was_there = false;
         for usage in [FileUse::Program, FileUse::Data] {
             let removed = remove(&self.path_for(digest, usage))?;

@@ -117,7 +117,7 @@ pub(crate) fn random_u32() -> io::Result<u32> {
 }
 
 /// Returns whether the disk is full, so that freeing space helps.
-pub(crate) fn is_full(error: &io::Error) -> bool {
+pub fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded

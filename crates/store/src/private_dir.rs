@@ -12,3 +12,20 @@ use std::path::Path;
 pub fn create_private(dir: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
+
+/// Creates a private directory in a place where other users may write, unless this user has it there.
+///
+/// # Errors
+/// The disk, or the name is taken by a link or by a directory of another user.
+pub fn claim_private(dir: &Path) -> io::Result<()> {
+    use std::os::unix::fs::MetadataExt;
+
+    std::fs::create_dir_all(dir.parent().unwrap_or(dir))?;
+    create_private(dir)?;
+    let found = dir.symlink_metadata()?;
+    if found.is_dir() && found.uid() == rustix::process::geteuid().as_raw() {
+        Ok(())
+    } else {
+        Err(io::Error::other("it is a link, or belongs to another user"))
+    }
+}

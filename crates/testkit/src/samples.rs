@@ -165,6 +165,7 @@ pub fn inventory(held: &[TaskAttempt], settled: bool) -> Inventory {
         held: held.collect(),
         last: true,
         settled,
+        retained: Vec::new(),
     }
 }
 
@@ -215,6 +216,7 @@ pub fn summarize(frames: &[Frame]) -> FrameSummary {
                     match &report.end {
                         AttemptEnd::Ran(_) => summary.ran.push(attempt),
                         AttemptEnd::Lost(loss) => summary.lost.push((attempt, *loss)),
+                        AttemptEnd::TooLarge(_) => summary.lost.push((attempt, Loss::NoSpace)),
                     }
                 }
             }

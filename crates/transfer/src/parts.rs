@@ -79,7 +79,13 @@ pub(super) async fn fetch(
             HostLookup::Fetch(claim) => break claim,
         }
     };
-    let fetching = fetch_from(connections, store, peer, wanted);
+    let fetching = async {
+        let end = fetch_from(connections, store, peer, wanted).await;
+        if end == FetchResult::DiskFull {
+            store.discard_parts(wanted.digest).await;
+        }
+        end
+    };
     let Some(claim) = claim else {
         return fetching.await;
     };
@@ -198,6 +204,18 @@ pub(super) async fn fetch_missing(
             return Ok(FetchResult::Absent);
         }
     }
+    // A master keeps its own copy. Other peers drop theirs after the acknowledgement.
+    if link.peer().role != Role::Master {
+        let (contents, partial) = (Arc::clone(store.contents()), Arc::clone(&incoming.partial));
+        let sync = move || {
+            Ok(contents
+                .sync_partial(&partial)
+                .inspect_err(|error| contents.note_error(error))?)
+        };
+        blocking(sync)
+            .await
+            .map_err(|error| log_disk_error(&error.into()))?;
+    }
     match store.publish(incoming).await {
         Ok(()) => Ok(FetchResult::Stored),
         Err(ContentError::WrongDigest { wanted, .. }) => {
@@ -239,7 +257,9 @@ fn write_parts(
         };
         // A stream that ended early is dropped without a result.
         let Some(bytes) = bytes else { continue };
-        let pushed = writer.push(&bytes);
+        let pushed = writer
+            .push(&bytes)
+            .inspect_err(|error| store.contents().note_error(error));
         if let Ok((written, _)) = pushed {
             incoming.record_received(written, &mut is_first, store);
         }

@@ -1,12 +1,16 @@
 //! Answers requests of peers for this process's content store.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use muster_proto::limits::OUTPUT_BYTES_MAX;
+use muster_proto::machine::StoreEvent;
 use muster_proto::wire::bulk::{
     ABSENT, PUSHED, Request, SitePeer, encode_proof, encode_source_url,
 };
 use muster_proto::{Digest, Peer, Role};
+use muster_transport::endpoint::CloseReason;
 use quinn::{RecvStream, SendStream};
 use tokio::time::sleep;
 
@@ -30,8 +34,13 @@ pub async fn serve(link: Link, connections: Arc<ConnectionPool>, store: StoreHan
         let (link, store) = (link.clone(), store.clone());
         streams.spawn("pushes", async move { pushes.send(&link, &store).await });
     }
+    let sender = Arc::new(Sender {
+        number: NEXT_SENDER.fetch_add(1, Ordering::Relaxed),
+        was_refused: AtomicBool::new(false),
+    });
     while let Ok((sending, receiving)) = link.accept().await {
         let handler = RequestHandler {
+            sender: Arc::clone(&sender),
             link: link.clone(),
             connections: Arc::clone(&connections),
             store: store.clone(),
@@ -41,10 +50,53 @@ pub async fn serve(link: Link, connections: Arc<ConnectionPool>, store: StoreHan
             handler.handle(sending, receiving).await;
         });
     }
+    if link.peer().role.may_submit() {
+        let has_closed = matches!(link.closed().await, CloseReason::Closed(_));
+        store.report(StoreEvent::SenderGone {
+            sender: sender.number,
+            may_return: !has_closed && !sender.was_refused.load(Ordering::Relaxed),
+        });
+    }
 }
+
+/// A connection over which a user may send inputs.
+struct Sender {
+    number: u64,
+    /// Whether the disk had no room for one of them.
+    was_refused: AtomicBool,
+}
+
+impl Sender {
+    /// Refuses an input for which there is no room. The first time, the master gets a moment to
+    /// delete what it can.
+    async fn await_room(&self, store: &StoreHandle, bytes: u64) -> Result<(), RequestError> {
+        for _ in 0..ROOM_POLLS_MAX {
+            let contents = Arc::clone(store.contents());
+            if crate::store_handle::blocking(move || Ok(contents.admits_input(bytes)))
+                .await
+                .unwrap_or(true)
+            {
+                return Ok(());
+            }
+            if self.was_refused.load(Ordering::Relaxed) {
+                break;
+            }
+            sleep(ROOM_POLL_INTERVAL).await;
+        }
+        self.was_refused.store(true, Ordering::Relaxed);
+        Err(RequestError::Local(RefusalReason::Disk))
+    }
+}
+
+static NEXT_SENDER: AtomicU64 = AtomicU64::new(0);
+
+/// An input waits for room so many times, for so long. A master measures its disk each second.
+const ROOM_POLLS_MAX: u32 = 12;
+const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Handles the requests of one peer.
 struct RequestHandler {
+    sender: Arc<Sender>,
     link: Link,
     connections: Arc<ConnectionPool>,
     store: StoreHandle,
@@ -81,6 +133,7 @@ impl RequestHandler {
         receiving: &mut RecvStream,
     ) -> Result<(), RequestError> {
         let RequestHandler {
+            sender,
             link,
             connections,
             store,
@@ -122,7 +175,7 @@ impl RequestHandler {
             // Contents that are put decide what is run, so only those who submit may do it. Foremen and workers return outputs
             // when they are requested.
             Request::Put(digests) if role.may_submit() => {
-                receive_files(digests, store, receiving).await?;
+                receive_files(digests, store, sender, receiving).await?;
                 Ok(stream::write(sending, &[1]).await?)
             }
             Request::SourceUrl(digest) if role == Role::Foreman => {
@@ -151,7 +204,7 @@ impl RequestHandler {
         sending: &mut SendStream,
     ) -> Result<(), RequestError> {
         if self.link.peer().role.may_submit() {
-            self.store.report_announced(&digests);
+            self.store.report_announced(&digests, self.sender.number);
         }
         let held = self.store.contains(digests).await;
         let held = held.map_err(|_| RequestError::Local(RefusalReason::Disk))?;
@@ -263,6 +316,7 @@ async fn read(
 async fn receive_files(
     digests: Vec<Digest>,
     store: &StoreHandle,
+    sender: &Sender,
     receiving: &mut RecvStream,
 ) -> Result<(), RequestError> {
     let mut pack = Vec::new();
@@ -273,6 +327,7 @@ async fn receive_files(
             return Err(TransferError::Protocol.into());
         }
         if bytes > SMALL_BYTES {
+            sender.await_room(store, bytes).await?;
             let mut file = store.start_receive(digest, bytes);
             receive(receiving, bytes, &mut file)
                 .await
@@ -292,14 +347,24 @@ async fn receive_files(
         ));
         gathered += bytes;
         if gathered > PACK_BYTES || pack.len() == PACK_FILES {
-            store_pack(std::mem::take(&mut pack), store).await?;
+            store_pack(std::mem::take(&mut pack), store, sender).await?;
             gathered = 0;
         }
     }
-    store_pack(pack, store).await
+    store_pack(pack, store, sender).await
 }
 
-async fn store_pack(pack: Vec<(Digest, Vec<u8>)>, store: &StoreHandle) -> Result<(), RequestError> {
+async fn store_pack(
+    pack: Vec<(Digest, Vec<u8>)>,
+    store: &StoreHandle,
+    sender: &Sender,
+) -> Result<(), RequestError> {
+    sender
+        .await_room(
+            store,
+            pack.iter().map(|(_, contents)| contents.len() as u64).sum(),
+        )
+        .await?;
     store
         .store_small(pack)
         .await

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 
+use muster_proto::machine::StoreEvent;
 use muster_proto::{Digest, Peer};
 use muster_store::content::{FileUse, HashTree};
 use muster_store::{ContentError, ContentStore, FetchClaim, HostShare, ShareResult};
@@ -53,8 +54,10 @@ struct StoreEvents {
     missing: Mutex<BTreeMap<Digest, Vec<WaitingPeer>>>,
     /// Contents that have started to arrive.
     started: Mutex<BTreeSet<Digest>>,
-    /// Contents that users have asked about before a submit.
-    announced: Mutex<BTreeSet<Digest>>,
+    /// Contents that users have asked about before a submit, with the numbers of their connections.
+    announced: Mutex<BTreeSet<(Digest, u64)>>,
+    /// Events that go to the state machine as they are.
+    others: Mutex<Vec<StoreEvent>>,
     changed: Notify,
 }
 
@@ -286,6 +289,16 @@ impl StoreHandle {
         Ok(())
     }
 
+    /// Removes the parts of contents that the disk has refused. They take room, and a file server
+    /// may have dropped some that count as written.
+    pub(super) async fn discard_parts(&self, digest: Digest) {
+        lock(&self.incoming_parts).remove(&digest);
+        let store = Arc::clone(&self.store);
+        if let Err(why) = blocking(move || Ok(store.remove_partial(digest)?)).await {
+            tracing::warn!(%digest, %why, "a partial file could not be removed");
+        }
+    }
+
     /// Starts to read parts of large contents that are stored or arriving; `None` if they are neither.
     ///
     /// # Errors
@@ -360,17 +373,33 @@ impl StoreHandle {
     }
 
     /// Reports that a user is about to submit tasks with these contents.
-    pub(super) fn report_announced(&self, digests: &[Digest]) {
-        lock(&self.events.announced).extend(digests);
+    pub(super) fn report_announced(&self, digests: &[Digest], sender: u64) {
+        lock(&self.events.announced).extend(digests.iter().map(|digest| (*digest, sender)));
         self.events.changed.notify_one();
     }
 
     /// Returns the contents that users have asked about since the last call.
-    pub fn take_announced(&self) -> BTreeSet<Digest> {
+    pub fn take_announced(&self) -> BTreeSet<(Digest, u64)> {
         std::mem::take(&mut lock(&self.events.announced))
     }
 
-    /// Waits until contents are missing, have started to arrive, or are announced; cancel safe.
+    /// The store.
+    pub fn contents(&self) -> &Arc<ContentStore> {
+        &self.store
+    }
+
+    /// Passes an event to the state machine.
+    pub fn report(&self, event: StoreEvent) {
+        lock(&self.events.others).push(event);
+        self.events.changed.notify_one();
+    }
+
+    /// Returns the events that were reported since the last call.
+    pub fn take_reported(&self) -> Vec<StoreEvent> {
+        std::mem::take(&mut lock(&self.events.others))
+    }
+
+    /// Waits until there is an event of any kind; cancel safe.
     pub async fn wait_for_event(&self) {
         self.events.changed.notified().await;
     }
@@ -556,14 +585,14 @@ fn run_jobs(store: &ContentStore, mut jobs: mpsc::Receiver<Job>) {
             Job::Contains(digests, answer) => {
                 let held = digests
                     .iter()
-                    .map(|digest| store.contains(*digest).is_some())
+                    .map(|digest| store.has_intact(*digest))
                     .collect();
                 answer.send(held).ok();
             }
             Job::FindLocal(wanted, peer_store, answer) => {
                 let found = wanted.into_iter().map(|wanted| {
                     let is_small = wanted.bytes <= SMALL_BYTES;
-                    store.contains(wanted.digest).is_some()
+                    store.has_intact(wanted.digest)
                         || peer_store.as_ref().filter(|_| is_small).is_some_and(
                             |(host_share, name)| host_share.copy_from(name, store, wanted),
                         )
@@ -578,9 +607,18 @@ fn run_jobs(store: &ContentStore, mut jobs: mpsc::Receiver<Job>) {
                 answer.send(stored).ok();
             }
             Job::Publish(incoming, answer) => {
-                answer.send(store.publish(incoming.partial())).ok();
+                answer
+                    .send(
+                        store
+                            .publish(incoming.partial())
+                            .inspect_err(|error| store.note_error(error)),
+                    )
+                    .ok();
             }
-            Job::Forget(digests) => digests.into_iter().for_each(|digest| remove(store, digest)),
+            Job::Forget(digests) => {
+                store.note_full_disk();
+                digests.into_iter().for_each(|digest| remove(store, digest));
+            }
         }
     }
 }
@@ -604,7 +642,7 @@ fn store_contents(store: &ContentStore, digest: Digest, contents: &[u8]) -> Stor
         writer.write_all(contents)?;
         writer.finish(Some(digest))
     });
-    store_result(stored)
+    store_result(store, stored)
 }
 
 fn write_incoming(
@@ -623,11 +661,11 @@ fn write_incoming(
         // The transfer was given up, and nothing receives this.
         Err(ContentError::Absent { digest })
     });
-    store_result(written)
+    store_result(store, written)
 }
 
-fn store_result(stored: Result<(Digest, u64), ContentError>) -> StoreResult {
-    match stored {
+fn store_result(store: &ContentStore, stored: Result<(Digest, u64), ContentError>) -> StoreResult {
+    match stored.inspect_err(|error| store.note_error(error)) {
         Ok(_) => StoreResult::Stored,
         Err(ContentError::WrongDigest { .. } | ContentError::TooLong { .. }) => {
             StoreResult::WrongContents

@@ -22,11 +22,6 @@ use crate::{Effect, RunId, RunnerCommand, StartRun, Worker};
 
 /// Waiting attempts that do not fit and are skipped in one turn, so that a turn's work is bounded.
 const SKIPPED_MAX: usize = 64;
-/// The pause before the next run when the disk was full although no other run was running.
-const FULL_DISK_PAUSE: Span = Span::secs(1);
-/// Runs that end well before one more may run at once after the disk was full.
-const SUCCESSES_PER_STEP: usize = 16;
-
 /// A position in the order in which attempts start: by priority, then by arrival.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct StartPosition {
@@ -125,9 +120,7 @@ impl Worker {
         };
         let inputs = inputs(&attempt.template, &attempt.body);
         let input = inputs.get(&digest);
-        // What is larger than the disk fits nowhere, and only the task is to blame.
-        let is_too_large =
-            input.is_some_and(|input| input.file.bytes > self.config.shape.disk_bytes);
+        let bytes = muster_sched::input_bytes(&attempt.template, &attempt.body);
         let name = input.map(|input| input.name.clone());
         let id = attempt.id(key);
         self.end_attempt(key);
@@ -139,8 +132,8 @@ impl Worker {
                 let ran = self.result_without_run(Err(Failure::InputMissing(name)));
                 self.report(id, AttemptEnd::Ran(ran));
             }
-            (FetchResult::DiskFull, _) if is_too_large => {
-                self.report(id, AttemptEnd::Lost(Loss::NoSpace));
+            (FetchResult::DiskFull, _) if self.exceeds_disk(bytes) => {
+                self.report(id, AttemptEnd::TooLarge(bytes));
             }
             (FetchResult::DiskFull, _) => self.report(id, AttemptEnd::Lost(Loss::DiskFull)),
             (FetchResult::Absent | FetchResult::Failed | FetchResult::Stored, _) => {
@@ -197,7 +190,12 @@ impl Worker {
             return;
         }
         self.paused_until = Time(0);
-        let allowed = match self.concurrent_max {
+        let concurrent_max = if self.full_disk_retries > 0 {
+            1
+        } else {
+            self.concurrent_max
+        };
+        let allowed = match concurrent_max {
             usize::MAX => usize::MAX,
             max => max.saturating_sub(self.slots.running_count()),
         };
@@ -237,7 +235,7 @@ impl Worker {
     /// Queues attempts in slots of just the resources that they ask for, strictly in order. An attempt whose start
     /// has to be known, or that needs a device, is not queued.
     fn fill_queues(&mut self, now: Time, out: &mut Vec<Effect>) {
-        if self.waiting.is_empty() {
+        if self.waiting.is_empty() || self.short_of_space.is_some() {
             return;
         }
         let (mut slots, queued_max) = self.slots.open_slots(now);
@@ -334,16 +332,12 @@ impl Worker {
         let Some(mut end) = end.or(stop.map(|_| AttemptEnd::Lost(Loss::Evicted))) else {
             return self.wait_for_resources(key);
         };
-        if let (AttemptEnd::Lost(Loss::NoSpace | Loss::DiskFull), None) = (&end, stop) {
-            let others = self.slots.running_count();
-            if others > 0 {
-                // The disk has space for fewer runs than the resources. This one goes on when another has ended.
-                (self.concurrent_max, self.successes) = (others, 0);
+        if matches!(end.loss(), Some(Loss::NoSpace | Loss::DiskFull)) {
+            if stop.is_none() && self.make_room_for(now, key, out) {
                 return self.wait_for_resources(key);
             }
-            self.paused_until = now + FULL_DISK_PAUSE;
-            if self.park_all_but(key, out) {
-                return self.wait_for_resources(key);
+            if let AttemptEnd::TooLarge(bytes) = end {
+                end = self.confirm_too_large(key, bytes);
             }
         }
         if let AttemptEnd::Ran(ran) = &mut end {
@@ -356,17 +350,7 @@ impl Worker {
                 self.report_vacated(id, ran)
             }
             AttemptEnd::Ran(ran) => self.report_run(id, ran),
-            AttemptEnd::Lost(loss) => self.report(id, AttemptEnd::Lost(loss)),
-        }
-    }
-
-    /// Counts a run that ended well: after enough of them, one more may run at once.
-    fn count_success(&mut self) {
-        self.full_disk_retries = 0;
-        self.successes += 1;
-        if self.successes >= SUCCESSES_PER_STEP {
-            self.successes = 0;
-            self.concurrent_max = self.concurrent_max.saturating_add(1);
+            AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => self.report(id, end),
         }
     }
 
@@ -426,7 +410,11 @@ impl Worker {
 
     /// Removes an attempt that has a result, and notes in that what it has followed.
     fn end_attempt_with(&mut self, key: TaskKey, ran: &mut Arc<RunResult>) {
-        if let Some(progress) = self.end_attempt(key).and_then(|it| it.body.progress) {
+        let Some(attempt) = self.end_attempt(key) else {
+            return;
+        };
+        self.cache.drop_superseded(&attempt.body, ran);
+        if let Some(progress) = attempt.body.progress {
             self.has_urgent_report |= progress.is_awaited;
             if let Some(lease) = progress.lease_ahead {
                 Arc::make_mut(ran).basis = lease.basis;
@@ -437,6 +425,9 @@ impl Worker {
     /// Removes an attempt and releases its inputs.
     fn end_attempt(&mut self, key: TaskKey) -> Option<Box<ActiveAttempt>> {
         let attempt = self.attempts.remove(&key)?;
+        if self.short_of_space.take_if(|short| *short == key).is_some() {
+            self.full_disk_retries = 0;
+        }
         self.admission.unpark(attempt.position(key));
         if attempt.stage != AttemptStage::Parked {
             self.cache

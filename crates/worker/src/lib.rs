@@ -19,6 +19,7 @@ mod activity;
 mod attempts;
 mod checkpoints;
 mod devices;
+mod full_disk;
 mod live_output;
 mod parent;
 mod replaced_project;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 
 use muster_proto::counted::{Counted, CountedWorker};
 use muster_proto::features::{FeaturedWorker, processor_level, within_offer};
+use muster_proto::machine::StoreEvent;
 use muster_proto::machine::{Deadline, FetchResult, Gate, Input, Machine, Never, Output, Relation};
 use muster_proto::outcome::{AttemptEnd, AttemptReport, RunResult};
 use muster_proto::protection::{Protection, ProtectionCounts};
@@ -94,6 +96,8 @@ pub struct Worker {
     admission: Admission<StartPosition>,
     /// The number of runs in a row that found the disk full although no other was running.
     full_disk_retries: u32,
+    /// The task whose run has last found the disk full. No run is queued while it is here.
+    short_of_space: Option<TaskKey>,
     /// The number of runs that may run at once, whatever they ask for: less than all after the disk was full.
     concurrent_max: usize,
     /// Runs that have ended well since `concurrent_max` last changed.
@@ -138,6 +142,7 @@ impl Worker {
             results: BTreeMap::new(),
             admission: Admission::default(),
             full_disk_retries: 0,
+            short_of_space: None,
             concurrent_max: usize::MAX,
             successes: 0,
             paused_until: Time(0),
@@ -468,6 +473,13 @@ impl Machine for Worker {
             // A run starts when its inputs are stored as a whole.
             Input::Arriving { .. } | Input::Announced { .. } => {}
             Input::Missed { digest } => self.replace_missing_inputs(&[digest], out),
+            Input::Store(StoreEvent::Measured(space)) => self.set_space(now, space, out),
+            Input::Store(StoreEvent::CleanRequested) => {
+                self.delete_idle_files(out);
+            }
+            Input::Store(
+                StoreEvent::SenderGone { .. } | StoreEvent::Saved(_) | StoreEvent::Loaded(..),
+            ) => {}
             Input::Drain => self.drain(out),
             Input::Local(RunnerEvent::Ended {
                 run,

@@ -1,10 +1,9 @@
 //! Staging: requests the inputs of attempts, or parks attempts while the disk is full.
 
 use muster_proto::TaskKey;
-use muster_proto::machine::Output;
 
 use crate::attempts::{AttemptStage, StartPosition};
-use crate::{Effect, RunnerCommand, Worker, forget};
+use crate::{Effect, Worker, forget};
 
 impl Worker {
     /// Requests the inputs of a new attempt, or parks it while the disk is full.
@@ -86,11 +85,7 @@ impl Worker {
             self.park(key);
         }
         self.admission.limit(self.cache.bytes_needed());
-        let idle = self.cache.evict_all();
-        let has_freed = !parked.is_empty() || !idle.is_empty();
-        out.extend(idle.into_iter().map(forget));
-        out.push(Output::Local(RunnerCommand::FreeSpace));
-        has_freed
+        self.delete_idle_files(out) || !parked.is_empty()
     }
 
     fn park(&mut self, key: TaskKey) {

@@ -159,7 +159,9 @@ impl TaskFailure {
                 Failure::Exit(_) | Failure::NoCheckpoint(_) => FailureKind::Exit(self.error.code()),
                 Failure::Signal(signal) => FailureKind::Signal(*signal),
                 Failure::TimeLimit => FailureKind::TimeLimit,
-                Failure::Exhausted { .. } => FailureKind::Exhausted,
+                Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull => {
+                    FailureKind::Exhausted
+                }
                 Failure::NotFound
                 | Failure::NoInterpreter(_)
                 | Failure::NotExecutable

@@ -302,7 +302,12 @@ impl Entry {
             Entry::HardLink(first) => {
                 let (first_dir, first) = open_parent(work, first)?;
                 remove()?;
-                rustix::fs::linkat(first_dir, &first, dir, last, AtFlags::empty())?;
+                crate::second_name::link_or_copy(
+                    first_dir.as_fd(),
+                    first.to_bytes(),
+                    dir,
+                    last.to_bytes(),
+                )?;
             }
             Entry::Symlink(target) => {
                 remove()?;

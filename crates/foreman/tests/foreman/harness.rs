@@ -125,6 +125,7 @@ impl Harness {
                 }
                 Output::Hurry { digest, urgency } => drop(self.urgencies.insert(digest, urgency)),
                 Output::Forget { digest, .. } => self.forgotten.push(digest),
+                Output::Store(request) => panic!("unexpected: {request:?}"),
                 Output::Close { link, code } => self.closed.push((link, code)),
                 Output::Local(LocalRequest::Data(request)) => self.data_requests.push(request),
                 Output::Local(LocalRequest::Log(_)) => {}

@@ -25,6 +25,7 @@ use muster_proto::wire::{
     StatusReply, StopTasks, Watch, allowed,
 };
 use muster_proto::{Digest, MasterId, Peer, Role, SourceUrl, TaskId};
+use muster_store::Durability;
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use muster_proto::certificates::as_project_owner;
@@ -120,6 +121,8 @@ pub struct ClientOptions {
     pub reconnect_timeout: Duration,
     /// The place where the master's store is found if it is on this host.
     pub share_dir: ShareDir,
+    /// Whether results are synced before the master may drop them. Not if it ends with this program.
+    pub durability: Durability,
 }
 
 impl Client {
@@ -193,13 +196,19 @@ impl Client {
             return Client::connect(options).await;
         }
         let first = ClientOptions {
+            durability: muster_store::Durability::Synced,
             reconnect_timeout: timeout,
             ..options.clone()
         };
         let client = Client::connect(first).await?;
         let address = client.address();
         client.close().await;
-        Client::connect(ClientOptions { address, ..options }).await
+        Client::connect(ClientOptions {
+            durability: muster_store::Durability::Synced,
+            address,
+            ..options
+        })
+        .await
     }
 
     /// Returns a warning if tasks have come again with other outputs since the last call.
@@ -519,8 +528,16 @@ impl Client {
         root: &Path,
         places: &Arc<ResultPlaces>,
         files: &[ResultFile],
+        durability: Durability,
     ) -> Result<(), ClientError> {
-        self.files.get_results(root, places, files).await
+        self.files
+            .get_results(root, places, files, durability)
+            .await
+    }
+
+    /// See [`ClientOptions::durability`].
+    pub fn durability(&self) -> Durability {
+        self.files.options.durability
     }
 
     /// Closes the connection after the master has received all requests.

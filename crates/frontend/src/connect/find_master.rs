@@ -171,6 +171,7 @@ impl MasterLocation {
             None => self.find(&credentials).await?,
         };
         let options = ClientOptions {
+            durability: muster_store::Durability::Synced,
             role: Role::Master,
             address,
             // The master may have been killed, and another one have its address.

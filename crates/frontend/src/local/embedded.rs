@@ -140,6 +140,7 @@ impl Federation {
         children.supervise(master);
         children.start_sites(&plan, &keys, address, true).await?;
         let client = Client::connect(ClientOptions {
+            durability: muster_store::Durability::Unsynced,
             role: Role::Master,
             address,
             project: None,

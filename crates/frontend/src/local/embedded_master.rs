@@ -10,11 +10,14 @@ use muster_node::daemon::{
     DaemonError, DaemonOptions, Discovery, MasterOptions, ShareDir, run_embedded_master,
 };
 use muster_proto::wire::QueueSize;
+use muster_store::Durability;
 use tokio::sync::oneshot;
 
 /// A running master. Dropped, it stops the master and waits for its thread.
 #[derive(Debug)]
 pub struct EmbeddedMaster {
+    /// Whether its files outlast a power cut.
+    pub durability: Durability,
     address: SocketAddr,
     stop_sender: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
@@ -39,6 +42,8 @@ pub struct EmbeddedMasterOptions {
     pub catalog: Vec<String>,
     /// Where processes of this host find its store.
     pub share_dir: ShareDir,
+    /// Whether its files outlast a power cut.
+    pub durability: Durability,
 }
 
 impl EmbeddedMaster {
@@ -61,6 +66,8 @@ impl EmbeddedMaster {
                 listen: Some(options.listen),
                 port_file: None,
                 link_rate: None,
+                durability: options.durability,
+                scratch_dir: None,
                 share_dir: Some(options.share_dir),
             },
             project: options.project,
@@ -92,6 +99,7 @@ impl EmbeddedMaster {
         let thread_ended = || DaemonError::System(io::ErrorKind::BrokenPipe.into());
         let address = started.recv().map_err(|_| thread_ended())??;
         Ok(EmbeddedMaster {
+            durability: options.durability,
             address,
             stop_sender: Some(stop_sender),
             thread: Some(thread),

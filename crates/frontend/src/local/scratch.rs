@@ -20,7 +20,7 @@ pub struct Scratch {
     path: PathBuf,
     cleanup: Cleanup,
     /// Marks the directory as in use.
-    _lock: DirLock,
+    lock: Option<DirLock>,
 }
 
 /// The treatment of a directory when its process ends.
@@ -54,7 +54,7 @@ impl Scratch {
         Ok(Scratch {
             path,
             cleanup,
-            _lock: lock,
+            lock: Some(lock),
         })
     }
 
@@ -68,7 +68,7 @@ impl Scratch {
         Ok(Scratch {
             path: path.to_owned(),
             cleanup: Cleanup::Keep,
-            _lock: lock,
+            lock: Some(lock),
         })
     }
 
@@ -88,12 +88,12 @@ impl Scratch {
     }
 }
 
-/// Creates a directory for one command below the user's state directory, and removes those of killed commands.
+/// Creates a directory for one command below the user's scratch or state directory, and removes those of killed commands.
 ///
 /// # Errors
 /// The state directory cannot be used.
 pub fn command_scratch(cleanup: Cleanup) -> Result<Scratch, CommandError> {
-    let state = dirs::state()?;
+    let state = dirs::data()?;
     let base = match cleanup {
         Cleanup::Remove => state.join("runs"),
         Cleanup::Keep => state.join("kept"),
@@ -108,7 +108,9 @@ impl Drop for Scratch {
             // Killed child processes may still write there, hence several tries. What remains is removed by a later
             // process.
             Cleanup::Remove => {
-                let remove = |_| match fs::remove_dir_all(&self.path) {
+                // NFS keeps a deleted file under another name while it is open.
+                drop(self.lock.take());
+                let remove = |_| match muster_executor::remove_tree(&self.path) {
                     Ok(()) => true,
                     Err(error) => error.kind() == io::ErrorKind::NotFound,
                 };
@@ -123,7 +125,7 @@ fn create_private_dir(path: &Path) -> io::Result<()> {
 }
 
 /// Removes directories without a lock. A new one has no lock yet, and is recognised by its age.
-fn remove_abandoned(base: &Path) {
+pub fn remove_abandoned(base: &Path) {
     let entries = fs::read_dir(base).into_iter().flatten().flatten();
     for entry in entries.take(ABANDONED_SCAN_MAX) {
         let name = entry.file_name();
@@ -137,15 +139,24 @@ fn remove_abandoned(base: &Path) {
         };
         if is_abandoned && DirLock::acquire(&entry.path()).is_ok() {
             // Another process may remove it at the same time.
-            drop(fs::remove_dir_all(entry.path()));
+            drop(muster_executor::remove_tree(&entry.path()));
         }
     }
 }
 
 /// Returns when a directory of this name was created, in milliseconds since 1970.
 fn creation_ms(name: &str) -> Option<u64> {
-    let created_ms: u64 = name.split_once('-')?.0.parse().ok()?;
-    (created_ms < u64::MAX / 2).then_some(created_ms)
+    // The base may be a user's directory, with names such as `2026-results` or `2026-12-28`.
+    let numbers: Vec<u64> = name
+        .split('-')
+        .map(|part| part.parse().ok())
+        .collect::<Option<_>>()?;
+    let [created_ms, _, _] = numbers[..] else {
+        return None;
+    };
+    (1 << 32..u64::MAX / 2)
+        .contains(&created_ms)
+        .then_some(created_ms)
 }
 
 static NEXT_NUMBER: AtomicU32 = AtomicU32::new(0);
@@ -178,8 +189,8 @@ mod tests {
         let now = wall_ms();
         let killed = base.path().join(format!("{now}-1-0"));
         let starting = base.path().join(format!("{TEMP_PREFIX}{now}-1-1"));
-        let never_started = base.path().join(format!("{TEMP_PREFIX}1000-1-2"));
-        let foreign = base.path().join("notes");
+        let never_started = base.path().join(format!("{TEMP_PREFIX}1000000000000-1-2"));
+        let foreign = base.path().join("2026-12-28");
         for path in [&killed, &starting, &never_started, &foreign] {
             create_private_dir(&path.join("within")).unwrap();
         }

@@ -115,6 +115,10 @@ impl QueueHandle {
             .map_or(RECONNECT_TIMEOUT, |_| FIRST_ANSWER_TIMEOUT);
         let options = QueueOptions {
             client: ClientOptions {
+                durability: parts
+                    .master
+                    .as_ref()
+                    .map_or(muster_store::Durability::Synced, |it| it.durability),
                 role: Role::Master,
                 address: parts.address,
                 project: parts.project,

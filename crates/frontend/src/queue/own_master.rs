@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use muster_proto::peer::is_name;
+use muster_store::Durability;
 use muster_store::HostShare;
 
 use super::CallError;
@@ -136,6 +137,11 @@ impl MasterSettings {
                 state_dir: state_dir.clone(),
                 keys_dir: keys.to_owned(),
                 register: self.register.clone(),
+                durability: if self.kept.is_some() {
+                    Durability::Synced
+                } else {
+                    Durability::Unsynced
+                },
                 keeps_event_log: self.register.is_some() || self.kept.is_some(),
                 catalog: catalog.clone(),
                 share_dir: share_dir.clone(),
@@ -151,7 +157,12 @@ impl MasterSettings {
 
 /// Creates and returns the directory that contains the directories of this user's queues.
 pub fn queues_dir() -> Result<PathBuf, CallError> {
-    state_subdirectory("queues")
+    let dir = dirs::scratch()
+        .map_err(std::io::Error::other)?
+        .map_or_else(dirs::state, Ok)?
+        .join("queues");
+    dirs::create_private(&dir)?;
+    Ok(dir)
 }
 
 /// Returns the addresses in a list with commas; by default those of `MUSTER_CATALOG`.

@@ -44,7 +44,9 @@ impl TaskError {
                 Failure::Dependency(_) => "dependency",
                 Failure::TooMuchOutput => "too_much_output",
                 Failure::LostTooOften => "lost_too_often",
-                Failure::Exhausted { .. } => "exhausted",
+                Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull => {
+                    "exhausted"
+                }
                 Failure::BadArchive { .. } => "bad_archive",
             },
             TaskError::InputUnreadable(_) => "input_missing",
@@ -132,7 +134,9 @@ impl fmt::Display for TaskError {
             }
             TaskError::Failed(Failure::TooMuchOutput) => write!(f, "wrote more than it may"),
             TaskError::Failed(Failure::LostTooOften) => write!(f, "was lost too often"),
-            TaskError::Failed(Failure::Exhausted { .. }) => write!(f, "occupied {detail}"),
+            TaskError::Failed(
+                Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull,
+            ) => write!(f, "occupied {detail}"),
             TaskError::Failed(Failure::BadArchive { .. }) => {
                 write!(f, "has an input that cannot be unpacked: {detail}")
             }
@@ -156,6 +160,12 @@ fn detail_of(failure: &Failure) -> String {
         Failure::NoCheckpoint(name) => format!("its checkpoint {name} does not change"),
         Failure::NoInterpreter(line) => format!("no interpreter {line}"),
         Failure::Dependency(task) => task.to_string(),
+        Failure::NoRoom(bytes) => {
+            format!("at least {bytes} disk bytes, for which no worker has room")
+        }
+        Failure::DirectoryFull => {
+            "all of the disk or quota of its directory, so its files may be cut short".to_owned()
+        }
         Failure::Exhausted {
             resource,
             measured,

@@ -2,6 +2,7 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use muster_proto::diagnostic::CommandError;
 use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, ReturnedFile, RunResult};
 use muster_proto::task::{FileRef, OutputLocation};
 use muster_proto::{RelPath, TaskId, os_text};
+use muster_store::{Durability, FileError};
 use muster_transfer::store_handle::blocking;
 use muster_transport::clock::wall_ms;
 
@@ -34,7 +36,7 @@ pub struct TaskStreams {
 
 /// Downloads the outputs of `outcomes` to their `destinations`, as `places` allows, and long streams
 /// to `streams_dir`. An output that cannot be written is noted in `places`, and holds up no other.
-/// For a library, so is any other file that does not arrive.
+/// So is a file that the master has lost, and for a library any other that does not arrive.
 ///
 /// # Errors
 /// The master cannot be reached or refuses, or a file for a command does not arrive.
@@ -62,18 +64,31 @@ pub async fn download(
         }
     }
     let temporary_places = Arc::new(ResultPlaces::default());
-    if !temporary.is_empty() && places.is_for_command() {
-        let targets = Vec::from_iter(temporary.into_iter().map(|it| it.target));
-        client.get_files(streams_dir, &targets).await?;
-    } else if !temporary.is_empty() {
+    if !temporary.is_empty() {
         client
-            .get_results(streams_dir, &temporary_places, &temporary)
+            .get_results(
+                streams_dir,
+                &temporary_places,
+                &temporary,
+                Durability::Unsynced,
+            )
             .await?;
     }
-    for (dir, files) in &results {
-        client.get_results(dir, places, files).await?;
-    }
     let failed = temporary_places.take_unplaced();
+    if let Some(result) = failed
+        .iter()
+        .find(|it| places.is_for_command() && !it.is_lost)
+    {
+        return Err(ClientError::File {
+            path: result.path.clone(),
+            source: Arc::new(std::io::Error::other(result.error.clone())),
+        });
+    }
+    for (dir, files) in &results {
+        client
+            .get_results(dir, places, files, client.durability())
+            .await?;
+    }
     let arrived = |file: Option<ResultFile>| {
         let path = streams_dir.join(path_of(&file.as_ref()?.target.name));
         file.filter(|_| failed.iter().all(|it| it.path != path))
@@ -85,7 +100,7 @@ pub async fn download(
         if let Some((task, ran)) = run_of(outcome) {
             let [stdout, stderr, pack] = temporary_files(task, ran).map(arrived);
             if let Some((pack, path)) = pack {
-                streams = unpack(pack, path, places, destinations(task)).await;
+                streams = unpack(pack, path, places, destinations(task), client.durability()).await;
             }
             streams.stdout = stream_contents(&ran.stdout, stdout.map(|(_, path)| path));
             streams.stderr = stream_contents(&ran.stderr, stderr.map(|(_, path)| path));
@@ -154,9 +169,11 @@ async fn unpack(
     path: PathBuf,
     places: &Arc<ResultPlaces>,
     destinations: Destinations,
+    durability: Durability,
 ) -> TaskStreams {
     let (archive, shared, task) = (path.clone(), Arc::clone(places), pack.task);
-    let unpacked = blocking(move || unpack_results(&archive, task, &shared, &destinations)).await;
+    let unpacked =
+        blocking(move || unpack_results(&archive, task, &shared, &destinations, durability)).await;
     // An archive that stays is removed with its directory.
     drop(std::fs::remove_file(&path));
     let unpacked = unpacked.unwrap_or_else(|error| Unpacked {
@@ -169,6 +186,7 @@ async fn unpack(
             task,
             path,
             file: pack,
+            is_lost: false,
             error: error.to_string(),
         };
         places.note(|notes| notes.unplaced.push(result));
@@ -189,37 +207,95 @@ pub struct KeptResults {
     pub count: u32,
     /// The first, where it should be, and why it is not.
     pub first: Option<(PathBuf, String)>,
-    /// Results that could not be kept either.
-    pub lost: Vec<(PathBuf, String)>,
+    /// Results that the master has lost.
+    pub lost: Vec<UnplacedResult>,
+    /// Results that could not be kept either. Their outcomes must not be marked as delivered.
+    pub undelivered: Vec<UnplacedResult>,
 }
 
-/// Downloads the results that could not be placed to a directory in the user's state directory, each below its task's name.
-///
-/// # Errors
-/// There is no state directory, or the master cannot be reached or refuses.
-pub async fn keep_unplaced(
-    client: &Client,
-    places: &ResultPlaces,
-) -> Result<KeptResults, CommandError> {
-    let unplaced = places.notes().unplaced;
-    let Some(first) = unplaced.first() else {
-        return Ok(KeptResults::default());
-    };
-    let dir = dirs::state()?.join("results").join(wall_ms().to_string());
-    let kept = Arc::new(ResultPlaces::default());
-    for result in &unplaced {
-        let dir = dir.join(result.task.to_string());
-        let files = std::slice::from_ref(&result.file);
-        client.get_results(&dir, &kept, files).await?;
+impl KeptResults {
+    /// Whether every result is in its place.
+    pub fn is_empty(&self) -> bool {
+        self.count == 0 && self.lost.is_empty() && self.undelivered.is_empty()
     }
-    let lost = kept.notes().unplaced.into_iter();
-    let lost: Vec<_> = lost.map(|result| (result.path, result.error)).collect();
-    Ok(KeptResults {
-        dir,
-        count: (unplaced.len() - lost.len()) as u32,
-        first: Some((first.path.clone(), first.error.clone())),
-        lost,
-    })
+
+    /// Takes the results that could not be placed, and downloads them to a directory of Muster's,
+    /// each below its task's name. Call it before their outcomes are marked as delivered.
+    ///
+    /// # Errors
+    /// There is no such directory, or the master cannot be reached or refuses.
+    pub async fn keep(
+        &mut self,
+        client: &Client,
+        places: &ResultPlaces,
+    ) -> Result<(), CommandError> {
+        // They stay noted until the end, because an interrupt may end this function early.
+        let mut unplaced = Vec::new();
+        places.note(|notes| unplaced.clone_from(&notes.unplaced));
+        let kept = Arc::new(ResultPlaces::default());
+        for result in unplaced {
+            if result.is_lost {
+                self.lost.push(result);
+                continue;
+            }
+            if self.count == 0 {
+                self.dir = dirs::data()?.join("results").join(wall_ms().to_string());
+            }
+            let dir = self.dir.join(result.task.to_string());
+            client
+                .get_results(
+                    &dir,
+                    &kept,
+                    std::slice::from_ref(&result.file),
+                    client.durability(),
+                )
+                .await?;
+            if kept.take_unplaced().is_empty() {
+                self.count += 1;
+                self.first.get_or_insert((result.path, result.error));
+            } else {
+                self.undelivered.push(result);
+            }
+        }
+        places.take_unplaced();
+        Ok(())
+    }
+
+    /// Returns the tasks whose outcomes may be marked as delivered.
+    pub fn deliverable(&self, outcomes: &[Outcome]) -> Vec<TaskId> {
+        let undelivered: BTreeSet<TaskId> = self.undelivered.iter().map(|it| it.task).collect();
+        outcomes
+            .iter()
+            .map(|it| it.task)
+            .filter(|task| !undelivered.contains(task))
+            .collect()
+    }
+
+    /// Checks that each result that the master has is stored here.
+    ///
+    /// # Errors
+    /// The first that is not.
+    pub fn check_stored(&self, client: &Client) -> Result<(), FileError> {
+        let Some(UnplacedResult {
+            task, path, error, ..
+        }) = self.undelivered.first()
+        else {
+            return Ok(());
+        };
+        let advice = match client.durability() {
+            Durability::Synced => format!(
+                "The master keeps the result; when there is room, `muster wait {}` brings it",
+                task.0
+            ),
+            Durability::Unsynced => {
+                "When there is room, --resume-failed runs the task again".to_owned()
+            }
+        };
+        Err(FileError::new(
+            path,
+            std::io::Error::other(format!("{error}. {advice}")),
+        ))
+    }
 }
 
 /// Returns the file that an output is written to as `name`, with its permissions and time.

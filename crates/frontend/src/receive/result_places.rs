@@ -7,13 +7,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use muster_proto::{Digest, TaskId};
-use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, Stat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat};
 
 use crate::ResultFile;
 use crate::records::deliveries::{Deliveries, Delivery, ResultSource};
@@ -108,13 +108,15 @@ pub struct UnplacedResult {
     pub file: ResultFile,
     /// The system's error.
     pub error: String,
+    /// Whether the master has lost it, so that no later command gets it either.
+    pub is_lost: bool,
 }
 
 impl ResultPlaces {
     /// Begins a command that returns results to `dir`, or below it.
     pub fn begin(dir: &Path) -> ResultPlaces {
         ResultPlaces {
-            since: file_system_time(dir).ok(),
+            since: Some(file_system_time(dir)),
             is_for_command: true,
             inner: Mutex::default(),
         }
@@ -276,17 +278,24 @@ impl Placed {
     }
 }
 
-/// Returns the present time as the file system of `dir` sees it, from a file without a name.
-///
-/// # Errors
-/// Such a file cannot be created there.
-pub fn file_system_time(dir: &Path) -> io::Result<FileTime> {
-    let existing = dir.ancestors().find(|dir| dir.is_dir());
-    let existing = existing.filter(|dir| !dir.as_os_str().is_empty());
-    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-    let mode = Mode::RUSR | Mode::WUSR;
-    let file = rustix::fs::openat(CWD, existing.unwrap_or(Path::new(".")), flags, mode)?;
-    Ok(change_time(&rustix::fs::fstat(file.as_fd())?))
+/// Returns the present time as the file system of `dir` sees it, which may be the clock of a server.
+/// Where no file can be created, it is the time of this host.
+pub fn file_system_time(dir: &Path) -> FileTime {
+    let existing = dir
+        .ancestors()
+        .find(|dir| dir.is_dir())
+        .unwrap_or(Path::new("."));
+    let probe = File::open(existing).and_then(muster_store::create_probe_file);
+    probe
+        .and_then(|file| Ok(change_time(&rustix::fs::fstat(file)?)))
+        .unwrap_or_else(|_| {
+            let now_ms = muster_transport::clock::wall_ms();
+            // The end of this millisecond.
+            (
+                (now_ms / 1_000) as i64,
+                (now_ms % 1_000) as i64 * 1_000_000 + 999_999,
+            )
+        })
 }
 
 fn change_time(found: &Stat) -> FileTime {

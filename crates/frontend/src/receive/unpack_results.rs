@@ -7,9 +7,12 @@ use std::sync::Arc;
 
 use muster_proto::task::{FileAttributes, FileRef, OutputLocation};
 use muster_proto::{Digest, RelPath, TaskId};
+use muster_store::Durability;
 use tar::{Archive, Entry, EntryType};
 
-use crate::connect::client::write_files::{OutputDir, WriteResult, path_of};
+use crate::connect::client::write_files::{
+    BATCH_FILES_MAX, OutputDir, TempFile, path_of, publish_all,
+};
 use crate::receive::destinations::Destinations;
 use crate::receive::result_places::ResultPlaces;
 use crate::{DownloadTarget, ResultFile};
@@ -45,9 +48,11 @@ pub(super) fn unpack_results(
     task: TaskId,
     places: &Arc<ResultPlaces>,
     destinations: &Destinations,
+    durability: Durability,
 ) -> io::Result<Unpacked> {
     let mut archive = Archive::new(BufReader::new(File::open(pack)?));
     let mut unpacked = Unpacked::default();
+    let mut batch = Vec::new();
     for entry in archive.entries()? {
         let mut entry = entry?;
         let wanted = RelPath::of_bytes(&entry.path_bytes()).ok();
@@ -73,55 +78,81 @@ pub(super) fn unpack_results(
             attributes: Some(attributes_of(&mut entry)?),
         };
         let path = dir.join(path_of(&file.target.name));
-        match place_entry(&mut entry, &dir, &file, places) {
-            Ok(()) if is_file => unpacked.files.push(UnpackedFile {
-                name,
-                path,
-                bytes: file.target.file.bytes,
-            }),
-            Ok(()) => {}
+        if !is_file || batch.len() == BATCH_FILES_MAX {
+            unpacked.publish(std::mem::take(&mut batch));
+        }
+        match write_entry(&mut entry, &dir, &file, places, durability) {
+            Ok(written) => batch.extend(written.map(|it| {
+                (
+                    it,
+                    UnpackedFile {
+                        name,
+                        path,
+                        bytes: file.target.file.bytes,
+                    },
+                )
+            })),
             Err(error) => {
                 unpacked.failure.get_or_insert((path, error));
             }
         }
     }
+    unpacked.publish(batch);
     Ok(unpacked)
 }
 
-fn place_entry(
+impl Unpacked {
+    /// Gives written files their names.
+    fn publish(&mut self, batch: Vec<(TempFile, UnpackedFile)>) {
+        let (written, files): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        for (file, result) in files.into_iter().zip(publish_all(&written)) {
+            match result {
+                Ok(()) => self.files.push(file),
+                Err(error) => {
+                    self.failure.get_or_insert((file.path, error));
+                }
+            }
+        }
+    }
+}
+
+/// Creates a directory or a link, or writes a file and returns it.
+fn write_entry(
     entry: &mut Entry<'_, impl Read>,
     dir: &Path,
     file: &ResultFile,
     places: &Arc<ResultPlaces>,
-) -> io::Result<()> {
+    durability: Durability,
+) -> io::Result<Option<TempFile>> {
     let path = dir.join(path_of(&file.target.name));
-    let dir = OutputDir::open(dir, places)?;
+    let dir = OutputDir::open(dir, places, durability)?;
     let attributes = file.attributes.unwrap_or_default();
     let kind = entry.header().entry_type();
     if kind.is_dir() {
         places.add_directory(file.task, path);
-        return dir.create_directory(&file.target.name, attributes);
+        return dir
+            .create_directory(&file.target.name, attributes)
+            .map(|()| None);
     }
     if kind.is_symlink() {
         let target = entry.link_name_bytes().unwrap_or_default();
-        return dir.create_link(&file.target.name, &target, file.task);
+        return dir
+            .create_link(&file.target.name, &target, file.task)
+            .map(|()| None);
     }
     let mut temp = dir.create_file(file)?;
-    let mut hasher = blake3::Hasher::new();
+
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let count = entry.read(&mut chunk)?;
         if count == 0 {
             break;
         }
-        hasher.update(&chunk[..count]);
+
         temp.write(&chunk[..count])?;
     }
     // The archive as a whole was verified when it arrived.
-    match temp.finish(Digest(*hasher.finalize().as_bytes()))? {
-        WriteResult::Written => Ok(()),
-        WriteResult::DigestMismatch => Err(io::ErrorKind::InvalidData.into()),
-    }
+    temp.complete().map(Some)
 }
 
 fn attributes_of(entry: &mut Entry<'_, impl Read>) -> io::Result<FileAttributes> {

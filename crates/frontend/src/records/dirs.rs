@@ -4,8 +4,10 @@ use std::env;
 use std::fs;
 use std::path::PathBuf;
 
+use muster_proto::diagnostic::CommandError;
 use muster_proto::diagnostic::Diagnostic;
 use muster_store::DiskHashCache;
+use muster_store::FileError;
 pub use muster_store::create_private;
 
 /// Returns the directory of the user's personal authority: `MUSTER_KEYS`, or `muster` in the configuration directory.
@@ -36,6 +38,55 @@ pub fn state() -> Result<PathBuf, NoHome> {
         Some(state) => Ok(state),
         None => Ok(base("XDG_STATE_HOME", ".local/state")?.join("muster")),
     }
+}
+
+/// Returns the directory that `MUSTER_SCRATCH` names.
+pub fn named_scratch() -> Option<PathBuf> {
+    std::path::absolute(directory("MUSTER_SCRATCH")?).ok()
+}
+
+/// Returns this user's directory below a scratch directory, which other users and programs share.
+pub fn own_below(base: &std::path::Path) -> PathBuf {
+    base.join(format!("muster-{}", rustix::process::geteuid().as_raw()))
+}
+
+/// Creates and returns this user's directory below `MUSTER_SCRATCH`, if that is set.
+///
+/// # Errors
+/// It cannot be used.
+pub fn scratch() -> Result<Option<PathBuf>, FileError> {
+    let Some(dir) = named_scratch().map(|base| own_below(&base)) else {
+        return Ok(None);
+    };
+    let explain = |error: std::io::Error| {
+        std::io::Error::new(
+            error.kind(),
+            format!("{error}; MUSTER_SCRATCH names this place"),
+        )
+    };
+    muster_store::claim_private(&dir).map_err(|error| FileError::new(&dir, explain(error)))?;
+    Ok(Some(dir))
+}
+
+/// Returns the directory for caches, sandboxes and other large files: [`scratch`], or else [`state`].
+///
+/// # Errors
+/// It cannot be used, or there is no home directory.
+pub fn data() -> Result<PathBuf, CommandError> {
+    Ok(scratch()?.map_or_else(state, Ok)?)
+}
+
+/// Lists the directories of running and killed commands, begun with `MUSTER_SCRATCH` or without.
+pub fn command_dirs() -> impl Iterator<Item = PathBuf> {
+    let bases = state().into_iter().chain(scratch().ok().flatten());
+    bases
+        .flat_map(|base| {
+            fs::read_dir(base.join("runs"))
+                .into_iter()
+                .flatten()
+                .flatten()
+        })
+        .map(|entry| entry.path())
 }
 
 /// Opens the cache of digests of large files. Without a state directory, nothing is cached.

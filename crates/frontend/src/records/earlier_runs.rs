@@ -1,7 +1,9 @@
 //! What the recorded runs of one directory have done last with each task.
 
 use std::collections::{HashMap, HashSet};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::{fs::File, io};
 
 use super::run_record::{Entry, RunRecord, RunStart, TaskEntry, run_numbers};
 use crate::FileError;
@@ -129,14 +131,22 @@ impl EarlierRuns {
         self.commands.get(&short_digest(&command)).copied()
     }
 
-    /// Returns whether an output of a task is gone, or a later run has replaced it.
+    /// Returns whether an output of a task is gone or damaged, or a later run has replaced it.
     pub fn has_lost_output(&self, task: &TaskEntry) -> bool {
         let own_run = self.tasks.get(&task.identity).map(|it| it.run);
-        task.delivered.iter().any(|(path, digest)| {
-            let last = self.contents.get(&short_digest(path));
-            last.is_some_and(|(last, run)| last != digest && Some(*run) > own_run)
-                || local_path(path).symlink_metadata().is_err()
-        })
+        task.delivered
+            .iter()
+            .enumerate()
+            .any(|(at, (path, digest))| {
+                let last = self.contents.get(&short_digest(path));
+                last.is_some_and(|(last, run)| last != digest && Some(*run) > own_run)
+                    || is_damaged(
+                        &local_path(path),
+                        task.delivered_bytes.get(at).copied().unwrap_or(0),
+                        *digest,
+                    )
+                    .unwrap_or(true)
+            })
     }
 
     /// Returns the last run with this job log.
@@ -147,3 +157,25 @@ impl EarlierRuns {
             .rfind(|start| start.job_log == job_log)
     }
 }
+
+/// Returns whether a delivered file looks as after a power cut: it is shorter, or its end has become
+/// zeros. Only then is it read as a whole, because the outputs of a run may be terabytes.
+fn is_damaged(path: &Path, bytes: u64, digest: u64) -> io::Result<bool> {
+    let found = path.symlink_metadata()?;
+    if !found.is_file() || found.len() != bytes || bytes == 0 {
+        return Ok(found.is_file() && found.len() < bytes);
+    }
+    let Ok(file) = File::open(path) else {
+        return Ok(false);
+    };
+    let mut end = vec![0; bytes.min(END_BYTES) as usize];
+    file.read_exact_at(&mut end, bytes.saturating_sub(END_BYTES))?;
+    if end.iter().any(|byte| *byte != 0) {
+        return Ok(false);
+    }
+    let hash = blake3::Hasher::new().update_reader(file)?.finalize();
+    Ok(super::run_record::short_contents(muster_proto::Digest(*hash.as_bytes())) != digest)
+}
+
+/// More than the zeros with which a tar archive ends.
+const END_BYTES: u64 = 16 << 10;

@@ -54,11 +54,10 @@ impl LeftResults {
     /// Finds the results of killed runs that wrote `job_log`.
     pub fn find(job_log: &Path) -> LeftResults {
         let mut left = LeftResults::default();
-        let (Ok(state), Ok(job_log)) = (dirs::state(), std::path::absolute(job_log)) else {
+        let Ok(job_log) = std::path::absolute(job_log) else {
             return left;
         };
-        let runs = fs::read_dir(state.join("runs")).into_iter().flatten();
-        for run in runs.flatten().map(|entry| entry.path()) {
+        for run in dirs::command_dirs() {
             let is_same = fs::read(run.join(JOB_LOG_FILE))
                 .is_ok_and(|path| OsStr::from_bytes(&path) == job_log.as_os_str());
             // A run that is alive holds the lock.

@@ -138,6 +138,9 @@ pub struct TaskEntry {
     /// The paths of its first outputs, each with a digest of its contents. That of a directory is 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub delivered: Vec<(String, u64)>,
+    /// The lengths of the first of these: those that Muster has written.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub delivered_bytes: Vec<u64>,
 }
 
 /// Returns the part of a file's digest that records keep.

@@ -19,13 +19,7 @@ pub struct RunningRun {
 
 /// Lists those of the user on this host, by name.
 pub fn running_runs() -> Vec<RunningRun> {
-    let Ok(state) = dirs::state() else {
-        return Vec::new();
-    };
-    let entries = fs::read_dir(state.join("runs")).into_iter().flatten();
-    let runs = entries
-        .flatten()
-        .filter_map(|entry| find_run(&entry.path()));
+    let runs = dirs::command_dirs().filter_map(|dir| find_run(&dir));
     let mut runs: Vec<RunningRun> = runs.collect();
     runs.sort_by(|a, b| a.name.cmp(&b.name));
     runs

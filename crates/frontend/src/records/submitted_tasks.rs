@@ -156,7 +156,7 @@ impl SubmitRecorder {
         let dir = dir_of(master)?;
         let file = open_for_append(&dir).map_err(|source| FileError::new(&dir, source))?;
         Ok(SubmitRecorder {
-            began: file_system_time(&dir).ok(),
+            began: Some(file_system_time(&dir)),
             dir,
             file,
             description: SubmitDescription::default(),

@@ -169,7 +169,9 @@ fn numbers(error: Option<&TaskError>, is_output_missing: bool) -> (i32, i32) {
             | TaskError::InputUnreadable(_),
         ) => (INPUT_MISSING, NOT_RUN),
         Some(TaskError::Failed(Failure::TimeLimit)) => (MAX_RUN_TIME, KILLED),
-        Some(TaskError::Failed(Failure::Exhausted { .. })) => (RESOURCE_EXHAUSTION, KILLED),
+        Some(TaskError::Failed(
+            Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull,
+        )) => (RESOURCE_EXHAUSTION, KILLED),
         Some(TaskError::Failed(Failure::TooMuchOutput)) => (STDOUT_MISSING, KILLED),
         Some(TaskError::Failed(Failure::LostTooOften)) => (MAX_RETRIES, NOT_RUN),
         Some(TaskError::Failed(Failure::CannotStart(_))) => (FORSAKEN, NOT_RUN),

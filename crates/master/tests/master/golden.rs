@@ -73,7 +73,10 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
         })),
         MasterEvent::LeasedAhead(_) => Some(MasterEvent::KeysReclaimed(vec![TaskId(300)])),
         MasterEvent::KeysReclaimed(_) => Some(MasterEvent::KeysReleased(vec![TaskId(300)])),
-        MasterEvent::KeysReleased(_) => Some(MasterEvent::Restored(counters())),
+        MasterEvent::KeysReleased(_) => {
+            Some(MasterEvent::StreamsPacked(digest(7), vec![TaskId(300)]))
+        }
+        MasterEvent::StreamsPacked(..) => Some(MasterEvent::Restored(counters())),
         MasterEvent::Restored(part) => next_part(part).map(MasterEvent::Restored),
     };
     let opened = MasterEvent::Opened(Opened {
@@ -87,7 +90,7 @@ fn samples() -> Vec<(&'static str, MasterEvent)> {
 }
 
 /// The files of the records, in the order of [`next`] and [`next_part`].
-const NAMES: [&str; 48] = [
+const NAMES: [&str; 49] = [
     "1-opened.1",
     "2-submitted.1",
     "3-accounted.1",
@@ -116,6 +119,7 @@ const NAMES: [&str; 48] = [
     "27-leased-ahead.1",
     "28-keys-reclaimed.1",
     "29-keys-released.1",
+    "30-streams-packed.1",
     "11-restored-counters.1",
     "11-restored-templates.1",
     "11-restored-open.1",

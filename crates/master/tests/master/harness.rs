@@ -145,6 +145,7 @@ impl Harness {
                 } => self.fetches.push((link, digest, bytes)),
                 Output::Hurry { .. } => {}
                 Output::Forget { digest, .. } => self.forgotten.push(digest),
+                Output::Store(request) => panic!("unexpected: {request:?}"),
                 Output::Close { link, code } => self.closed.push((link, code)),
                 Output::Local(request) => self.log_requests.push(request),
             }

@@ -33,7 +33,10 @@ fn tasks_beyond_a_limit_are_refused_until_others_have_ended() {
 fn common_inputs_stay_while_their_session_is_connected_or_a_retry_needs_them() {
     let mut harness = Harness::new();
     let (user, worker) = (harness.add_user(), harness.add_worker("w1", 2));
-    harness.input(Input::Announced { digest: digest(2) });
+    harness.input(Input::Announced {
+        sender: 1,
+        digest: digest(2),
+    });
     harness.submit(user, 1, with_input(1), 1);
     harness.submit(user, 2, with_input(2), 1);
     let attempts = harness.take_assigned(worker);
@@ -62,7 +65,10 @@ fn a_session_that_connects_again_goes_on_with_the_template_of_its_open_tasks() {
 fn a_file_that_a_user_has_asked_about_waits_a_day_for_the_submit() {
     let mut harness = Harness::new();
     harness.submit_tasks(with_input(1), 1);
-    harness.input(Input::Announced { digest: digest(1) });
+    harness.input(Input::Announced {
+        sender: 1,
+        digest: digest(1),
+    });
     let user = harness.add_user();
     harness.cancel(user, &[(1, 1)]);
     harness.advance(UNNEEDED_GRACE);

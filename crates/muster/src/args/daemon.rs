@@ -8,6 +8,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use muster_frontend::records::dirs;
 use muster_node::daemon::{DaemonError, DaemonOptions, Discovery, ShareDir};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_store::Durability;
 use muster_transport::endpoint::LinkRate;
 use muster_transport::keys::JoinedHost;
 
@@ -56,6 +57,30 @@ impl DaemonArgs {
         listen: Option<SocketAddr>,
     ) -> Result<DaemonOptions, CommandError> {
         self.options_with_keys(self.keys_dir()?, state_dir, listen)
+    }
+
+    /// Returns the options of a master or foreman, whose files `MUSTER_SCRATCH` moves.
+    ///
+    /// # Errors
+    /// As [`DaemonArgs::options`], or that directory cannot be used.
+    pub fn options_with_scratch(
+        &self,
+        state_dir: PathBuf,
+        listen: SocketAddr,
+    ) -> Result<DaemonOptions, CommandError> {
+        // The whole state of an embedded federation is there already.
+        let scratch_dir = if self.is_embedded() {
+            None
+        } else {
+            dirs::scratch()?
+        };
+        scratch_dir
+            .iter()
+            .for_each(|dir| crate::task_protection::register_hidden_dir(dir));
+        Ok(DaemonOptions {
+            scratch_dir,
+            ..self.options(state_dir, Some(listen))?
+        })
     }
 
     /// Returns the directory of the keys.
@@ -107,6 +132,12 @@ impl DaemonArgs {
             listen_tcp: self.listen_tcp.clone(),
             port_file: self.port_file.clone(),
             link_rate: None,
+            scratch_dir: None,
+            durability: if self.is_embedded() {
+                Durability::Unsynced
+            } else {
+                Durability::Synced
+            },
             share_dir: None,
         })
     }

@@ -15,7 +15,7 @@ use muster_frontend::describe::task_options::{PassedVariables, TaskOptions, sele
 use muster_frontend::local::embedded::{Federation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::destinations::Destinations;
-use muster_frontend::receive::download::{download, keep_unplaced};
+use muster_frontend::receive::download::{KeptResults, download};
 use muster_frontend::receive::notes::{RunNotes, Syntax};
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::submit::submit_ensemble::{
@@ -253,7 +253,8 @@ async fn run_task(
         Destinations::Below(PathBuf::from("."))
     })
     .await?;
-    let kept = keep_unplaced(client, &places).await?;
+    let mut kept = KeptResults::default();
+    kept.keep(client, &places).await?;
     eprint!("{}", describe_unplaced(&kept));
     let mut patterns = UnmatchedPatterns::of_spec(spec);
     for streams in &written {
@@ -273,7 +274,12 @@ async fn run_task(
         }
     }
     patterns.warn();
+    kept.check_stored(client)?;
+    crate::output::store_printed(client.durability())?;
     client.mark_delivered(&[outcome.task]).await?;
+    if outcome.is_done() && !kept.is_empty() {
+        return Ok(1);
+    }
     Ok(match is_interrupted && outcome.is_cancelled() {
         true => INTERRUPTED,
         false => exit_code(&outcome),

@@ -16,7 +16,7 @@ use muster_proto::diagnostic::CommandError;
 
 use crate::args::values::{parse_name, parse_size};
 use crate::args::{DaemonArgs, DiscoveryArgs, LinkArgs, NoCatalog, NoParent};
-use crate::defaults::{CACHE_BYTES, FOREMAN_PORT};
+use crate::defaults::{FOREMAN_PORT, cache_bytes};
 use crate::pool_link::ClientLink;
 
 /// Run a foreman, which schedules the workers of a site
@@ -48,7 +48,7 @@ pub struct ForemanArgs {
     /// Give a project a larger part of the site than others, such as --weight genome=3
     #[arg(long, value_name = "PROJECT=N", value_parser = parse_weight)]
     weight: Vec<(String, Weight)>,
-    /// Size limit of the file cache
+    /// Size limit of the file cache [default: 50 GiB, or 5 GiB in a home directory on a file server; less if the disk needs it]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     cache: Option<u64>,
     /// Where to fetch large files from: `url`, with curl, if a task names the file by URL, else its parent; or always its
@@ -90,7 +90,12 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
     };
     let rules = follow_rules(state_dir.clone(), args.weight.clone())?;
     let listen = any_address(FOREMAN_PORT);
-    let options = args.daemon.options(state_dir, Some(listen))?;
+    let options = args.daemon.options_with_scratch(state_dir, listen)?;
+    let place = options
+        .scratch_dir
+        .clone()
+        .unwrap_or_else(|| options.state_dir.join(daemon::STORE_DIR));
+    let cache_bytes_max = args.cache.unwrap_or_else(|| cache_bytes(&place));
     let parents = parents.iter().map(|text| given_address(text));
     let projects = match &args.projects {
         Some(projects) => Some(projects.clone()),
@@ -116,7 +121,7 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
         name: args.name.clone(),
         parents: parents.collect::<Result<_, _>>()?,
         discovery: discovery.map(|discovery| (discovery, projects)),
-        cache_bytes_max: args.cache.unwrap_or(CACHE_BYTES),
+        cache_bytes_max,
         urls: args.file_source,
         rules,
         data: args.data.iter().cloned().collect(),

@@ -153,6 +153,9 @@ fn of_master(event: &master::MasterEvent) -> Result<Value, InvalidRecord> {
         master::MasterEvent::OutputsDropped(tasks) => event_json("outputs_dropped", tasks),
         master::MasterEvent::KeysReclaimed(tasks) => event_json("keys_reclaimed", tasks),
         master::MasterEvent::KeysReleased(tasks) => event_json("keys_released", tasks),
+        master::MasterEvent::StreamsPacked(pack, tasks) => {
+            event_json("streams_packed", &(pack, tasks))
+        }
         master::MasterEvent::DataRead(digest, path) => event_json("data_read", &(digest, path)),
         master::MasterEvent::Outdated(task, last) => event_json("outdated", &(task, last)),
         master::MasterEvent::LeasedAhead(leased) => event_json("leased_ahead", leased),

@@ -112,7 +112,7 @@ fn run(args: &MasterArgs, project: &str) -> Result<(), CommandError> {
         Some(projects.join(project))
     };
     let listen = any_address(PORT);
-    let options = args.daemon.options(state_dir, Some(listen))?;
+    let options = args.daemon.options_with_scratch(state_dir, listen)?;
     if let Some(address) = args.web {
         serve_pages(project, &options.keys_dir, address)?;
     }

@@ -24,7 +24,7 @@ use muster_frontend::describe::in_place::MarkerLifetime;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::embedded::{Federation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
-use muster_frontend::receive::download::{KeptResults, keep_unplaced};
+use muster_frontend::receive::download::KeptResults;
 use muster_frontend::receive::notes::{RunNotes, Syntax};
 use muster_frontend::receive::result_places::{ResultNotes, ResultPlaces};
 use muster_frontend::records::dirs;
@@ -279,6 +279,7 @@ async fn execute(
         tally: Tally::new(total),
         rows: TaskRows::default(),
         taken: Vec::new(),
+        kept: KeptResults::default(),
         waiting_hint: args.waiting_hint(),
     };
     execution.take_up(resumption.taken_up)?;
@@ -287,7 +288,8 @@ async fn execute(
         Err(error) => Err(error),
     };
     execution.find_losses().await;
-    let kept = keep_unplaced(client, &execution.places).await?;
+    let mut kept = std::mem::take(&mut execution.kept);
+    kept.keep(client, &execution.places).await?;
     let events = args.keep_events(client, master_use, &scratch).await;
     execution.patterns.warn();
     let notes = (&execution.notes, &execution.places.notes());
@@ -300,9 +302,9 @@ async fn execute(
     if args.keep {
         eprintln!(" logs and journals: {}", scratch.path().display());
     }
+    eprint!("{}", describe_unplaced(&kept));
     let end = end?;
     args.write_report(events.as_deref())?;
-    eprint!("{}", describe_unplaced(&kept));
     print_summary(args, end, &tally, notes, elapsed);
     Ok(exit_code(end, &tally, &kept))
 }
@@ -349,7 +351,7 @@ fn exit_code(end: Completion, tally: &Tally, kept: &KeptResults) -> ExitCode {
         Completion::OutputClosed => ExitCode::OutputClosed,
         Completion::Complete if tally.failed > 0 => ExitCode::Failed,
         Completion::Complete if tally.cancelled > 0 => ExitCode::Cancelled,
-        Completion::Complete if kept.first.is_some() => ExitCode::Failed,
+        Completion::Complete if !kept.is_empty() => ExitCode::Failed,
         Completion::Complete => ExitCode::Success,
     }
 }

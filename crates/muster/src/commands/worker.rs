@@ -1,12 +1,13 @@
 //! `muster worker`: runs tasks on this host.
 
+pub mod state_dir;
 mod timed_exit;
 
 use std::collections::BTreeSet;
 use std::env;
-use std::fs::{self, DirBuilder};
+use std::fs::{self};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -18,7 +19,6 @@ use muster_frontend::FileError;
 use muster_frontend::connect::address::given_address;
 use muster_frontend::connect::joined;
 use muster_frontend::describe::task_options::values::parse_resource;
-use muster_frontend::local::scratch::{Cleanup, Scratch};
 use muster_frontend::records::dirs;
 use muster_node::catalog::NamePattern;
 use muster_node::daemon::{
@@ -27,12 +27,11 @@ use muster_node::daemon::{
 use muster_node::host::{self, gpu_features, host_features};
 use muster_node::task_runner::TaskProtection;
 use muster_node::task_runner::{EnvSource, Gpus};
-use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_proto::diagnostic::CommandError;
 use muster_proto::fit::usable_time;
 use muster_proto::limits::WORKER_DISK_BYTES;
 use muster_proto::served_people::ServedPeople;
 use muster_proto::{Resources, Span, Time};
-use muster_store::DirLock;
 use muster_transport::certificates::redeem_worker_token;
 use muster_transport::clock::Clock;
 use muster_transport::identity::{Credentials, IdentityError, Token};
@@ -42,7 +41,7 @@ use crate::args::values::{parse_cores, parse_memory, parse_name, parse_size, par
 use crate::args::{
     CatalogAddressArgs, DaemonArgs, LinkArgs, NoParent, PersonArgs, counted_resources,
 };
-use crate::defaults::{CACHE_BYTES, KEPT_SANDBOXES};
+use crate::defaults::KEPT_SANDBOXES;
 use crate::task_protection::ProtectionArgs;
 
 /// Run a worker, which runs tasks on this host
@@ -93,7 +92,7 @@ pub struct WorkerArgs {
     /// Give each task processors of its own, as many as it has cores. Without this it may use more while others do not need theirs
     #[arg(long)]
     pin: bool,
-    /// Size limit of the file cache
+    /// Size limit of the file cache [default: 50 GiB, or 5 GiB in a home directory on a file server; less if the disk needs it]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     cache: Option<u64>,
     /// Where to fetch large files from: other workers of its `site`, which it serves as well, and else its parent; or
@@ -144,22 +143,16 @@ pub struct WorkerArgs {
 /// Runs a worker until it is told to exit.
 pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let clock = Clock::start();
-    let below = args.state_below.clone().or_else(|| {
-        let has_own = args.daemon.state_dir.is_some() || args.daemon.is_embedded();
-        host::job_scratch().filter(|_| !has_own)
-    });
-    let below = below.map(|base| {
-        Scratch::create(&base, Cleanup::Remove).map_err(|source| FileError::new(&base, source))
-    });
     // It is removed when the worker exits.
-    let scratch = below.transpose()?;
-    let dir = scratch
-        .as_ref()
-        .map(|scratch| scratch.path().join("worker"));
+    let job_dir = args.job_dir()?;
+    let dir = job_dir.as_ref().map(state_dir::JobDir::state_dir);
     let (state_dir, lock) = match dir.as_ref().or(args.daemon.state_dir.as_ref()) {
         Some(dir) => (dir.clone(), daemon::lock_state_dir(dir)?),
-        None => lock_free_state_dir()?,
+        None => state_dir::lock_free_state_dir()?,
     };
+    let cache_bytes_max = args
+        .cache
+        .unwrap_or_else(|| crate::defaults::cache_bytes(&state_dir));
     muster_executor::save_address_space();
     let ends = args.time_left().map(|left| clock.now() + left);
     let parent = args.parent()?;
@@ -189,7 +182,7 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
         counted: counted_resources(&args.resource)?,
         parent,
         shape,
-        cache_bytes_max: args.cache.unwrap_or(CACHE_BYTES),
+        cache_bytes_max,
         source: args.file_source,
         features: args.all_features(gpus.count()),
         gpus,
@@ -213,6 +206,18 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
 }
 
 impl WorkerArgs {
+    /// Creates a temporary state directory, if the worker belongs to a pool or a batch job.
+    fn job_dir(&self) -> Result<Option<state_dir::JobDir>, CommandError> {
+        if let Some(base) = &self.state_below {
+            return Ok(Some(state_dir::JobDir::below(base)?));
+        }
+        let has_own = self.daemon.state_dir.is_some() || self.daemon.is_embedded();
+        let is_job = self.identity.is_some() || host::is_in_batch_job();
+        (is_job && !has_own)
+            .then(state_dir::JobDir::create)
+            .transpose()
+    }
+
     /// Returns the options that all daemons have, and the limits of this worker's tasks.
     fn daemon_options(
         &self,
@@ -369,69 +374,8 @@ fn parse_file_source(text: &str) -> Result<FileSource, String> {
     }
 }
 
-/// Locks the first state directory of this user and host that no running worker uses. Its cache is used again.
-///
-/// Hosts may share a home directory without sharing its locks, so the host's name is a part of the path.
-fn lock_free_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
-    let workers = dirs::state()?.join("workers");
-    let host = daemon::host_name();
-    for n in 1..=WORKERS_PER_HOST_MAX {
-        let dir = workers.join(format!("{host}-{n}"));
-        take_over(&workers.join(n.to_string()), &dir);
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
-        made.map_err(|source| FileError::new(&dir, source))?;
-        if let Ok(lock) = DirLock::acquire(&dir) {
-            return Ok((dir, lock));
-        }
-    }
-    Err(TooManyWorkers.into())
-}
-
-/// Renames the state directory of an earlier release, whose path was without a host, unless a worker uses it.
-fn take_over(former: &Path, dir: &Path) {
-    if former.exists()
-        && !dir.exists()
-        && let Ok(_lock) = DirLock::acquire(former)
-    {
-        // If that fails, the cache begins anew.
-        fs::rename(former, dir).ok();
-    }
-}
-
-/// Running workers hold every state directory.
-#[derive(Debug, thiserror::Error)]
-#[error("too many workers of yours run on this host; give this one a --state-dir")]
-struct TooManyWorkers;
-
-impl Diagnostic for TooManyWorkers {
-    fn code(&self) -> &'static str {
-        "MU0201"
-    }
-}
-
 /// The hidden first argument of the process that forks the supervisors of a worker's slots.
 pub const FORK_SERVER: &str = "__fork-server";
 
 /// The time for which a worker asks for its identity by a token, unless it has a `--parent-timeout`.
 const TOKEN_PATIENCE: Span = Span::secs(300);
-/// Workers of one user on one host that may run without `--state-dir`.
-const WORKERS_PER_HOST_MAX: u32 = 1_024;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_directory_of_an_earlier_release_is_taken_over_once_it_is_free() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let (former, new) = (dir.path().join("1"), dir.path().join("node7-1"));
-        fs::create_dir(&former).expect("a directory");
-        fs::write(former.join("cached"), "a file").expect("a disk");
-        let used = DirLock::acquire(&former).expect("nobody has it");
-        take_over(&former, &new);
-        assert!(!new.exists());
-        drop(used);
-        take_over(&former, &new);
-        assert!(new.join("cached").exists() && !former.exists());
-    }
-}

@@ -27,3 +27,23 @@ pub fn print_error(error: &dyn Diagnostic) {
 pub fn stdout_error(source: io::Error) -> FileError {
     FileError::new("standard output", source)
 }
+
+/// Checks that what was printed has reached its disk, where a standard stream is a file. That may be
+/// the only copy of what tasks have printed (X10).
+///
+/// # Errors
+/// The disk is full or fails.
+pub fn store_printed(durability: muster_store::Durability) -> Result<(), muster_store::FileError> {
+    for (name, stream) in [
+        ("standard output", rustix::stdio::stdout()),
+        ("standard error", rustix::stdio::stderr()),
+    ] {
+        if let Ok(file) = stream.try_clone_to_owned().map(std::fs::File::from)
+            && file.metadata().is_ok_and(|it| it.is_file() && it.len() > 0)
+        {
+            muster_store::publish::flush(&file, durability)
+                .map_err(|error| muster_store::FileError::new(name, error))?;
+        }
+    }
+    Ok(())
+}

@@ -20,8 +20,14 @@ pub fn describe_unplaced(kept: &KeptResults) -> String {
             shown(&kept.dir)
         );
     }
-    for (path, error) in &kept.lost {
-        let _ = writeln!(text, " {} is lost: {error}", shown(path));
+    for lost in &kept.lost {
+        let _ = writeln!(
+            text,
+            " {} of {} is lost: {}; submit the task again",
+            shown(&lost.path),
+            lost.task,
+            lost.error
+        );
     }
     text
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::destinations::Destinations;
-use muster_frontend::receive::download::{TaskStreams, download, keep_unplaced};
+use muster_frontend::receive::download::{KeptResults, TaskStreams, download};
 use muster_frontend::receive::notes::{RunNotes, TaskFacts};
 use muster_frontend::receive::result_places::{ResultPlaces, TaskOrigin};
 use muster_frontend::records::deliveries::ResultSource;
@@ -219,7 +219,8 @@ impl<'a> Receiver<'a> {
             }
         }
         self.entries.write();
-        self.keep_unplaced().await?;
+        let kept = self.keep_unplaced().await?;
+        let delivered = kept.deliverable(outcomes);
         if let Some(warning) = self.client.take_restore_warning() {
             print_warnings([warning]);
             self.note_exit(ExitCode::Failed);
@@ -246,26 +247,42 @@ impl<'a> Receiver<'a> {
                 self.print(outcome, written, command.as_deref())
                     .map_err(stdout_error)?;
             }
-            self.received.insert(outcome.task);
         }
-        Ok(self.client.mark_delivered(&tasks).await?)
+        crate::output::store_printed(self.client.durability())?;
+        for task in &delivered {
+            self.received.insert(*task);
+        }
+        self.client.mark_delivered(&delivered).await?;
+        Ok(kept.check_stored(self.client)?)
     }
 
-    /// Keeps the results that could not be placed in the state directory, and says so.
-    async fn keep_unplaced(&mut self) -> Result<(), CommandError> {
-        let kept = keep_unplaced(self.client, &self.places).await?;
-        let unplaced = self.places.take_unplaced();
+    /// Keeps the results that could not be placed elsewhere, and says so.
+    async fn keep_unplaced(&mut self) -> Result<KeptResults, CommandError> {
+        let (mut kept, mut tasks) = (KeptResults::default(), BTreeSet::new());
+        self.places.note(|notes| {
+            tasks.extend(
+                notes
+                    .unplaced
+                    .iter()
+                    .filter(|it| !it.is_lost)
+                    .map(|it| it.task),
+            )
+        });
+        kept.keep(self.client, &self.places).await?;
         eprint!("{}", describe_unplaced(&kept));
-        if kept.first.is_some() {
-            let unplaced = unplaced
-                .iter()
-                .filter_map(|result| self.client.identify(result.task));
+        for result in &kept.undelivered {
+            tasks.remove(&result.task);
+        }
+        if !tasks.is_empty() {
+            let unplaced = tasks.iter().filter_map(|task| self.client.identify(*task));
             self.records
                 .submitted
                 .note_unplaced(unplaced.collect(), &kept.dir);
+        }
+        if !tasks.is_empty() || !kept.lost.is_empty() {
             self.note_exit(ExitCode::Failed);
         }
-        Ok(())
+        Ok(kept)
     }
 
     /// Adds an outcome to the notes. Returns whether a missing program is its whole failure.

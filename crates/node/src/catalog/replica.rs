@@ -133,7 +133,7 @@ impl Replica {
             links::accept_links(context.clone(), setup.listener),
         );
         Ok(Replica {
-            journal: JournalWriter::start(log, next).map_err(DriverError::Thread)?,
+            journal: JournalWriter::start(log, next, None).map_err(DriverError::Thread)?,
             catalog,
             clock: setup.clock,
             peer: setup.credentials.peer().clone(),

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use super::compacting_journal::{JournalHistory, open_state};
 use super::discovery::{self, CatalogSession};
 use super::offered_data::{ForemanEffects, OfferedData};
+use super::store_dir;
 use super::task_log::TaskLog;
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, OBSERVE_INTERVAL, open_acceptor,
@@ -159,7 +160,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
     let spool = open_state::<Spool>(&common.state_dir, JournalHistory::Compacted)?;
     let credentials = load_identity(options)?;
     credentials.redeem_tokens_of(crate::pools::pools_of(&common.state_dir));
-    let (store, files) = state::open_store(&common.state_dir)?;
+    let (store, files) = open_store(options, &spool.events)?;
     let host_share = common.host_share(&store, &credentials);
     let config = ForemanConfig {
         name: credentials.peer().name.clone(),
@@ -223,6 +224,32 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         session.leave().await;
         Ok(())
     })
+}
+
+/// Opens the foreman's store, in the scratch directory if there is one.
+fn open_store(
+    options: &ForemanOptions,
+    events: &[muster_foreman::SpoolEvent],
+) -> Result<
+    (
+        Arc<muster_store::ContentStore>,
+        Vec<muster_proto::task::FileRef>,
+    ),
+    DaemonError,
+> {
+    let (common, spooled) = (&options.common, store_dir::spooled_files(events));
+    if let Some(scratch) = &common.scratch_dir {
+        store_dir::relocate_store(&common.state_dir, scratch, &spooled)?;
+    }
+    let (store, files) = store_dir::open_store(&common.state_dir, common.durability)?;
+    store.distrust(
+        files
+            .iter()
+            .map(|file| file.digest)
+            .filter(|digest| !spooled.contains(digest)),
+    );
+    store_dir::warn_of_network(&store, Some(options.cache_bytes_max));
+    Ok((store, files))
 }
 
 /// Returns the foreman's certificate. If it has none, its parents or the keys issue one.

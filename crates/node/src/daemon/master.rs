@@ -141,7 +141,7 @@ pub(super) async fn run_primary(
     let role = open_role(options, start, &known.events)?;
     let credentials = Arc::new(load_identity(options)?);
     let owner = state::project_owner(common)?;
-    let (store, files) = state::open_store(&common.state_dir)?;
+    let (store, files) = super::store_dir::open_store(&common.state_dir, common.durability)?;
     let event_log = open_event_log(options)?;
     let acceptor = open_acceptor(common, &credentials, &RELATIONS, Some(&owner))?;
     let address = acceptor.as_ref().map(|it| it.listener.local_address());
@@ -149,7 +149,13 @@ pub(super) async fn run_primary(
     let origin = (start, catalog.as_ref());
     let config = master_config(options, origin, clock, event_log.as_ref(), &known).await?;
     let events = std::mem::take(&mut known.events);
-    let master = Master::new(clock.now(), config, files, events);
+    let master = Master::new(clock.now(), config, files.iter().copied(), events);
+    store.distrust(
+        files
+            .into_iter()
+            .map(|it| it.digest)
+            .filter(|it| !master.state().is_referenced(*it)),
+    );
     let master = configure(master, clock, options, owner.clone());
     let primary = primary_config(options, &master, &config, &role);
     // The masters of programs and of single commands have a new id at each start.
@@ -222,6 +228,7 @@ async fn serve(
     let listener = acceptor.as_ref().map(|acceptor| &acceptor.listener);
     let address = listener.map(|listener| listener.local_address());
     report_skipped_tasks(&master);
+    super::store_dir::warn_of_network(&store, None);
     let _address_file = AddressFile::write(options.register.clone(), address, &common.state_dir)?;
     let host_share = { common.share_dir.as_ref().zip(address) }
         .and_then(|(dir, address)| dir.register_master(&store, &credentials, address.port()));

@@ -87,6 +87,16 @@ fn run(
     ready: impl FnOnce(SocketAddr),
 ) -> Result<(), DaemonError> {
     state::create_dir(&options.common.state_dir)?;
+    // The files of an existing master stay where they are.
+    if let Some(scratch) = &options.common.scratch_dir
+        && !options.common.state_dir.join(super::STORE_DIR).exists()
+    {
+        super::store_dir::relocate_store(
+            &options.common.state_dir,
+            scratch,
+            &std::collections::BTreeSet::new(),
+        )?;
+    }
     let mut runtime = kind.runtime()?;
     let mut shutdown = runtime.block_on(async { shutdown() })?;
     let (stop, is_stopping) = watch::channel(false);

@@ -7,7 +7,6 @@ use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use rustix::fs::StatVfsMountFlags;
@@ -16,9 +15,9 @@ use muster_proto::limits::NAME_BYTES_MAX;
 use muster_proto::machine::{InvalidRecord, Record};
 use muster_proto::rng::mix;
 use muster_proto::served_people::OWNER;
-use muster_proto::task::FileRef;
 use muster_proto::{Lsn, Peer, Role};
-use muster_store::{ContentStore, Journal, Limits};
+use muster_store::publish::{Durability, write_file};
+use muster_store::{Journal, Limits};
 
 use super::{DaemonError, DaemonOptions};
 use muster_transport::identity::Credentials;
@@ -26,8 +25,6 @@ use muster_transport::keys::{Keys, recover};
 
 /// The directory of the journal in a state directory.
 pub(super) const JOURNAL_DIR: &str = "journal";
-/// The directory of the content store.
-pub(super) const STORE_DIR: &str = "files";
 /// The file that names the owner of a master's project.
 pub(super) const OWNER_FILE: &str = "owner";
 /// Bytes of a journal's segment.
@@ -40,22 +37,8 @@ pub(super) fn create_dir(dir: &Path) -> Result<(), DaemonError> {
         path: dir.into(),
         source,
     })?;
-    warn_of_network(dir);
-    Ok(())
-}
 
-/// Warns of a state directory on a network file system.
-fn warn_of_network(dir: &Path) {
-    let kind = rustix::fs::statfs(dir).map(|found| found.f_type as u32);
-    let known = NETWORK_FILE_SYSTEMS.iter();
-    let found = { known }.find(|(known, _)| kind == Ok(*known));
-    if let Some((_, name)) = found {
-        tracing::warn!(
-            "the state directory {} is on a network file system, {name}; a directory of this host, by --state-dir, is faster and \
-             safer",
-            dir.display()
-        );
-    }
+    Ok(())
 }
 
 /// Warns of a worker's state directory in which no program may be executed.
@@ -69,19 +52,6 @@ pub(super) fn warn_of_noexec(dir: &Path) {
         );
     }
 }
-
-/// The numbers of file systems, from the kernel's headers and their own.
-const NETWORK_FILE_SYSTEMS: [(u32, &str); 9] = [
-    (0x6969, "NFS"),
-    (0x517b, "SMB"),
-    (0xff53_4d42, "CIFS"),
-    (0xfe53_4d42, "SMB2"),
-    (0x0bd0_0bd0, "Lustre"),
-    (0x4750_4653, "GPFS"),
-    (0x1983_0326, "BeeGFS"),
-    (0x00c3_6400, "Ceph"),
-    (0x5346_414f, "AFS"),
-];
 
 /// Loads the daemon's identity, or issues a new one if there is none that matches `wanted`. On a host that has joined the
 /// federation, the authority is asked by way of `parents`.
@@ -200,27 +170,6 @@ pub(super) fn open_journal<E: Record>(dir: &Path) -> Result<OpenedJournal<E>, Da
     })
 }
 
-/// Opens the content store of a daemon and lists its contents. Their seals are broken, so that they are verified
-/// before use.
-pub(super) fn open_store(dir: &Path) -> Result<(Arc<ContentStore>, Vec<FileRef>), DaemonError> {
-    let path = dir.join(STORE_DIR);
-    let store = ContentStore::open(&path)?;
-    store.remove_leftovers()?;
-    let mut files = Vec::new();
-    for stored in store.list() {
-        let stored = stored.and_then(|stored| store.unseal(&stored).map(|()| stored));
-        let stored = stored.map_err(|source| DaemonError::State {
-            path: path.clone(),
-            source,
-        })?;
-        files.push(FileRef {
-            digest: stored.digest,
-            bytes: stored.size,
-        });
-    }
-    Ok((Arc::new(store), files))
-}
-
 /// The port that the daemon had before.
 pub(super) fn last_port(dir: &Path) -> Option<u16> {
     fs::read_to_string(dir.join("port"))
@@ -232,15 +181,18 @@ pub(super) fn last_port(dir: &Path) -> Option<u16> {
 
 /// Remembers the port for the next start, so that others find the daemon at the same address.
 pub(super) fn remember_port(dir: &Path, port: u16) -> Result<(), DaemonError> {
+    // A restart on a full disk needs no space for this.
+    if last_port(dir) == Some(port) {
+        return Ok(());
+    }
     write_atomically(&dir.join("port"), &format!("{port}\n"))
 }
 
 /// Writes a small file atomically: readers find the old text or the new one.
 pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), DaemonError> {
-    // File names with a leading dot are not used otherwise.
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let temporary = path.with_file_name(format!(".{name}.new"));
-    let written = fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, path));
+    let written = write_file(path, Durability::Unsynced, |file| {
+        file.write_all(text.as_bytes())
+    });
     written.map_err(|source| DaemonError::State {
         path: path.to_owned(),
         source,
@@ -249,12 +201,9 @@ pub(super) fn write_atomically(path: &Path, text: &str) -> Result<(), DaemonErro
 
 /// Writes a small file of a directory atomically, and so that it survives a power cut.
 pub(super) fn write_durably(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let temporary = dir.join(format!(".{name}.new"));
-    let mut file = fs::File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))?;
-    fs::File::open(dir)?.sync_all()
+    write_file(&dir.join(name), Durability::Synced, |file| {
+        file.write_all(text.as_bytes())
+    })
 }
 
 /// This host's name, shortened to what a name may be.

@@ -288,7 +288,9 @@ fn observe_parent(
 /// Runs a worker with this identity.
 fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), DaemonError> {
     let common = &options.common;
-    let (store, files) = state::open_store(&common.state_dir)?;
+    let (store, files) =
+        super::store_dir::open_store(&common.state_dir, muster_store::Durability::Unsynced)?;
+    super::store_dir::warn_of_network(&store, Some(options.cache_bytes_max));
     let host_share = common.host_share(&store, &credentials);
     let config = WorkerConfig {
         name: credentials.peer().name.clone(),
@@ -348,12 +350,14 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             local_inputs,
             shutdown,
             is_drained: Worker::is_drained,
-            drain_timeout: |worker| {
-                DRAIN_TIMEOUT + std::time::Duration::from_micros(worker.saving_time().0)
-            },
+            drain_timeout,
         };
         driver::run(worker, setup).await?;
         session.leave().await;
         Ok(())
     })
+}
+
+fn drain_timeout(worker: &Worker) -> std::time::Duration {
+    DRAIN_TIMEOUT + std::time::Duration::from_micros(worker.saving_time().0)
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use muster_proto::limits::{CHILDREN_MAX, INPUTS_PER_TURN_MAX};
+use muster_proto::machine::StoreEvent;
 use muster_proto::machine::{FetchResult, Gate, Input, Machine, Output, Record, Relation, Urgency};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{CloseCode, Frame};
@@ -22,6 +23,7 @@ use super::linked_masters::LinkedMasters;
 use super::mirror_feed::{MirrorFeed, Successor};
 use super::pending_effects::{Effect, PendingEffects};
 use super::pushed_files::{may_name_files, push_files};
+use super::store_tasks::{self, SpaceNote};
 use super::submit_guard::SubmitGuard;
 use super::{DriverConfig, DriverError, JournalLost, LocalEffects, Observer, reconnect, status};
 use muster_transfer::fetch::fetch;
@@ -49,6 +51,7 @@ pub(super) struct Driver<M, L, E, C, H> {
     disk_full_until: Time,
     journal: Option<JournalWriter>,
     journal_error: Option<String>,
+    space_note: SpaceNote,
     /// A master's connection to its standby and its backups.
     feed: Option<Arc<MirrorFeed>>,
     submit_guard: SubmitGuard,
@@ -106,9 +109,9 @@ where
 {
     /// Starts the journal's thread and the link tasks.
     pub(super) fn start(machine: M, setup: DriverConfig<M, L, H>) -> Result<Self, DriverError> {
-        let journal = setup
-            .journal
-            .map(|(log, next)| JournalWriter::start(log, next));
+        let journal = setup.journal.map(|(log, next)| {
+            JournalWriter::start(log, next, Some(Arc::clone(setup.store.contents())))
+        });
         let journal = journal.transpose().map_err(DriverError::Thread)?;
         let (sender, events) = mpsc::channel(INPUTS_PER_TURN_MAX);
         let (shutdown_sender, shutting_down) = watch::channel(false);
@@ -125,13 +128,8 @@ where
             shutting_down,
         };
         let connections = Arc::clone(&context.connections);
-        let mut transfers = Tasks::new();
-        let renewal = keep_renewed((*context.credentials).clone());
-        transfers.spawn("certificate", renewal);
         let credentials = Arc::clone(&context.credentials);
-        if credentials.peer().role != Role::Worker {
-            transfers.spawn("trusted keys", keep_exchanging((*credentials).clone()));
-        }
+        let transfers = start_upkeep(&credentials, &setup.store);
         let mut link_tasks = Tasks::new();
         let parents = reconnect::maintain_parents(context.clone(), setup.parents);
         link_tasks.spawn("parents", parents);
@@ -150,6 +148,7 @@ where
             disk_full_until: Time(0),
             journal,
             journal_error: None,
+            space_note: SpaceNote::default(),
             feed: setup.copies.map(|copies| copies.feed),
             submit_guard: SubmitGuard::default(),
             store: setup.store,
@@ -252,12 +251,16 @@ where
         let announced = self.store.take_announced();
         if !announced.is_empty() {
             // A standby or a backup can delay a deletion for long.
-            self.pending_effects
-                .cancel_forget(|digest| announced.contains(digest));
+            self.pending_effects.cancel_forget(|digest| {
+                announced
+                    .range((*digest, 0)..=(*digest, u64::MAX))
+                    .next()
+                    .is_some()
+            });
         }
-        for digest in announced {
+        for (digest, sender) in announced {
             self.fetch_queue.cancel_forget(digest);
-            self.handle(Input::Announced { digest });
+            self.handle(Input::Announced { digest, sender });
         }
         match reason {
             WakeReason::Link(event) => self.handle_link_event(event),
@@ -269,6 +272,12 @@ where
             }
             WakeReason::Timer | WakeReason::StoreHasRoom => {}
             WakeReason::Store => {
+                for event in self.store.take_reported() {
+                    if let StoreEvent::Measured(space) = event {
+                        self.space_note.update(self.clock.now(), space);
+                    }
+                    self.handle(Input::Store(event));
+                }
                 for digest in self.store.take_started() {
                     self.handle(Input::Arriving { digest });
                 }
@@ -471,6 +480,10 @@ where
                 self.links.close_after_flush(link, code);
                 self.remove_link(link);
             }
+            Output::Store(request) => {
+                self.transfers
+                    .spawn("store", store_tasks::perform(self.store.clone(), request));
+            }
             Output::Local(effect) => self.effects.perform(effect),
         }
     }
@@ -482,6 +495,13 @@ where
             return;
         }
         if let Some(reply) = status::status_in(&mut frame) {
+            // A parent passes on only the first notes of a site.
+            let space = self
+                .space_note
+                .describe(self.clock.now(), self.store.contents());
+            reply
+                .notes
+                .splice(..0, space.map(muster_proto::wire::ExplainReply::line));
             status::add_certificates(reply, &self.credentials);
             status::fill_status(
                 reply,
@@ -704,6 +724,17 @@ where
         }
         self.machine
     }
+}
+
+/// Starts the tasks that look after the certificates and the disk.
+fn start_upkeep(credentials: &Credentials, store: &StoreHandle) -> Tasks {
+    let mut tasks = Tasks::new();
+    tasks.spawn("certificate", keep_renewed(credentials.clone()));
+    if credentials.peer().role != Role::Worker {
+        tasks.spawn("trusted keys", keep_exchanging(credentials.clone()));
+    }
+    tasks.spawn("disk space", store_tasks::watch_space(store.clone()));
+    tasks
 }
 
 fn span(duration: Duration) -> muster_proto::Span {

@@ -2,8 +2,9 @@
 //!
 //! Everything that waits is committed at once (group commit): while one commit is at the disk, the next batch gathers.
 //! A failed commit is retried every second. Until it succeeds no later record is durable, so nothing is acknowledged
-//! (M6).
+//! (M6). The files that the records name are synced first (X10).
 
+use std::collections::BTreeSet;
 use std::io;
 use std::iter;
 use std::mem;
@@ -13,8 +14,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync
 use std::thread::{self, Thread};
 use std::time::Duration;
 
+use muster_proto::Digest;
 use muster_proto::Lsn;
 use muster_proto::machine::Record;
+use muster_store::ContentStore;
 use muster_store::Journal;
 use tokio::sync::{oneshot, watch};
 
@@ -64,6 +67,8 @@ struct Batch {
     bytes: Vec<u8>,
     /// The end of each record in `bytes`.
     ends: Vec<usize>,
+    /// The contents that they name.
+    files: Vec<Digest>,
 }
 
 impl Batch {
@@ -78,6 +83,7 @@ impl Batch {
     fn push(&mut self, record: &impl Record) {
         record.encode(&mut self.bytes);
         self.ends.push(self.bytes.len());
+        self.files.extend(record.files());
     }
 }
 
@@ -117,11 +123,16 @@ pub(crate) struct JournalWriter {
 pub struct JournalLost;
 
 impl JournalWriter {
-    /// Starts the thread on `backend`, whose next record will be `next`.
+    /// Starts the thread on `backend`, whose next record will be `next`. `store` has the files that
+    /// records name.
     ///
     /// # Errors
     /// The system provides no thread.
-    pub(crate) fn start(backend: Box<dyn JournalBackend>, next: Lsn) -> io::Result<JournalWriter> {
+    pub(crate) fn start(
+        backend: Box<dyn JournalBackend>,
+        next: Lsn,
+        store: Option<Arc<ContentStore>>,
+    ) -> io::Result<JournalWriter> {
         let last = Lsn(next.0.saturating_sub(1));
         let (jobs, receiver) = sync_channel(BATCHES_MAX);
         let (sender, state) = watch::channel(JournalState {
@@ -131,8 +142,15 @@ impl JournalWriter {
         let is_closing = Arc::new(AtomicBool::new(false));
         let thread_closing = Arc::clone(&is_closing);
         let builder = thread::Builder::new().name("journal".to_owned());
-        let thread =
-            builder.spawn(move || write_batches(backend, &receiver, &sender, &thread_closing))?;
+        let thread = builder.spawn(move || {
+            write_batches(
+                backend,
+                store.as_deref(),
+                &receiver,
+                &sender,
+                &thread_closing,
+            )
+        })?;
         Ok(JournalWriter {
             pending: Batch::default(),
             last,
@@ -237,6 +255,7 @@ impl JournalWriter {
 /// Writes batches until the [`JournalWriter`] is dropped.
 fn write_batches(
     mut backend: Box<dyn JournalBackend>,
+    store: Option<&ContentStore>,
     jobs: &Receiver<Job>,
     state: &watch::Sender<JournalState>,
     is_closing: &AtomicBool,
@@ -244,11 +263,12 @@ fn write_batches(
     while let Some(first) = next_job(backend.as_mut(), jobs) {
         let mut records = 0;
         let mut rewrite = None;
+        let mut batches = Vec::new();
         for job in iter::once(first).chain(jobs.try_iter()) {
             match job {
                 Job::Batch(batch) => {
-                    batch.records().for_each(|record| backend.append(record));
                     records += batch.ends.len() as u64;
+                    batches.push(batch);
                 }
                 Job::Rewrite(facts, done) => {
                     rewrite = Some((facts, done));
@@ -256,7 +276,7 @@ fn write_batches(
                 }
             }
         }
-        while let Err(why) = backend.commit() {
+        while let Err(why) = commit(backend.as_mut(), store, &mut batches) {
             report_error(state, why);
             if is_closing.load(Ordering::Relaxed) || state.is_closed() {
                 return;
@@ -275,6 +295,30 @@ fn write_batches(
             rewrite_journal(backend.as_mut(), facts, done, state);
         }
     }
+}
+
+/// Syncs the files of `batches`, and then their records. After an error, the batches that the
+/// backend does not have yet remain.
+fn commit(
+    backend: &mut dyn JournalBackend,
+    store: Option<&ContentStore>,
+    batches: &mut Vec<Batch>,
+) -> Result<(), String> {
+    let files: BTreeSet<Digest> = batches
+        .iter()
+        .flat_map(|batch| &batch.files)
+        .copied()
+        .collect();
+    store
+        .map_or(Ok(()), |store| store.make_durable(&files))
+        .map_err(|error| error.to_string())?;
+    for batch in batches.drain(..) {
+        batch.records().for_each(|record| backend.append(record));
+    }
+    backend.commit().or_else(|why| {
+        let has_room = store.is_some_and(|store| store.note_full_disk() && store.release_reserve());
+        if has_room { backend.commit() } else { Err(why) }
+    })
 }
 
 /// Waits for a job; none if the [`JournalWriter`] is gone.
@@ -374,7 +418,7 @@ mod tests {
     #[tokio::test]
     async fn a_full_disk_gets_the_room_back_that_a_compaction_has_taken() {
         let full = Full { is_full: false };
-        let mut journal = JournalWriter::start(Box::new(full), Lsn(1)).expect("a thread");
+        let mut journal = JournalWriter::start(Box::new(full), Lsn(1), None).expect("a thread");
         journal.record(&Fact);
         journal.flush().expect("it lives");
         while !journal.is_durable() {

@@ -22,7 +22,7 @@ pub(super) fn push_files(frame: &Frame, pushes: &Pushes) {
     } else if let Frame::Reports(frame) = frame {
         let results = frame.reports.iter().filter_map(|report| match &report.end {
             AttemptEnd::Ran(ran) => Some(ran),
-            AttemptEnd::Lost(_) => None,
+            AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => None,
         });
         pushes.push(results.flat_map(|ran| ran.travelling()));
     }

@@ -114,6 +114,10 @@ impl Submitter<'_> {
             None => (text_of(&program), text_of(&place.join(IDENTITY))),
         };
         let files = JobFiles {
+            installed_program: std::env::current_exe()
+                .ok()
+                .filter(|_| Path::new(&program).is_absolute() && Path::new(&program).is_symlink())
+                .map(|it| text_of(&it)),
             site: self.parent.site.clone(),
             parent: self.parent.parent_for(definition),
             directory: text_of(&place),
@@ -170,7 +174,7 @@ impl Submitter<'_> {
                 .join(format!("muster-{}", prepared.version));
             let link = place.join("muster");
             fs::remove_file(&link).ok();
-            fs::hard_link(program, link)?;
+            fs::hard_link(&program, &link).or_else(|_| fs::copy(&program, &link).map(drop))?;
             if rustix::process::geteuid().is_root() {
                 // Jobs of root are those of nobody.
                 for entry in fs::read_dir(place)? {
@@ -226,6 +230,17 @@ impl Submitter<'_> {
         Ok(keys.issue_for(&peer, life, &parent)?)
     }
 
+    /// Returns the scratch directory of the foreman's store, if the program's copy belongs there and
+    /// not into the home directory. HTCondor sends the copy itself, perhaps as another user.
+    fn program_dir(&self) -> Option<PathBuf> {
+        let store =
+            fs::read_link(self.parent.pools.with_file_name(crate::daemon::STORE_DIR)).ok()?;
+        (store.is_absolute()
+            && self.definition.job_dir.is_none()
+            && self.definition.system != BatchSystem::HtCondor)
+            .then_some(store)
+    }
+
     /// Returns a copy of this program that jobs see, and that stays when the program is replaced.
     fn program(&self) -> Result<PathBuf, CommandError> {
         static VERSION: OnceLock<String> = OnceLock::new();
@@ -242,11 +257,16 @@ impl Submitter<'_> {
             .place(self.definition)
             .join(format!("muster-{version}"));
         if !path.exists() {
-            let draft = path.with_extension("new");
-            let written = fs::copy(own, &draft)
-                .and_then(|_| fs::set_permissions(&draft, fs::Permissions::from_mode(0o755)))
-                .and_then(|()| fs::rename(&draft, &path));
-            written.map_err(|source| FileError::new(&path, source))?;
+            let copy = self
+                .program_dir()
+                .map_or_else(|| path.clone(), |dir| dir.join(format!("muster-{version}")));
+            copy_program(own, &copy).map_err(|source| FileError::new(&copy, source))?;
+            if copy != path {
+                // The link of a purged copy.
+                fs::remove_file(&path).ok();
+                std::os::unix::fs::symlink(&copy, &path)
+                    .map_err(|source| FileError::new(&path, source))?;
+            }
         }
         Ok(path)
     }
@@ -305,11 +325,23 @@ pub fn describe(ran: &Ran) -> String {
     )
 }
 
+fn copy_program(program: &Path, copy: &Path) -> io::Result<()> {
+    if copy.exists() {
+        return Ok(());
+    }
+    muster_store::publish::write_file(copy, muster_store::Durability::Synced, |file| {
+        io::copy(&mut fs::File::open(program)?, file)?;
+        file.set_permissions(fs::Permissions::from_mode(0o755))
+    })
+}
+
 /// Writes a file that others cannot read at any time.
 fn write_private(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     fs::write(path, "")?;
     fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
-    fs::write(path, text)
+    let mut file = fs::File::create(path)?;
+    io::Write::write_all(&mut file, text.as_bytes())?;
+    muster_store::publish::flush(&file, muster_store::Durability::Unsynced)
 }
 
 fn text_of(path: &Path) -> String {

@@ -247,7 +247,7 @@ pub(super) fn run_end(
 pub(super) fn ended_result(finished: FinishedRun) -> Option<Arc<RunResult>> {
     match classify(finished)? {
         AttemptEnd::Ran(ran) => Some(ran),
-        AttemptEnd::Lost(_) => None,
+        AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => None,
     }
 }
 
@@ -287,7 +287,8 @@ fn classify(finished: FinishedRun) -> Option<AttemptEnd> {
         // It did not run, or is not needed.
         ExitReason::Cancelled => return Some(AttemptEnd::Lost(Loss::Evicted)),
         ExitReason::Recalled => return None,
-        ExitReason::NoSpace => return Some(AttemptEnd::Lost(Loss::NoSpace)),
+        ExitReason::NoSpace => return Some(AttemptEnd::TooLarge(finished.disk_bytes)),
+        ExitReason::DirectoryFull => Err(Failure::DirectoryFull),
         ExitReason::DiskFull => return Some(AttemptEnd::Lost(Loss::DiskFull)),
         ExitReason::StagingFailed { name, reason: why } => {
             tracing::warn!(%name, why, "an input could not be placed in a sandbox");

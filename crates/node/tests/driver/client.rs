@@ -250,6 +250,7 @@ fn target(master: &Node, n: usize, bytes: &[u8]) -> DownloadTarget {
 
 fn master_at(world: &World, node: &Node) -> ClientOptions {
     ClientOptions {
+        durability: muster_store::Durability::Synced,
         relocation: muster_frontend::Relocation::None,
         role: Role::Master,
         project: None,

@@ -415,6 +415,7 @@ async fn a_file_that_changed_after_it_was_hashed_is_not_sent() {
     let protected = ProtectedTree::create(&world.dir.path().join("protected"));
     let mut master = world.master();
     let client = Client::connect(ClientOptions {
+        durability: muster_store::Durability::Synced,
         relocation: muster_frontend::Relocation::None,
         role: Role::Master,
         project: None,

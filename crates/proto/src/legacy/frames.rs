@@ -121,6 +121,7 @@ pub(crate) fn decode(version: u16, header: Header, payload: &[u8]) -> Result<Fra
             held: held.collect(),
             last,
             settled,
+            retained: Vec::new(),
         }
         .into())
     } else if kind == FrameKind::Submit {

@@ -196,7 +196,7 @@ fn known_failure(failure: &Failure) -> Failure {
     } else if let Failure::OutputGone(_, name) = failure {
         Failure::InputMissing(name.clone())
     } else {
-        failure.clone()
+        super::full_disks::earlier_failure(failure).unwrap_or_else(|| failure.clone())
     }
 }
 
@@ -212,7 +212,10 @@ fn reduce_failure(failure: &mut Failure) {
         // Such a client shows it as "input (of t3, which it needs) is missing".
         Failure::Dependency(task) => RelPath::new(&format!("(of {task}, which it needs)"))
             .map_or(Failure::LostTooOften, Failure::InputMissing),
-        Failure::NoCheckpoint(_) | Failure::OutputGone(..) => known_failure(failure),
+        Failure::NoRoom(_)
+        | Failure::DirectoryFull
+        | Failure::NoCheckpoint(_)
+        | Failure::OutputGone(..) => known_failure(failure),
         Failure::Exit(_)
         | Failure::Signal(_)
         | Failure::TimeLimit
@@ -300,6 +303,7 @@ impl From<&model::AttemptReport> for AttemptReport {
             end: match &report.end {
                 model::AttemptEnd::Ran(ran) => AttemptEnd::Ran((&**ran).into()),
                 model::AttemptEnd::Lost(loss) => AttemptEnd::Lost(*loss),
+                model::AttemptEnd::TooLarge(_) => AttemptEnd::Lost(Loss::NoSpace),
             },
         }
     }

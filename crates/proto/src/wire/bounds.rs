@@ -41,7 +41,7 @@ impl Bounded for Frame {
             Frame::Vacate(frame) => all(&frame.attempts),
             Frame::Speculate(frame) => all(&frame.attempts),
             Frame::Recall(frame) => all(&frame.attempts),
-            Frame::Inventory(frame) => all(&frame.held),
+            Frame::Inventory(frame) => all(&frame.held) && frame.retained.len() <= BATCH_MAX,
             Frame::Started(frame) => all(&frame.attempts),
             Frame::RetireTemplates(frame) => all(&frame.templates),
             Frame::RetainFiles(frame) => all(&frame.files),
@@ -292,7 +292,7 @@ impl Bounded for AttemptReport {
     fn within(&self) -> bool {
         match &self.end {
             AttemptEnd::Ran(ran) => ran.within(),
-            AttemptEnd::Lost(_) => true,
+            AttemptEnd::Lost(_) | AttemptEnd::TooLarge(_) => true,
         }
     }
 }

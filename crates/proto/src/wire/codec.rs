@@ -104,7 +104,10 @@ impl Frame {
         let (kind, schema) = if version < TAGGED {
             legacy::frames::encode(self, version, buffer)
         } else {
-            self.encode_payload(buffer);
+            let earlier = (version == TAGGED)
+                .then(|| legacy::full_disks::earlier_frame(self))
+                .flatten();
+            earlier.as_ref().unwrap_or(self).encode_payload(buffer);
             let is_tagged = self.kind().has_tagged_fields();
             (
                 self.kind(),

@@ -359,12 +359,14 @@ pub struct Inventory {
     pub last: bool,
     /// Whether what is not listed is not there: a foreman that has just started waits for its workers first.
     pub settled: bool,
+    /// Files that a foreman retains. Their master frees those that it does not know.
+    pub retained: Vec<(MasterId, Digest)>,
 }
 
 tagged_fields!(Inventory {
     fixed: [held, last, settled],
     required: [],
-    ignorable: [],
+    ignorable: [retained],
 });
 
 /// An attempt that a child holds.

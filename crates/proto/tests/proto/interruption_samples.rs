@@ -53,6 +53,7 @@ pub fn samples() -> Vec<Frame> {
         held: vec![held],
         last: true,
         settled: true,
+        retained: Vec::new(),
     };
     vec![
         offer.into(),

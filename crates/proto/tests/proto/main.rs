@@ -4,6 +4,7 @@ mod allowed;
 mod batch;
 mod catalog;
 mod counting;
+mod disk_samples;
 mod draw;
 mod golden;
 mod hostile;

@@ -387,7 +387,7 @@ fn second_result(failure: Failure) -> Arc<RunResult> {
     })
 }
 
-fn attempt_no(n: u32) -> AttemptNo {
+pub fn attempt_no(n: u32) -> AttemptNo {
     AttemptNo { epoch: Epoch(2), n }
 }
 
@@ -588,6 +588,8 @@ fn failures() -> Vec<Failure> {
         | Failure::Cancelled
         | Failure::NoCheckpoint(_)
         | Failure::OutputGone(..)
+        | Failure::NoRoom(_)
+        | Failure::DirectoryFull
         | Failure::Dependency(_) => None,
     };
     std::iter::successors(Some(Failure::Exit(-1)), next).collect()
@@ -658,6 +660,7 @@ fn empty_inventory() -> Frame {
         held: Vec::new(),
         last: false,
         settled: false,
+        retained: Vec::new(),
     })
 }
 
@@ -679,6 +682,7 @@ fn inventory() -> Frame {
         held: vec![held],
         last: true,
         settled: true,
+        retained: Vec::new(),
     })
 }
 

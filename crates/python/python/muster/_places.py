@@ -18,8 +18,14 @@ def state() -> Path:
 
 
 def queues() -> Path:
-    """Creates and returns the directory for the queues of this user."""
-    return _made(state() / "queues")
+    """Creates and returns the directory for the queues of this user, below ``MUSTER_SCRATCH`` if that is set."""
+    scratch = _named("MUSTER_SCRATCH")
+    if scratch is None:
+        return _made(state() / "queues")
+    own = _made(scratch.absolute() / f"muster-{os.geteuid()}")
+    if own.is_symlink() or own.stat().st_uid != os.geteuid():
+        raise PermissionError(f"cannot use {own}: it is a link, or belongs to another user; MUSTER_SCRATCH names this place")
+    return _made(own / "queues")
 
 
 def master(project: str) -> Path:

@@ -287,7 +287,11 @@ impl Scheduler {
     ) -> Option<(u32, SlotKind)> {
         let avoid = match self.tasks.get(task).state {
             SchedulingState::Ready { avoid, .. } => {
-                avoid.filter(|avoid| self.can_avoid(class, *avoid))
+                // The avoided child may be the only one with room.
+                avoid.filter(|avoid| {
+                    !self.too_small.contains_key(&self.tasks.get(task).key)
+                        && self.can_avoid(class, *avoid)
+                })
             }
             SchedulingState::Free
             | SchedulingState::Leased { .. }
@@ -302,15 +306,20 @@ impl Scheduler {
         }
         let algorithm = self.classes.get(class).spec.policy.algorithm;
         let wanted = if algorithm == Algorithm::FirstCome {
-            1
+            1 + self
+                .too_small
+                .get(&self.tasks.get(task).key)
+                .map_or(0, Vec::len)
         } else {
             usize::MAX
         };
         let mut kind = SlotKind::Running;
         self.collect_candidates(class, kind, avoid, wanted);
+        self.drop_small_candidates(task);
         if self.candidates.is_empty() {
             kind = SlotKind::Prefetched;
             self.collect_candidates(class, kind, avoid, wanted);
+            self.drop_small_candidates(task);
         }
         let first = self.candidates.first()?.number;
         inputs.clear();

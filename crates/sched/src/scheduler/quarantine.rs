@@ -170,7 +170,12 @@ impl Scheduler {
 
     /// Notes that an attempt at `key` was lost at the child that holds it, as [`Scheduler::note_run`] does.
     pub fn note_loss(&mut self, now: Time, key: TaskKey, loss: Loss) -> bool {
-        let quality = AttemptQuality::of_loss(loss);
+        let is_too_large = self
+            .too_small
+            .get(&key)
+            .zip(self.child_of(key))
+            .is_some_and(|(tried, child)| tried.contains(&child));
+        let quality = AttemptQuality::of_loss(loss).filter(|_| !is_too_large);
         quality.is_some_and(|quality| self.note_end(now, key, quality))
     }
 

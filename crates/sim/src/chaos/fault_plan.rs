@@ -70,7 +70,7 @@ pub struct AllowedFaults {
     pub kinds: &'static [FaultKind],
     /// Packet loss, duplicated frames, jitter, failing fetches.
     pub links: Quality,
-    /// Slow fsyncs.
+    /// Slow fsyncs, and small disks.
     pub disks: Quality,
     /// Hosts' clocks run at different rates.
     pub clocks: Quality,
@@ -131,6 +131,8 @@ pub struct FaultPlan {
     pub clock_drift_permille: u64,
     /// Workers of a site take contents from this size on from each other.
     pub peer_transfer_bytes_min: u64,
+    /// The size of the disks of foremen and workers, if they are small.
+    pub cache_disk_bytes: Option<u64>,
 }
 
 impl FaultPlan {
@@ -163,8 +165,10 @@ impl FaultPlan {
             Quality::Degraded if rng.permille(FAULT_USED_PERMILLE) => 0,
             Quality::Degraded | Quality::Good => ELSEWHERE_BYTES_MIN,
         };
+        let has_small_disks = disks == Quality::Degraded && rng.permille(400);
         FaultPlan {
             weighted_kinds: kinds,
+            cache_disk_bytes: has_small_disks.then(|| *rng.pick(&[0, 0, 300_000, 1_000_000])),
             duration,
             mean_interval,
             loss_permille,
@@ -203,6 +207,9 @@ fn choose_faults(rng: &mut Rng, may: &[FaultKind]) -> Vec<(FaultKind, u64)> {
 
 impl fmt::Display for FaultPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(bytes) = self.cache_disk_bytes {
+            write!(f, "disks of {bytes} bytes or one task; ")?;
+        }
         write!(f, "faults for {}", self.duration)?;
         if self.weighted_kinds.is_empty() {
             write!(f, ", none injected")?;

@@ -87,6 +87,8 @@ pub fn generate_world(seed: u64, profile: &Profile) -> GeneratedWorld {
         duplicate_permille: fault_plan.duplicate_permille,
         jitter_percent: fault_plan.jitter_percent,
         check_interval: 7,
+        has_power_cuts: true,
+        cache_disk_bytes: fault_plan.cache_disk_bytes,
         mutant: profile.mutant,
         ..WorldConfig::default()
     };
@@ -173,6 +175,7 @@ impl TopologyBuilder {
                     site_grace: draw_site_grace(rng),
                     output_cache_bytes: *rng.pick(&[0, 200_000, 1 << 30, 1 << 30]),
                     resources: Counted::from_iter([SEATS]),
+                    unsent_stream_bytes: (self.actors.len().is_multiple_of(2)).then_some(16),
                     location: 0,
                     take_over: None,
                 },

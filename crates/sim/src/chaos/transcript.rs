@@ -268,6 +268,7 @@ fn describe_report(report: &AttemptReport) -> String {
             Some(saved) => format!("{:?} saving {}", ran.result, saved.run_time),
             None => format!("{:?}", ran.result),
         },
+        AttemptEnd::TooLarge(bytes) => format!("too large: {bytes} bytes"),
         AttemptEnd::Lost(loss) => format!("lost {loss:?}"),
     };
     format!("{}#{} {end}", report.task, report.attempt_no)

@@ -66,6 +66,8 @@ pub struct Written {
     source: u64,
     /// Whether it has deleted an input, which its first step does.
     has_deleted: bool,
+    /// The input that it copies to its first site output, as a filter that finds nothing to remove.
+    passed_on: Option<FileRef>,
     files: Vec<(ReturnedFile, ReturnWhen)>,
     stdout: u64,
 }
@@ -103,6 +105,7 @@ impl Written {
         Written {
             steps,
             source: hash_source(run),
+            passed_on: passed_input(run),
             has_deleted: checkpoint.layout.is_some(),
             files,
             stdout,
@@ -134,7 +137,16 @@ impl Written {
 
     /// Returns the outputs of a success.
     pub fn outputs_of_success(&self) -> Vec<ReturnedFile> {
-        self.outputs(|when| matches!(when, ReturnWhen::Always | ReturnWhen::Success))
+        let mut outputs =
+            self.outputs(|when| matches!(when, ReturnWhen::Always | ReturnWhen::Success));
+        if let Some((output, input)) = outputs
+            .iter_mut()
+            .find(|it| it.location == OutputLocation::Site)
+            .zip(self.passed_on)
+        {
+            output.file = input;
+        }
+        outputs
     }
 
     /// Returns the outputs of any other end.
@@ -217,6 +229,19 @@ fn files_of(output: &OutputFile) -> Vec<(ReturnedFile, ReturnWhen)> {
         PACK => vec![file(output.name.clone(), OutputLocation::Packed)],
         _ => vec![file(output.name.clone(), output.location)],
     }
+}
+
+/// Returns the input that a program passes on unchanged. One in six does, and prefers the output of
+/// another task.
+fn passed_input(run: &Invocation<'_>) -> Option<FileRef> {
+    let is_filter = hash(0, run.argv.as_str().as_bytes()).is_multiple_of(6);
+    let files = run
+        .files
+        .iter()
+        .filter(|(name, _)| is_filter && name.as_str() != SITE_DATA);
+    files
+        .min_by_key(|(name, file)| (decode(*file).1 > u64::from(u8::MAX), name, file.digest))
+        .map(|(_, file)| *file)
 }
 
 /// Hashes all that a program reads. The order of its inputs has no effect.

@@ -269,7 +269,7 @@ impl LeaseChecker {
                 self.held.remove(&(parent, key));
                 self.release_successors((parent, child), key);
             }
-            AttemptEnd::Lost(_) => self.attempt_ended(
+            AttemptEnd::TooLarge(_) | AttemptEnd::Lost(_) => self.attempt_ended(
                 parent,
                 AttemptId {
                     key,

@@ -102,6 +102,7 @@ impl RecordedRun {
             | MasterEvent::KeysReclaimed(_)
             | MasterEvent::KeysReleased(_)
             | MasterEvent::DataRead(..)
+            | MasterEvent::StreamsPacked(..)
             | MasterEvent::Ready(_)
             | MasterEvent::SubmittedBy(..)
             | MasterEvent::Continued(..) => {}

@@ -26,6 +26,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     urgency: _,
                 } => self.start_fetch(actor, link, digest, bytes),
                 Output::Hurry { .. } => {}
+                Output::Store(request) => self.request_of_store(actor, request),
                 Output::Forget { digest, gate } => self.delete_content(actor, digest, gate),
                 Output::Close { link, .. } => self.close_link(actor, link),
                 Output::Local(LocalEffect::StartRun(run_spec)) => self.start_run(actor, *run_spec),
@@ -72,8 +73,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if self.process(actor, incarnation).is_none() {
             return;
         }
+        let syncs_files = !self.has_mutant(super::Mutant::SkipFileSync);
         let host = &mut self.actors[actor.0];
         for record in host.journal.end_fsync() {
+            if syncs_files {
+                host.details.sync_files_of(record);
+            }
             self.observer
                 .observe(self.now, &Observation::RecordDurable { actor, record });
         }

@@ -281,6 +281,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             self.stale_frames.frame_received(from, to, &frame);
         }
         self.store_inputs(to, &frame);
+        if self.config.cache_disk_bytes.is_some() {
+            self.grow_disk(to, &frame);
+        }
         self.take_processor_time(to, &frame);
         if let Some(frame) = self.mutate_frame(to, link, frame) {
             self.handle_input(to, Input::Frame { link, frame });

@@ -82,6 +82,12 @@ pub enum Mutant {
     PaceLeases,
     /// A run that returns is cancelled, however far it has come.
     CancelReturningRun,
+    /// Records are synced without the files that they name.
+    SkipFileSync,
+    /// A foreman frees nothing when a result finds its disk full, so that inputs keep results out.
+    PinInputs,
+    /// A master leaves site outputs at a site whose disk is full.
+    PinSiteOutputs,
 }
 
 /// An occasional mutant acts once in this many cases.
@@ -205,6 +211,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     worker.features.insert(LICENCE.to_owned());
                 }
             }
+            (Mutant::PinSiteOutputs, Role::Master, Frame::Offer(offer)) => {
+                offer.is_disk_full = false
+            }
             (Mutant::PaceLeases, Role::Master, Frame::Offer(offer)) => {
                 offer.capabilities = offer.capabilities.without(Capabilities::START_REPORTS)
             }
@@ -250,6 +259,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         } else {
             end
         }
+    }
+
+    /// Returns whether an actor is not told that a file from `source` has found its disk full.
+    pub(super) fn hides_full_disk(&self, actor: ActorId, source: ActorId) -> bool {
+        self.has_mutant(Mutant::PinInputs) && self.parents(source).contains(&actor)
     }
 
     /// Called after contents were stored and reported.

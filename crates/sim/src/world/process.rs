@@ -85,6 +85,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if host.role == Role::Worker {
             host.details.contents.clear();
         }
+        self.cut_power(actor);
         self.observe(&Observation::ProcessKilled { actor });
         for run_spec in process.runs.into_values() {
             let attempt = run_spec.attempt;
@@ -136,6 +137,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     pub fn restore(&mut self, actor: ActorId, backup: Backup) {
         let host = &mut self.actors[actor.0];
         (host.journal, host.details.contents) = (Journal::of(backup.records), backup.contents);
+        host.details.store.unsynced.clear();
     }
 
     /// Deletes the disk of a host whose process is down.

@@ -134,9 +134,9 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             }
             None => chaos_task::run_result(&run_spec),
         };
-        host.details
-            .contents
-            .extend(ran.files().map(|file| (file.digest, file.bytes)));
+        if !self.store_outputs(actor, &run_spec, &ran) {
+            return self.run_lost(actor, run, attempt, Loss::DiskFull);
+        }
         self.mutate_result(&mut ran);
         let ended = Observation::RunEnded {
             actor,

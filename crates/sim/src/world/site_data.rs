@@ -29,6 +29,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         if self.process(actor, incarnation).is_some() {
             let file = site_data(&request.path);
             self.put_content(actor, file.digest, file.bytes);
+            self.actors[actor.0]
+                .details
+                .store
+                .site_data
+                .insert(file.digest);
             self.cancel_deletion(actor, file.digest);
             self.handle_input(actor, Input::Local(LocalInput::DataRead(request, file)));
         }

@@ -312,6 +312,7 @@ impl Machine for TestMachine {
             | Input::Fetched { .. }
             | Input::Arriving { .. }
             | Input::Announced { .. }
+            | Input::Store(_)
             | Input::Missed { .. }
             | Input::Drain
             | Input::Local(_) => {}

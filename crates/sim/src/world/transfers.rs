@@ -86,7 +86,12 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             latency_us,
             loss_ppm: 0,
         };
-        let travel = self.network.packet_delay(route, &mut self.rng);
+        let pause = self.actors[actor.0]
+            .details
+            .store
+            .paused_until
+            .since(self.now);
+        let travel = pause + self.network.packet_delay(route, &mut self.rng);
         if self.actors[actor.0].details.contents.contains_key(&digest) {
             // Contents that are in the store already are not requested.
             let event = ScheduledEvent::FetchDone {
@@ -379,6 +384,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let (peer, peer_life) = (pending.source, pending.source_incarnation);
         let (digest, bytes) = (pending.digest, pending.bytes);
         let is_last = pending.other_sources.is_empty();
+        let again = ScheduledEvent::FetchDone {
+            actor,
+            incarnation,
+            fetch,
+        };
         if self.actors[actor.0].details.contents.contains_key(&digest) {
             return self.finish_fetch(actor, fetch, FetchResult::Stored);
         }
@@ -388,14 +398,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             if !is_last {
                 return self.fetch_from_next_source(actor, fetch);
             }
-            return self.event_queue.schedule(
-                self.now + STALL_RETRY,
-                ScheduledEvent::FetchDone {
-                    actor,
-                    incarnation,
-                    fetch,
-                },
-            );
+            return self.event_queue.schedule(self.now + STALL_RETRY, again);
         }
         let is_coming = host.is_streaming(digest) || (!is_last && host.is_fetching(digest));
         if host.incarnation == peer_life
@@ -410,15 +413,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 return self.fetch_from_next_source(actor, fetch);
             }
             // Everything that has arrived there has arrived here; the rest follows.
-            return self.follow_source(
-                peer,
-                digest,
-                ScheduledEvent::FetchDone {
-                    actor,
-                    incarnation,
-                    fetch,
-                },
-            );
+            return self.follow_source(peer, digest, again);
         }
         let end = self.fetch_result_from((peer, peer_life), digest, bytes);
         if end == FetchResult::Absent {
@@ -427,17 +422,18 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             let is_above = self.parents(peer).contains(&actor);
             if !is_above && self.actors[peer.0].is_fetching(digest) {
                 // The source fetches them itself now.
-                let event = ScheduledEvent::FetchDone {
-                    actor,
-                    incarnation,
-                    fetch,
-                };
-                return self.event_queue.schedule(self.now + SOURCE_RETRY, event);
+                return self.event_queue.schedule(self.now + SOURCE_RETRY, again);
             }
         }
         let is_refused = matches!(end, FetchResult::Absent | FetchResult::Failed);
         if is_refused && !is_last {
             return self.fetch_from_next_source(actor, fetch);
+        }
+        if end == FetchResult::Stored && !self.has_room(actor, bytes) {
+            if self.hides_full_disk(actor, peer) {
+                return self.schedule_fetch(actor, fetch, STALL_RETRY.0);
+            }
+            return self.finish_fetch(actor, fetch, FetchResult::DiskFull);
         }
         self.finish_fetch(actor, fetch, end);
     }
@@ -499,7 +495,11 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let (link, digest, peer, bytes) =
             (pending.link, pending.digest, pending.source, pending.bytes);
         if result == FetchResult::Stored {
-            host.details.contents.insert(digest, bytes);
+            self.put_content(actor, digest, bytes);
+        }
+        if result == FetchResult::DiskFull {
+            self.actors[actor.0].details.store.paused_until =
+                self.now + super::stores::FULL_DISK_PAUSE;
         }
         if let Some(transfer) = pending.transfer {
             self.bandwidth

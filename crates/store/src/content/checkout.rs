@@ -1,5 +1,6 @@
 //! Places contents of the store in a sandbox.
 
+use crate::publish::{Durability, flush};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io;
@@ -216,6 +217,7 @@ impl ContentStore {
             }),
             false => copy_verified(&mut source, &mut file, digest),
         };
+        let copied = copied.and_then(|()| Ok(flush(&file, Durability::Unsynced)?));
         let copied = copied.and_then(|()| Ok(file.set_permissions(Permissions::from_mode(mode))?));
         copied.inspect_err(|_| {
             self.note_full_disk();
@@ -283,12 +285,12 @@ fn copy_verified(
 
 /// Returns whether hard links are impossible: another file system, too many links, or a kernel or file system that
 /// forbids them.
-pub(super) fn cannot_link(error: &io::Error) -> bool {
+pub fn cannot_link(error: &io::Error) -> bool {
     let errno = rustix::io::Errno::from_io_error(error);
     use rustix::io::Errno;
     matches!(
         errno,
-        Some(Errno::XDEV | Errno::MLINK | Errno::PERM | Errno::OPNOTSUPP)
+        Some(Errno::XDEV | Errno::MLINK | Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS)
     )
 }
 

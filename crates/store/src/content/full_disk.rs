@@ -1,65 +1,86 @@
 //! Remembers when the disk of a store was last full.
 //!
-//! A program that runs at that moment may fail because of it, and others may have freed space before it ends. So whoever
-//! frees space notes first that there was none.
+//! A program that runs at that moment may have cut a file short, and others may have freed space
+//! before it ends. So whoever frees space notes first that there was none.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, FileTimes, OpenOptions};
 use std::io;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{OFlags, Timespec, Timestamps, UTIME_NOW, futimens};
+use muster_proto::space::DiskSpace;
+use rustix::fs::OFlags;
 
-use super::ContentStore;
+use super::{ContentError, ContentStore};
+use crate::measure_space;
 
-/// The time at which the disk was last full, for all processes that use a store. It is the time stamp of an empty file,
-/// which can be set on a full disk, too.
+/// The time at which the disk was last full, for all processes that use a store. It is the
+/// modification time of an empty file, which can be set on a full disk too. The access time is the
+/// same if a quota was exceeded.
 #[derive(Debug)]
 pub(super) struct FullDiskTime {
     file: File,
+    /// The directory of the store.
+    dir: File,
 }
 
 impl FullDiskTime {
     pub(super) fn open(root: &Path) -> io::Result<Self> {
-        let path = root.join(FILE_NAME);
         let open = |is_new: bool| {
             let mut options = OpenOptions::new();
             options.write(true).create_new(is_new).mode(0o600);
             options.custom_flags(OFlags::NOFOLLOW.bits() as i32);
-            options.open(&path)
+            options.open(root.join(FILE_NAME))
         };
-        match open(true) {
-            Ok(file) => {
-                set_time(&file, Timespec::default())?;
-                Ok(Self { file })
-            }
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                Ok(Self { file: open(false)? })
-            }
-            Err(error) => Err(error),
-        }
+        let file = match open(true) {
+            Ok(file) => file.set_modified(UNIX_EPOCH).map(|()| file)?,
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => open(false)?,
+            Err(error) => return Err(error),
+        };
+        Ok(Self {
+            file,
+            dir: File::open(root)?,
+        })
     }
 
-    /// Notes that the disk is full now.
-    pub(super) fn set(&self) {
-        let now = Timespec {
-            tv_sec: 0,
-            tv_nsec: UTIME_NOW,
-        };
-        // Without the note, a program that fails now is not run again.
-        let _ = set_time(&self.file, now);
+    fn set(&self, error: &io::Error) {
+        // By this host's clock, with which it is compared. A file server may have another time.
+        let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default();
+        let is_quota = error.kind() == io::ErrorKind::QuotaExceeded;
+        let times = FileTimes::new()
+            .set_modified(now)
+            .set_accessed(if is_quota { now } else { UNIX_EPOCH });
+        // Without the note, only the probe at the end of each task remains.
+        let _ = self.file.set_times(times);
     }
 }
 
 impl ContentStore {
-    /// Notes it if the disk is full. Call this before you free space.
-    pub fn note_full_disk(&self) {
-        let disk = rustix::fs::fstatvfs(&self.full_disk.file);
-        if disk.is_ok_and(|disk| {
-            disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < FULL_BYTES
-        }) {
-            self.full_disk.set();
+    /// Returns whether the disk or a quota is full, and notes it. Call this before you free space.
+    pub fn note_full_disk(&self) -> bool {
+        let lack = self.file_system.find_lack_of_space(&self.full_disk.dir);
+        lack.inspect(|error| self.full_disk.set(error)).is_some()
+    }
+
+    /// Notes it if the system has refused a write for lack of space.
+    pub fn note_error(&self, error: &ContentError) {
+        if let ContentError::Full(error) = error
+            && error.raw_os_error().is_some()
+        {
+            self.full_disk.set(error);
         }
+    }
+
+    /// Returns whether a master may take an input of this length. A refusal counts as a full disk,
+    /// so that the master deletes what it can.
+    pub fn admits_input(&self, bytes: u64) -> bool {
+        let has_room =
+            measure_space(&self.full_disk.dir).map_or(true, |it| it.has_room_for_input(bytes));
+        if !has_room {
+            self.full_disk.set(&io::ErrorKind::StorageFull.into());
+        }
+        has_room
     }
 
     /// Returns whether the disk was full at or after a time in milliseconds since 1970.
@@ -67,21 +88,36 @@ impl ContentStore {
     /// # Errors
     /// The attributes of a file cannot be read.
     pub fn was_full_since(&self, wall_ms: u64) -> io::Result<bool> {
+        Ok(is_since(
+            self.full_disk.file.metadata()?.modified()?,
+            wall_ms,
+        ))
+    }
+
+    /// Measures the disk, with the writes that have failed since a time in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// The file system does not answer.
+    pub fn measure_space(&self, since_ms: u64) -> io::Result<DiskSpace> {
+        let space = measure_space(&self.full_disk.dir)?;
+        if space.is_short() {
+            // A task may fill the disk, and delete a temporary file before it ends.
+            self.note_full_disk();
+        }
         let noted = self.full_disk.file.metadata()?;
-        let noted_ms = noted.mtime() * 1_000 + noted.mtime_nsec() / 1_000_000;
-        Ok(u64::try_from(noted_ms).is_ok_and(|noted| noted > 0 && noted >= wall_ms))
+        let was_full = is_since(noted.modified()?, since_ms);
+        Ok(DiskSpace {
+            was_full,
+            was_over_quota: was_full && noted.accessed()? == noted.modified()?,
+            ..space
+        })
     }
 }
 
-fn set_time(file: &File, time: Timespec) -> io::Result<()> {
-    let times = Timestamps {
-        last_access: time,
-        last_modification: time,
-    };
-    Ok(futimens(file, &times)?)
+/// Returns whether a note is from `wall_ms` or later. One from the future is from before the clock
+/// was set back.
+fn is_since(noted: SystemTime, wall_ms: u64) -> bool {
+    noted >= UNIX_EPOCH + Duration::from_millis(wall_ms.max(1)) && noted.elapsed().is_ok()
 }
 
 const FILE_NAME: &str = "disk-was-full";
-
-/// A disk with less free space than this counts as full: a file of one byte takes a block.
-pub const FULL_BYTES: u64 = 64 << 10;

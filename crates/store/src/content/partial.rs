@@ -26,6 +26,7 @@ use super::verified_write::VerifiedWriter;
 use super::writer::{move_into, open_or_create, try_lock};
 use super::{ContentError, ContentStore, FileUse, SourceFile};
 use crate::dirfd::DirFd;
+use crate::publish::{Durability, flush};
 
 /// Contents that are partly present.
 ///
@@ -175,6 +176,7 @@ impl ContentStore {
     /// [`ContentError::Full`] if the disk has no space for the missing parts; [`ContentError::Busy`] while another
     /// process receives them; the disk.
     pub fn open_partial(&self, tree: HashTree) -> Result<Partial, ContentError> {
+        self.restore_reserve()?;
         let dir = open_or_create(&self.partial_dir())?;
         let [name, pairs_name] = partial_names(tree.digest);
         let contents = dir.open_private(&name)?;
@@ -229,6 +231,14 @@ impl ContentStore {
         Ok(reservation)
     }
 
+    /// Syncs complete contents before they are published, so that the journal does not wait for them.
+    ///
+    /// # Errors
+    /// The disk.
+    pub fn sync_partial(&self, partial: &Partial) -> Result<(), ContentError> {
+        Ok(flush(&partial.contents, self.durability)?)
+    }
+
     /// Publishes contents that are complete.
     ///
     /// # Errors
@@ -238,6 +248,11 @@ impl ContentStore {
             return Err(partial.not_proved());
         }
         let tree = partial.tree;
+        flush(&partial.pairs, Durability::Unsynced)?;
+        flush(
+            &partial.contents,
+            self.durability_of_replacement(tree.digest),
+        )?;
         let [name, pairs_name] = partial_names(tree.digest);
         for (file, from, to, mode) in [
             (
@@ -264,7 +279,6 @@ impl ContentStore {
     /// # Errors
     /// The directory cannot be changed.
     pub fn remove_partial(&self, digest: Digest) -> Result<(), ContentError> {
-        self.note_full_disk();
         let dir = DirFd::open(&self.partial_dir())?;
         for name in partial_names(digest) {
             dir.remove(&name)?;

@@ -228,7 +228,7 @@ fn all_processes_of_a_store_learn_when_its_disk_was_full() {
     let world = World::new();
     let other = ContentStore::open(world.store.root()).unwrap();
     assert!(!other.was_full_since(0).unwrap());
-    world.store.full_disk.set();
+    world.store.note_error(&rustix::io::Errno::NOSPC.into());
     let day_ms = 24 * 3_600 * 1_000;
     let written = fs::metadata(world.file("new", b"")).unwrap();
     let now_ms = written.mtime() as u64 * 1_000;

@@ -16,6 +16,7 @@ use super::tree_hasher::{TreeHash, TreeHasher};
 use super::{ContentStore, FileUse, OnProgress, parallel_hash};
 use crate::dirfd::DirFd;
 use crate::lock::cannot_lock;
+use crate::publish::flush;
 
 /// Receives contents: hashes them while they are written, and publishes them only when they are complete and verified.
 ///
@@ -162,12 +163,19 @@ impl TempFile {
         digest: Digest,
         usage: FileUse,
     ) -> io::Result<()> {
+        // NFS sets the time of a file when the last bytes arrive, so the seal comes after this.
+        flush(&self.file, store.durability_of_new(digest, &self.file)?)?;
         store.seal(&self.file, digest);
-        self.publish_as(&store.path_for(digest, usage), usage.mode())
+        self.rename_to(&store.path_for(digest, usage), usage.mode())
     }
 
-    /// Renames the file and sets its permissions.
-    pub(super) fn publish_as(mut self, target: &Path, mode: u32) -> io::Result<()> {
+    /// Publishes a file that can be computed again, with these permissions.
+    pub(super) fn publish_as(self, target: &Path, mode: u32) -> io::Result<()> {
+        flush(&self.file, crate::Durability::Unsynced)?;
+        self.rename_to(target, mode)
+    }
+
+    fn rename_to(mut self, target: &Path, mode: u32) -> io::Result<()> {
         self.file.set_permissions(Permissions::from_mode(mode))?;
         move_into(&self.path, target)?;
         self.is_published = true;

@@ -57,7 +57,17 @@ pub(super) fn write_atomically(
     random(&mut bytes)?;
     let temp = path.with_extension(format!("{:016x}.tmp", u64::from_be_bytes(bytes)));
     let published = write(&temp, text).and_then(|()| match mode {
-        WriteMode::KeepExisting => fs::hard_link(&temp, path).or_else(ignore_existing),
+        WriteMode::KeepExisting => {
+            fs::hard_link(&temp, path)
+                .or_else(ignore_existing)
+                .or_else(|_| {
+                    // Some file systems have no hard links. Those that lack this flag, such as NFS, have them.
+                    let (cwd, flags) = (rustix::fs::CWD, rustix::fs::RenameFlags::NOREPLACE);
+                    rustix::fs::renameat_with(cwd, &temp, cwd, path, flags)
+                        .map_err(io::Error::from)
+                        .or_else(ignore_existing)
+                })
+        }
         WriteMode::Replace => fs::rename(&temp, path),
     });
     match fs::remove_file(&temp) {

@@ -92,6 +92,7 @@ impl Harness {
                 Output::Fetch { link, digest, .. } => self.fetches.push((link, digest)),
                 Output::Hurry { .. } => {}
                 Output::Forget { digest, .. } => self.forgotten.push(digest),
+                Output::Store(request) => panic!("unexpected: {request:?}"),
                 Output::Close { link, code } => self.closed.push((link, code)),
                 Output::Local(RunnerCommand::Start(start)) => self.starts.push(*start),
                 Output::Local(RunnerCommand::Recall(run)) => self.recalled.push(run),
@@ -282,6 +283,7 @@ pub fn summarize_reports(frames: &[Frame]) -> (Vec<FinishedAttempt>, Vec<(TaskAt
             {
                 match end {
                     AttemptEnd::Ran(run) => ran.push(((*task, *attempt_no), run.result.clone())),
+                    AttemptEnd::TooLarge(_) => lost.push(((*task, *attempt_no), Loss::NoSpace)),
                     AttemptEnd::Lost(loss) => lost.push(((*task, *attempt_no), *loss)),
                 }
             }

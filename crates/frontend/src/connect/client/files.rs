@@ -12,6 +12,8 @@ use muster_proto::task::FileRef;
 use muster_proto::wire::CloseCode;
 use muster_proto::wire::bulk::Request;
 use muster_proto::{Digest, Role, SourceUrl};
+use muster_store::Durability;
+use muster_transfer::RefusalReason;
 use muster_transfer::fetch::send_request;
 use muster_transfer::stream::{self, TransferError};
 use muster_transport::Backoff;
@@ -149,7 +151,7 @@ impl FileTransfers {
     /// See [`Client::get_files`](super::Client::get_files).
     pub(super) async fn get(&self, root: &Path, files: &[ResultFile]) -> Result<(), ClientError> {
         let places = Arc::default();
-        let mut download = Download::new(root, &places, files).await?;
+        let mut download = Download::new(root, &places, files, Durability::Unsynced).await?;
         self.receive(&mut download).await
     }
 
@@ -159,22 +161,25 @@ impl FileTransfers {
         root: &Path,
         places: &Arc<ResultPlaces>,
         files: &[ResultFile],
+        durability: Durability,
     ) -> Result<(), ClientError> {
-        let unplaced = |file: &ResultFile, error: String| {
+        let unplaced = |file: &ResultFile, error: Option<String>| {
             let result = UnplacedResult {
                 task: file.task,
                 path: root.join(path_of(&file.target.name)),
                 file: file.clone(),
-                error,
+                is_lost: error.is_none(),
+                error: error
+                    .unwrap_or_else(|| "its file at the master is missing or damaged".to_owned()),
             };
             places.note(|notes| notes.unplaced.push(result));
         };
-        let mut download = match Download::new(root, places, files).await {
+        let mut download = match Download::new(root, places, files, durability).await {
             Ok(download) => download,
             Err(ClientError::File { source, .. }) => {
                 files
                     .iter()
-                    .for_each(|file| unplaced(file, source.to_string()));
+                    .for_each(|file| unplaced(file, Some(source.to_string())));
                 return Ok(());
             }
             Err(error) => return Err(error),
@@ -182,12 +187,20 @@ impl FileTransfers {
         while let Err(error) = self.receive(&mut download).await {
             match (error, download.skip()) {
                 (ClientError::File { source, .. }, Some(file)) => {
-                    unplaced(file, source.to_string());
+                    unplaced(file, Some(source.to_string()));
                 }
+                // A file that was cut at the master comes with another length, which breaks the protocol.
                 (
-                    error @ (ClientError::ContentMissing { .. } | ClientError::Transfer(_)),
+                    ClientError::ContentMissing { .. }
+                    | ClientError::Transfer(
+                        TransferError::Protocol
+                        | TransferError::Refused(RefusalReason::WrongContents),
+                    ),
                     Some(file),
-                ) if !places.is_for_command() => unplaced(file, error.to_string()),
+                ) => unplaced(file, None),
+                (error @ ClientError::Transfer(_), Some(file)) if !places.is_for_command() => {
+                    unplaced(file, Some(error.to_string()))
+                }
                 (error, _) => return Err(error),
             }
         }
@@ -250,7 +263,12 @@ impl FileTransfers {
                     let store =
                         share_dir.open_master_store(credentials, link.peer(), address.port());
                     return Ok(connection
-                        .insert((link, store.map(LocalStore::new)))
+                        .insert((
+                            link,
+                            store.map(|it| {
+                                LocalStore::new(it.with_durability(self.options.durability))
+                            }),
+                        ))
                         .clone());
                 }
                 Err(error) => check_dial_error(&self.address, self.clock, started, error)?,

@@ -15,7 +15,7 @@ use muster_store::ContentStore;
 use muster_store::content::{BUFFER_BYTES, READ_BYTES};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use super::write_files::{OutputDir, ResultFile, TempFile, WriteResult};
+use super::write_files::{OutputDir, ResultFile, TempFile, next_batch, publish_all};
 use muster_transfer::store_handle::blocking;
 
 /// The store of a master on this host.
@@ -58,15 +58,27 @@ impl LocalStore {
     pub(super) async fn get(&self, root: &Arc<OutputDir>, targets: &[ResultFile]) -> usize {
         let (store, root, targets) = (Arc::clone(&self.0), Arc::clone(root), targets.to_vec());
         let placed = blocking(move || {
-            let series = targets.chunk_by(may_overlap);
             let mut placed = 0;
-            for group in series.flat_map(|series| series.chunks(threads())) {
-                // Files get their names in order, because the first result of a name keeps it.
-                for (target, file) in group.iter().zip(copy_group(&store, &root, group)) {
-                    match file.and_then(|file| file.finish(target.digest())) {
-                        Ok(WriteResult::Written) => placed += 1,
-                        Ok(WriteResult::DigestMismatch) | Err(_) => return Ok(placed),
-                    }
+            while let batch @ [_, ..] = next_batch(&targets[placed..]) {
+                let groups = batch
+                    .chunk_by(may_overlap)
+                    .flat_map(|series| series.chunks(threads()));
+                let copies = groups
+                    .flat_map(|group| copy_group(&store, &root, group))
+                    .zip(batch);
+                let files = copies.map_while(|(file, target)| {
+                    file.ok()
+                        .filter(|it| it.matches(target.digest()))?
+                        .complete()
+                        .ok()
+                });
+                let count = publish_all(&Vec::from_iter(files))
+                    .iter()
+                    .take_while(|it| it.is_ok())
+                    .count();
+                placed += count;
+                if count < batch.len() {
+                    break;
                 }
             }
             Ok(placed)
@@ -99,6 +111,9 @@ fn copy_to_store(
     if path.ends_with(buffer_name(digest)) && store.link_in(path, digest).is_ok() {
         sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         return Ok(());
+    }
+    if !store.admits_input(bytes) {
+        return Err(io::ErrorKind::StorageFull.into());
     }
     let piece = bytes.min(READ_BYTES as u64);
     let on_progress = || {
@@ -201,7 +216,8 @@ mod tests {
         store.remove(results[2].digest()).unwrap();
         let out = dir.path().join("results");
         let places = Arc::new(ResultPlaces::begin(dir.path()));
-        let root = Arc::new(OutputDir::open(&out, &places).unwrap());
+        let root =
+            Arc::new(OutputDir::open(&out, &places, muster_store::Durability::Synced).unwrap());
 
         let placed = LocalStore::new(store).get(&root, &results).await;
 

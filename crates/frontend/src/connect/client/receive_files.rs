@@ -7,6 +7,7 @@ use std::sync::Arc;
 use muster_proto::RelPath;
 use muster_proto::task::FileRef;
 use muster_proto::wire::bulk::{ABSENT, Request};
+use muster_store::Durability;
 use muster_transfer::fetch::send_request;
 use muster_transfer::store_handle::blocking;
 use muster_transfer::stream::{self, RefusalReason, TransferError};
@@ -17,7 +18,7 @@ use quinn::RecvStream;
 use super::ClientError;
 use super::files::{TransferFailure, file_error};
 use super::local_store::LocalStore;
-use super::write_files::{OutputDir, ResultFile, TempFile, WriteResult, path_of};
+use super::write_files::{OutputDir, ResultFile, TempFile, next_batch, path_of, publish_all};
 use crate::receive::result_places::ResultPlaces;
 
 /// A file to download.
@@ -45,9 +46,10 @@ impl<'a> Download<'a> {
         root: &Path,
         places: &Arc<ResultPlaces>,
         targets: &'a [ResultFile],
+        durability: Durability,
     ) -> Result<Download<'a>, ClientError> {
         let (path, places) = (root.to_owned(), Arc::clone(places));
-        let root_dir = blocking(move || OutputDir::open(&path, &places)).await;
+        let root_dir = blocking(move || OutputDir::open(&path, &places, durability)).await;
         Ok(Download {
             root: Arc::new(root_dir.map_err(file_error(root))?),
             path: root.to_owned(),
@@ -93,18 +95,45 @@ impl<'a> Download<'a> {
         let pack = &self.remaining[..count];
         let request = Request::Get(pack.iter().map(ResultFile::digest).collect());
         let (_, mut answer) = send_request(link, &request).await?;
-        for target in pack {
-            self.receive_file(&mut answer, target).await?;
-            self.remaining = &self.remaining[1..];
+        let mut left = pack;
+        while let batch @ [_, ..] = next_batch(left) {
+            self.receive_batch(&mut answer, batch).await?;
+            left = &left[batch.len()..];
         }
         Ok(())
+    }
+
+    /// Receives the next files up to the first that fails, and publishes them together.
+    async fn receive_batch(
+        &mut self,
+        answer: &mut RecvStream,
+        batch: &[ResultFile],
+    ) -> Result<(), TransferFailure> {
+        let (mut files, mut received) = (Vec::new(), Ok(()));
+        for target in batch {
+            received = self
+                .receive_file(answer, target)
+                .await
+                .map(|file| files.push(file));
+            if received.is_err() {
+                break;
+            }
+        }
+        let published = blocking(move || Ok(publish_all(&files)))
+            .await
+            .map_err(file_error(&self.path))?;
+        for (target, result) in batch.iter().zip(published) {
+            result.map_err(file_error(&self.path.join(path_of(&target.target.name))))?;
+            self.remaining = &self.remaining[1..];
+        }
+        received
     }
 
     async fn receive_file(
         &self,
         answer: &mut RecvStream,
         target: &ResultFile,
-    ) -> Result<(), TransferFailure> {
+    ) -> Result<TempFile, TransferFailure> {
         let digest = target.digest();
         let bytes = stream::read_length(answer).await?;
         if bytes == ABSENT {
@@ -121,7 +150,7 @@ impl<'a> Download<'a> {
             stream::read_small(answer, remaining.min(SMALL_BYTES), &RateLimiter::default()).await?;
         remaining -= first.len() as u64;
         let written = if remaining == 0 {
-            blocking(move || create(first)?.finish(digest)).await
+            blocking(move || create(first)?.complete()).await
         } else {
             let mut file = blocking(move || create(first))
                 .await
@@ -138,13 +167,13 @@ impl<'a> Download<'a> {
                     .await
                     .map_err(file_error(&path))?;
             }
-            blocking(move || file.finish(digest)).await
+            blocking(move || file.complete()).await
         };
-        match written.map_err(file_error(&path))? {
-            WriteResult::Written => Ok(()),
-            WriteResult::DigestMismatch => {
-                Err(TransferError::Refused(RefusalReason::WrongContents).into())
-            }
+        let file = written.map_err(file_error(&path))?;
+        if file.matches(digest) {
+            Ok(file)
+        } else {
+            Err(TransferError::Refused(RefusalReason::WrongContents).into())
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Writes files into a user's directory. A file appears whole, under its own name, and where the user's links lead.
 
 use std::ffi::{OsStr, OsString};
-use std::fs::{self, File};
+use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use muster_proto::task::FileAttributes;
 use muster_proto::{Digest, RelPath, TaskId, os_text};
+use muster_store::publish::{self, Draft, Durability};
 use rustix::fs::{
     AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, mkdirat, openat, renameat, unlinkat,
 };
@@ -37,12 +38,14 @@ pub(crate) struct OutputDir {
     path: PathBuf,
     dir: OwnedFd,
     places: Arc<ResultPlaces>,
+    durability: Durability,
 }
 
-/// A file under a temporary name. It is removed unless [`TempFile::finish`] renames it.
+/// A file under a temporary name. It is removed unless [`publish_all`] renames it.
 #[derive(Debug)]
 pub(crate) struct TempFile {
-    dir: OwnedFd,
+    dir: File,
+    durability: Durability,
     file: File,
     temp_name: String,
     /// The last component of the file's name.
@@ -54,15 +57,6 @@ pub(crate) struct TempFile {
     attributes: Option<FileAttributes>,
     places: Arc<ResultPlaces>,
     path: PathBuf,
-}
-
-/// Whether the written bytes match the digest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WriteResult {
-    /// They match, and the file has its name.
-    Written,
-    /// They differ, and the file is removed.
-    DigestMismatch,
 }
 
 impl ResultFile {
@@ -88,13 +82,18 @@ impl ResultFile {
 
 impl OutputDir {
     /// Opens `path` and creates it if missing.
-    pub(crate) fn open(path: &Path, places: &Arc<ResultPlaces>) -> io::Result<OutputDir> {
-        fs::create_dir_all(path)?;
+    pub(crate) fn open(
+        path: &Path,
+        places: &Arc<ResultPlaces>,
+        durability: Durability,
+    ) -> io::Result<OutputDir> {
+        publish::create_dirs(path, durability)?;
         let dir = open_directory(CWD, path.as_os_str())?;
         Ok(OutputDir {
             path: path.to_owned(),
             dir,
             places: Arc::clone(places),
+            durability,
         })
     }
 
@@ -108,7 +107,8 @@ impl OutputDir {
         };
         let (temp, temp_name) = create_temp_file(&dir, default)?;
         Ok(TempFile {
-            dir,
+            dir: dir.into(),
+            durability: self.durability,
             file: temp,
             temp_name,
             name: last,
@@ -168,7 +168,17 @@ impl OutputDir {
         if renamed.is_err() {
             unlinkat(&dir, &temp_name, AtFlags::empty())?;
         }
-        Ok(renamed?)
+        renamed?;
+        self.sync_names(&dir)
+    }
+
+    /// Makes the new entries of a directory durable, if the files in it are to be.
+    fn sync_names(&self, dir: &OwnedFd) -> io::Result<()> {
+        if self.durability == Durability::Synced {
+            publish::sync(&dir.try_clone()?.into())
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the directory in which a file is written, and its name there. A link of the user's leads on.
@@ -201,7 +211,8 @@ impl OutputDir {
         for part in name.split('/').filter(|part| !part.is_empty()) {
             let part = os_text::decode(part);
             match mkdirat(&dir, &*part, Mode::from_raw_mode(0o777)) {
-                Ok(()) | Err(Errno::EXIST) => {}
+                Ok(()) => self.sync_names(&dir)?,
+                Err(Errno::EXIST) => {}
                 Err(error) => return Err(error.into()),
             }
             dir = open_directory(dir.as_fd(), OsStr::from_bytes(&part))?;
@@ -225,11 +236,13 @@ impl TempFile {
         Ok(())
     }
 
-    /// Renames the file if it matches `digest`.
-    pub(crate) fn finish(self, digest: Digest) -> io::Result<WriteResult> {
-        if *self.hasher.finalize().as_bytes() != digest.0 {
-            return Ok(WriteResult::DigestMismatch);
-        }
+    /// Whether the written bytes have this digest.
+    pub(crate) fn matches(&self, digest: Digest) -> bool {
+        *self.hasher.finalize().as_bytes() == digest.0
+    }
+
+    /// Gives the file its length, permissions and time. It is ready for [`publish_all`] then.
+    pub(crate) fn complete(self) -> io::Result<TempFile> {
         if self.bytes >= HOLE_BYTES_MIN as u64 {
             self.file.set_len(self.bytes)?;
         }
@@ -237,11 +250,7 @@ impl TempFile {
         if let Some(attributes) = self.attributes {
             self.set_attributes(attributes, there.map(|there| there.st_mode & 0o777))?;
         }
-        let id = (self.task, digest);
-        let place = (self.dir.as_fd(), self.name.as_bytes());
-        let name = self.places.choose(place, &self.path, id)?;
-        renameat(&self.dir, &self.temp_name, &self.dir, &*name)?;
-        Ok(WriteResult::Written)
+        Ok(self)
     }
 
     /// Sets permissions and time. A file that was there before keeps its permissions unless the task has set others.
@@ -267,6 +276,55 @@ impl TempFile {
         };
         Ok(rustix::fs::futimens(&self.file, &times)?)
     }
+}
+
+impl Draft for TempFile {
+    fn file(&self) -> &File {
+        &self.file
+    }
+
+    fn directory(&self) -> &File {
+        &self.dir
+    }
+
+    fn rename(&self) -> io::Result<()> {
+        let id = (self.task, Digest(*self.hasher.finalize().as_bytes()));
+        let name = self
+            .places
+            .choose((self.dir.as_fd(), self.name.as_bytes()), &self.path, id)?;
+        Ok(renameat(&self.dir, &self.temp_name, &self.dir, &*name)?)
+    }
+}
+
+/// Gives complete files their names, in order, and returns a result for each.
+pub(crate) fn publish_all(files: &[TempFile]) -> Vec<io::Result<()>> {
+    publish::publish(
+        files,
+        files.first().map(|it| it.durability).unwrap_or_default(),
+    )
+}
+
+/// Returns the first of `files` that are published together: not too many, and none that is a
+/// directory of another.
+pub(super) fn next_batch(files: &[ResultFile]) -> &[ResultFile] {
+    let is_apart = |(at, file): &(usize, &ResultFile)| {
+        files[..*at]
+            .iter()
+            .all(|it| file.target.name.below(&it.target.name).is_none())
+    };
+    let mut bytes = 0_u64;
+    let has_room = |(_, file): &(usize, &ResultFile)| {
+        let before = bytes;
+        bytes = bytes.saturating_add(file.bytes());
+        before < BATCH_BYTES
+    };
+    &files[..files
+        .iter()
+        .enumerate()
+        .take(BATCH_FILES_MAX)
+        .take_while(is_apart)
+        .take_while(has_room)
+        .count()]
 }
 
 impl Drop for TempFile {
@@ -323,16 +381,47 @@ fn random_name() -> String {
     format!(".muster-{random:016x}.part")
 }
 
+/// Files that share their syncs. Each holds two descriptors meanwhile.
+pub(crate) const BATCH_FILES_MAX: usize = 32;
+
+/// Bytes after which a batch ends. Until then, the files that it replaces take room too.
+const BATCH_BYTES: u64 = 8 << 20;
+
 /// Links that lead from one to the next, as in the kernel.
 const LINKS_MAX: usize = 40;
 /// Zeros that become a hole: less would make many small pieces of a file.
 const HOLE_BYTES_MIN: usize = 64 << 10;
 
 #[cfg(test)]
+/// Whether the written bytes match the digest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WriteResult {
+    /// They match, and the file has its name.
+    Written,
+    /// They differ, and the file is removed.
+    DigestMismatch,
+}
+
+#[cfg(test)]
+impl TempFile {
+    /// Publishes one file if it matches `digest`, as a download does.
+    fn finish(self, digest: Digest) -> io::Result<WriteResult> {
+        if !self.matches(digest) {
+            return Ok(WriteResult::DigestMismatch);
+        }
+        publish_all(&[self.complete()?])
+            .remove(0)
+            .map(|()| WriteResult::Written)
+    }
+}
+
+#[cfg(test)]
 mod hostile;
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use std::os::unix::fs::{MetadataExt, symlink};
 
     use muster_proto::task::FileRef;
@@ -353,7 +442,7 @@ mod tests {
     }
 
     fn open(root: &Path) -> io::Result<OutputDir> {
-        OutputDir::open(root, &Arc::default())
+        OutputDir::open(root, &Arc::default(), muster_store::Durability::Synced)
     }
 
     fn place(root: &Path, name: &str, bytes: &[u8], executable: bool) -> io::Result<WriteResult> {
@@ -449,7 +538,8 @@ mod tests {
         let read = |name: &str| fs::read_to_string(dir.path().join(name)).expect(name);
         fs::write(dir.path().join("old"), "old").expect("a file");
         let places = Arc::new(ResultPlaces::begin(dir.path()));
-        let root = OutputDir::open(dir.path(), &places).expect("a root");
+        let root =
+            OutputDir::open(dir.path(), &places, muster_store::Durability::Synced).expect("a root");
         let place = |task, name: &str, text: &str| {
             let file = ResultFile {
                 task: TaskId(task),

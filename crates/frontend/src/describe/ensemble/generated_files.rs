@@ -26,7 +26,7 @@ impl GeneratedFiles {
         let dir = match &mut self.0 {
             Some(dir) => dir,
             none => {
-                let state = dirs::state().map_err(io::Error::other)?;
+                let state = dirs::data().map_err(|error| io::Error::other(error.to_string()))?;
                 fs::create_dir_all(&state)?;
                 none.insert(tempfile::Builder::new().prefix("made-").tempdir_in(state)?)
             }

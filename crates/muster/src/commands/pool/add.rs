@@ -88,6 +88,9 @@ pub struct AddArgs {
     /// Directory that the nodes see, for the program, scripts and outputs of jobs [default: the foreman's state directory]
     #[arg(long, value_name = "DIR")]
     job_dir: Option<PathBuf>,
+    /// Directory on the nodes for caches and sandboxes; may name variables of the job, as in '/local/$SLURM_JOB_ID' [default: MUSTER_SCRATCH, or else the node's own disk]
+    #[arg(long, value_name = "DIR", value_parser = parse_scratch)]
+    scratch: Option<String>,
     /// Addresses at which workers reach the foreman, with commas between them [default: this host's]
     #[arg(long, value_name = "HOST[:PORT]")]
     address: Option<String>,
@@ -193,6 +196,12 @@ impl AddArgs {
             options: self.options.clone(),
             environment: pool_variables(&usual.system),
             job_dir: self.job_dir()?,
+            scratch: self.scratch.clone().or_else(|| {
+                muster_frontend::records::dirs::named_scratch()?
+                    .into_os_string()
+                    .into_string()
+                    .ok()
+            }),
             parent: self.address.clone(),
             protection: self.protection.to_options(),
             person: self.person.person(&site.parent()?.keys)?,
@@ -296,6 +305,15 @@ impl AddArgs {
             Some(_) | None => Ok(system),
         }
     }
+}
+
+/// Makes a directory absolute, unless it begins with a variable. Only the nodes need to have it.
+fn parse_scratch(text: &str) -> std::io::Result<String> {
+    Ok(if text.starts_with('$') {
+        text.to_owned()
+    } else {
+        std::path::absolute(text)?.to_string_lossy().into_owned()
+    })
 }
 
 /// More than the largest machines give to one job.

@@ -54,6 +54,8 @@ pub struct Execution<'a> {
     pub ensemble: Arc<Ensemble>,
     /// Directory for the outputs, which may depend on the task.
     pub output_dir: PlaceholderText,
+    /// The results that could not be placed.
+    pub kept: muster_frontend::receive::download::KeptResults,
     /// The place where the outputs may go.
     pub places: Arc<ResultPlaces>,
     /// The patterns of outputs that have matched nothing yet.
@@ -383,7 +385,7 @@ impl Execution<'_> {
             let fill = |name: &str| self.ensemble.fill_output(name, row);
             self.patterns.add_filled(outcome, &written, fill);
             if let Some(files) = &self.result_files {
-                files.write(&self.ensemble, row, &written)?;
+                files.write(&self.ensemble, row, &written, self.client.durability())?;
             }
             let lacks_program = self.add_notes(outcome, row, &written);
             if lacks_program && self.format != StreamFormat::Json {
@@ -405,12 +407,16 @@ impl Execution<'_> {
         if let Some(last) = last_printed {
             self.progress.restore(last == b'\n');
         }
-        let tasks: Vec<TaskId> = outcomes.iter().map(|outcome| outcome.task).collect();
+        self.kept.keep(self.client, &self.places).await?;
+        if last_printed.is_some() {
+            crate::output::store_printed(self.client.durability())?;
+        }
+        let tasks = self.kept.deliverable(&outcomes);
         if let Some(file) = &self.resume_file {
             file.add_delivered(&tasks)?;
         }
         self.client.mark_delivered(&tasks).await?;
-        Ok(())
+        Ok(self.kept.check_stored(self.client)?)
     }
 
     /// Adds outcomes whose outputs are written to the record and the job log.

@@ -1,6 +1,5 @@
 //! The files of `muster run --results`: what each task writes to its standard streams, in the places that GNU parallel uses.
 
-use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -9,6 +8,7 @@ use muster_frontend::describe::ensemble::Ensemble;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::receive::download::TaskStreams;
 use muster_frontend::{FileError, StreamContents};
+use muster_store::publish::{self, Durability};
 
 /// The place where streams are written.
 #[derive(Debug)]
@@ -34,6 +34,7 @@ impl ResultFiles {
         ensemble: &Ensemble,
         row: u64,
         written: &TaskStreams,
+        durability: Durability,
     ) -> Result<(), FileError> {
         let place = local_path(&ensemble.fill(&self.place, row));
         let [stdout, stderr, number] = match self.place.has_placeholders() {
@@ -52,19 +53,23 @@ impl ResultFiles {
                 ["stdout", "stderr", "seq"].map(|name| dir.join(name))
             }
         };
-        write_stream(&stdout, &written.stdout)?;
-        write_stream(&stderr, &written.stderr)?;
+        write_stream(&stdout, &written.stdout, durability)?;
+        write_stream(&stderr, &written.stderr, durability)?;
         let text = StreamContents::Memory(ensemble.number_of(row).to_string().into_bytes());
-        write_stream(&number, &text)
+        write_stream(&number, &text, Durability::Unsynced)
     }
 }
 
-fn write_stream(path: &Path, stream: &StreamContents) -> Result<(), FileError> {
+fn write_stream(
+    path: &Path,
+    stream: &StreamContents,
+    durability: Durability,
+) -> Result<(), FileError> {
     let write = || -> io::Result<()> {
         if let Some(dir) = path.parent() {
-            fs::create_dir_all(dir)?;
+            publish::create_dirs(dir, durability)?;
         }
-        stream.write_to(&mut fs::File::create(path)?)
+        publish::write_file(path, durability, |file| stream.write_to(file))
     };
     write().map_err(|source| FileError::new(path, source))
 }

@@ -193,7 +193,7 @@ impl MirrorDir {
         self.held = None;
         for name in [
             state::JOURNAL_DIR,
-            state::STORE_DIR,
+            crate::daemon::STORE_DIR,
             event_log::FILE_NAME,
             state::OWNER_FILE,
         ] {
@@ -203,6 +203,18 @@ impl MirrorDir {
             }
         }
         tracing::warn!(kept = %aside.display(), "the primary has started on a copy, and may lack tasks of this state; the state is kept until you delete it");
+        let store = fs::read_link(aside.join(crate::daemon::STORE_DIR)).unwrap_or_default();
+        if let Some(scratch) = store
+            .parent()
+            .filter(|it| it.ends_with(crate::daemon::STORES_DIR))
+            .and_then(Path::parent)
+        {
+            crate::daemon::store_dir::relocate_store(
+                &dir,
+                scratch,
+                &std::collections::BTreeSet::new(),
+            )?;
+        }
         *self = MirrorDir::open(&dir).map_err(io::Error::other)?;
         Ok(())
     }

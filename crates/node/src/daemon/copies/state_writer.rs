@@ -1,5 +1,6 @@
 //! Writes the items of a mirror or a backup to a state directory. Blocks.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -28,6 +29,8 @@ pub(super) struct StateWriter {
     snapshot: Vec<Vec<u8>>,
     /// An event log that is arriving.
     new_log: Option<File>,
+    /// The files that the records since the last commit name.
+    unsynced: BTreeSet<Digest>,
 }
 
 impl StateWriter {
@@ -36,7 +39,8 @@ impl StateWriter {
         let opened = state::open_journal::<MasterEvent>(dir)?;
         let writer = StateWriter {
             dir: dir.to_owned(),
-            store: state::open_store(dir)?.0,
+            store: crate::daemon::store_dir::open_store(dir, muster_store::Durability::Synced)?.0,
+            unsynced: BTreeSet::new(),
             last: opened.journal.durable(),
             journal: CompactingJournal::new(opened.journal, Some(dir.join(event_log::FILE_NAME))),
             snapshot: Vec::new(),
@@ -88,7 +92,7 @@ impl StateWriter {
             }
             Item::SnapshotEnd(last) => self.install_snapshot(last),
             Item::Record(lsn) if lsn.0 == self.last.0 + 1 => {
-                check_record(&payload)?;
+                self.unsynced.extend(check_record(&payload)?.files());
                 self.journal.append(&payload);
                 self.last = lsn;
                 Ok(())
@@ -101,6 +105,8 @@ impl StateWriter {
 
     /// Makes all records durable, and returns the last one.
     pub fn commit(&mut self) -> io::Result<Lsn> {
+        self.store.make_durable(&self.unsynced)?;
+        self.unsynced.clear();
         self.journal.commit().map_err(io::Error::other)?;
         self.journal.maintain();
         Ok(self.journal.durable())
@@ -128,6 +134,9 @@ impl StateWriter {
 
     /// The lines of the old event log do not belong to the new journal, so they go first.
     fn install_snapshot(&mut self, last: Lsn) -> io::Result<()> {
+        let stored: io::Result<BTreeSet<Digest>> =
+            self.store.list().map(|it| Ok(it?.digest)).collect();
+        self.store.make_durable(&stored?)?;
         File::create(self.dir.join(event_log::FILE_NAME))?.sync_all()?;
         let replaced = self
             .journal
@@ -147,10 +156,8 @@ impl StateWriter {
 }
 
 /// Refuses a record with which no master of this release could start.
-fn check_record(bytes: &[u8]) -> io::Result<()> {
-    MasterEvent::decode(bytes)
-        .map(drop)
-        .map_err(io::Error::other)
+fn check_record(bytes: &[u8]) -> io::Result<MasterEvent> {
+    MasterEvent::decode(bytes).map_err(io::Error::other)
 }
 
 const NEW_LOG: &str = "events.arriving";

@@ -236,6 +236,7 @@ impl Draw {
             held: self.many(500, Self::held),
             last: self.flag(),
             settled: self.flag(),
+            retained: Vec::new(),
         }
     }
 

@@ -167,6 +167,21 @@ fn cancelling_the_run_that_is_furthest_along_is_caught() {
     caught(Mutant::CancelReturningRun, 200, &["progress"]);
 }
 
+#[test]
+fn x10_a_record_that_is_durable_before_its_files_is_caught() {
+    caught(Mutant::SkipFileSync, 20, &["failures", "ledger", "stored"]);
+}
+
+#[test]
+fn x11_inputs_that_keep_results_out_are_caught() {
+    caught(Mutant::PinInputs, 40, &["liveness"]);
+}
+
+#[test]
+fn x11_site_outputs_that_fill_a_site_are_caught() {
+    caught(Mutant::PinSiteOutputs, 40, &["liveness"]);
+}
+
 /// Runs seeds with `mutant` until the expected checker catches it; the same seed without the mutant passes.
 fn caught(mutant: Mutant, seeds_max: u64, by: &[&str]) {
     let mutated = Profile {

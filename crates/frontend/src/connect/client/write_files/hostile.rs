@@ -1,6 +1,7 @@
 //! Tests what a result may find under its name, beside a protected tree directory that must not change; `docs/hostile.md` lists
 //! the cases.
 
+use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::os::unix::net::UnixListener;
 
@@ -218,7 +219,8 @@ fn check_temp_files() {
     let dir = tempfile::tempdir().expect("a directory");
     let protected = ProtectedTree::create(&dir.path().join("protected"));
     let results = dir.path().join("results");
-    let root = OutputDir::open(&results, &Arc::default()).expect("a root");
+    let root = OutputDir::open(&results, &Arc::default(), muster_store::Durability::Synced)
+        .expect("a root");
 
     let mut file = root
         .create_file(&result("d/out", false))
@@ -263,7 +265,8 @@ fn check_temp_files() {
 }
 
 fn place(root: &Path, name: &str) -> io::Result<WriteResult> {
-    let mut file = OutputDir::open(root, &Arc::default())?.create_file(&result(name, true))?;
+    let mut file = OutputDir::open(root, &Arc::default(), muster_store::Durability::Synced)?
+        .create_file(&result(name, true))?;
     file.write(RESULT)?;
     file.finish(digest(RESULT))
 }

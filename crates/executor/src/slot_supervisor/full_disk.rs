@@ -1,0 +1,44 @@
+//! Decides whether a run has lacked disk space, whatever its program reports (W4).
+
+use std::io;
+
+use muster_proto::Time;
+use muster_transport::clock::wall_ms;
+
+use super::SlotSupervisor;
+use crate::message::{ExitReason, FinishedRun};
+use crate::place_inputs::FILE_TIME_SLACK_MS;
+
+impl SlotSupervisor<'_> {
+    /// Returns whether the disk or quota of the sandbox is full, or was at some time since `start`.
+    pub(super) fn has_lacked_space(&self, start: Time) -> io::Result<bool> {
+        if self.store.file_system().is_remote()
+            && let Err(error) = self.streams.sync()
+        {
+            if !muster_store::is_full(&error) {
+                return Err(error);
+            }
+            self.store.note_error(&error.into());
+            return Ok(true);
+        }
+        // In this order: others note that the disk is full before they free space.
+        if self.store.note_full_disk() {
+            return Ok(true);
+        }
+        let run_ms = self.clock.now().since(start).0 / 1_000;
+        self.store
+            .was_full_since(wall_ms().saturating_sub(run_ms + FILE_TIME_SLACK_MS))
+    }
+}
+
+/// Fails a run in the user's directory if that is full, or the disk of its streams was. It is not
+/// repeated, because it has changed the user's files.
+pub(super) fn fail_in_place(finished: &mut FinishedRun, is_directory_full: bool) {
+    let has_ended = matches!(
+        finished.reason,
+        ExitReason::Exited(_) | ExitReason::Signalled(_)
+    );
+    if finished.reason == ExitReason::NoSpace || has_ended && is_directory_full {
+        (finished.reason, finished.interruption) = (ExitReason::DirectoryFull, None);
+    }
+}

@@ -1,0 +1,216 @@
+//! Moves the streams of outcomes that no user takes from memory to the store (M9).
+//!
+//! An outcome carries up to 8 KiB of what its task has printed. When the unsent ones exceed a
+//! limit, they are saved as one file, a pack. A record then strips the outcomes and names the pack,
+//! so compactions, standbys and backups treat it like any other file. A watcher gets such an
+//! outcome after its pack is loaded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use muster_proto::limits::{BATCH_MAX, UNSENT_STREAM_BYTES_MAX};
+use muster_proto::machine::{Output, StoreRequest};
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
+use muster_proto::record::{PLAIN, read, write};
+use muster_proto::task::FileRef;
+use muster_proto::{Digest, RelPath, Span, TaskId, Time};
+
+use crate::{DurableState, Effect, Master, MasterEvent};
+
+/// The ends of standard output and standard error, by task. A part of the store's format.
+type Pack = BTreeMap<TaskId, [Vec<u8>; 2]>;
+
+/// The streams in memory that no watcher has been sent.
+#[derive(Debug)]
+pub(crate) struct UnsentStreams {
+    bytes_by_task: BTreeMap<TaskId, usize>,
+    bytes: usize,
+    bytes_max: usize,
+    /// The tasks of the pack that is being saved.
+    saving: Vec<TaskId>,
+    /// No pack is saved before this time, because the disk has refused one.
+    paused_until: Time,
+    /// The packs that are being loaded.
+    pub loading: BTreeSet<Digest>,
+}
+
+impl UnsentStreams {
+    pub fn of(state: &DurableState) -> UnsentStreams {
+        let mut streams = UnsentStreams {
+            bytes_by_task: BTreeMap::new(),
+            bytes: 0,
+            bytes_max: UNSENT_STREAM_BYTES_MAX,
+            saving: Vec::new(),
+            paused_until: Time(0),
+            loading: BTreeSet::new(),
+        };
+        let inline = state
+            .undelivered
+            .values()
+            .filter(|it| !state.packed_streams.contains_key(&it.task));
+        inline.for_each(|outcome| streams.add(outcome));
+        streams
+    }
+
+    /// Counts the streams of an outcome, unless they are shorter than the reference to a pack.
+    pub fn add(&mut self, outcome: &Outcome) {
+        let bytes = tails(outcome).map_or(0, |[out, err]| out.len() + err.len());
+        if bytes > self.bytes_max / 8_192
+            && self.bytes_by_task.insert(outcome.task, bytes).is_none()
+        {
+            self.bytes += bytes;
+        }
+    }
+
+    /// Stops counting those of an outcome. The window of its watcher limits the sent ones.
+    pub fn remove(&mut self, task: TaskId) {
+        self.bytes -= self.bytes_by_task.remove(&task).unwrap_or(0);
+    }
+}
+
+impl Master {
+    /// Sets the bytes of unsent streams from which they go to the store.
+    #[must_use]
+    pub fn with_unsent_streams(mut self, bytes_max: usize) -> Self {
+        self.streams.bytes_max = bytes_max;
+        self
+    }
+
+    /// Saves a pack if enough streams wait.
+    pub(crate) fn pack_streams(&mut self, now: Time, out: &mut Vec<Effect>) {
+        let streams = &mut self.streams;
+        if streams.bytes <= streams.bytes_max
+            || !streams.saving.is_empty()
+            || now < streams.paused_until
+        {
+            return;
+        }
+        let (mut pack, mut packed_bytes) = (Pack::new(), 0);
+        while packed_bytes < PACK_BYTES_MAX
+            && pack.len() < BATCH_MAX
+            && let Some((task, bytes)) = streams.bytes_by_task.pop_first()
+        {
+            streams.bytes -= bytes;
+            packed_bytes += bytes;
+            pack.extend(
+                self.state
+                    .undelivered
+                    .get(&task)
+                    .and_then(tails)
+                    .map(|it| (task, it.map(<[u8]>::to_vec))),
+            );
+        }
+        if !pack.is_empty() {
+            let mut bytes = Vec::new();
+            write(&mut bytes, PACK_FORMAT, &pack);
+            streams.saving = pack.into_keys().collect();
+            out.push(Output::Store(StoreRequest::Save(bytes)));
+        }
+    }
+
+    /// Records the pack that was saved. Without one, its streams stay in memory for now.
+    pub(crate) fn record_pack(&mut self, now: Time, saved: Option<FileRef>, out: &mut Vec<Effect>) {
+        let mut tasks = std::mem::take(&mut self.streams.saving);
+        tasks.retain(|task| self.state.undelivered.contains_key(task));
+        if let Some(FileRef { digest, .. }) = saved {
+            self.files.add_candidates([digest]);
+            self.record(MasterEvent::StreamsPacked(digest, tasks), out);
+        } else {
+            self.streams.paused_until = now + SAVE_PAUSE;
+            tasks
+                .iter()
+                .filter_map(|task| self.state.undelivered.get(task))
+                .for_each(|it| self.streams.add(it));
+        }
+    }
+
+    /// Gives the outcomes that wait for a pack their streams. If it is lost, they fail by its name.
+    pub(crate) fn unpack_streams(&mut self, digest: Digest, bytes: Option<&[u8]>) {
+        self.streams.loading.remove(&digest);
+        let payload = bytes.and_then(|it| it.strip_prefix(&[PACK_FORMAT.0, PACK_FORMAT.1]));
+        let pack: Pack = payload.and_then(|it| read(it).ok()).unwrap_or_default();
+        for (outcome, awaited) in self
+            .watchers
+            .values_mut()
+            .flat_map(|watcher| &mut watcher.queue)
+        {
+            if awaited.take_if(|it| *it == digest).is_some()
+                && let OutcomeKind::Ran { ran, .. } = &mut outcome.kind
+            {
+                let ran = Arc::make_mut(ran);
+                if let Some(tails) = pack.get(&outcome.task) {
+                    [ran.stdout.tail, ran.stderr.tail] = tails.clone();
+                } else {
+                    (ran.stdout, ran.stderr) = Default::default();
+                    if let (Ok(()), Ok(name)) = (&ran.result, RelPath::new("standard output")) {
+                        ran.result = Err(Failure::OutputGone(outcome.task, name));
+                    }
+                }
+            }
+        }
+    }
+}
+
+impl DurableState {
+    /// Drops the streams that a pack holds. A failure keeps the last lines, for lists of tasks.
+    pub(crate) fn strip_streams(&mut self, digest: Digest, tasks: &[TaskId]) {
+        for task in tasks {
+            self.add_reference(digest);
+            self.packed_streams.insert(*task, digest);
+            if let Some(OutcomeKind::Ran { ran, .. }) =
+                self.undelivered.get_mut(task).map(|it| &mut it.kind)
+            {
+                let ran = Arc::make_mut(ran);
+                let kept = if ran.result.is_ok() {
+                    0
+                } else {
+                    ERROR_BYTES_KEPT
+                };
+                ran.stderr.tail =
+                    ran.stderr.tail[ran.stderr.tail.len().saturating_sub(kept)..].to_vec();
+                ran.stdout.tail = Vec::new();
+            }
+        }
+    }
+
+    /// Releases the pack of a task whose outcome is neither undelivered nor held by a key.
+    pub(crate) fn release_pack(&mut self, task: TaskId) {
+        if let Some(digest) = self.packed_streams.get(&task).copied()
+            && !self.undelivered.contains_key(&task)
+            && self.keys.get(task).is_none_or(|entry| entry.held.is_none())
+        {
+            self.packed_streams.remove(&task);
+            self.remove_reference(digest);
+        }
+    }
+
+    /// Returns what a compaction writes of the packs.
+    pub(crate) fn pack_records(&self) -> impl Iterator<Item = MasterEvent> + use<> {
+        let mut packs: BTreeMap<Digest, Vec<TaskId>> = BTreeMap::new();
+        for (task, digest) in &self.packed_streams {
+            packs.entry(*digest).or_default().push(*task);
+        }
+        packs
+            .into_iter()
+            .map(|(digest, tasks)| MasterEvent::StreamsPacked(digest, tasks))
+    }
+}
+
+fn tails(outcome: &Outcome) -> Option<[&[u8]; 2]> {
+    let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+        return None;
+    };
+    Some([&ran.stdout.tail, &ran.stderr.tail])
+}
+
+/// The kind and the schema with which a pack begins.
+const PACK_FORMAT: (u8, u8) = (1, PLAIN);
+
+/// Bytes of streams in one pack. A turn encodes or decodes them in some milliseconds.
+const PACK_BYTES_MAX: usize = 1 << 20;
+
+/// Bytes of the standard error of a failed task that stay in memory.
+const ERROR_BYTES_KEPT: usize = 256;
+
+/// The time until a pack is saved again that the disk has refused.
+const SAVE_PAUSE: Span = Span::secs(5);

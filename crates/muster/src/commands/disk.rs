@@ -1,0 +1,122 @@
+//! `muster disk`: shows what Muster occupies on this host, and deletes what can be fetched again.
+
+mod clean;
+mod places;
+
+use std::collections::{BTreeSet, HashSet};
+use std::fs::File;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use clap::Args;
+use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_report::amounts;
+use muster_report::escape::escape_control;
+use muster_report::text_table::Align::{Left, Right};
+use muster_report::text_table::TextTable;
+use serde_json::json;
+use walkdir::WalkDir;
+
+use crate::output::print;
+use places::Place;
+
+/// Show the disk space that Muster takes on this host, by purpose
+#[derive(Args, Debug)]
+pub struct DiskArgs {
+    /// Delete what can be fetched again: caches, also of running daemons, and the files of killed runs and jobs
+    #[arg(long)]
+    clean: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// Prints the places of Muster's files with their sizes, after cleaning them if that is asked for.
+pub fn disk(args: &DiskArgs) -> Result<ExitCode, CommandError> {
+    let places = places::find()?;
+    let mut sizes = measure(&places);
+    let (before, mut exit) = (sizes.iter().sum::<u64>(), ExitCode::Success);
+    if args.clean {
+        for error in clean::clean(&places) {
+            eprintln!("muster: {}", escape_control(&error.to_string()));
+            exit = ExitCode::Failed;
+        }
+        sizes = measure(&places);
+    }
+    let total: u64 = sizes.iter().sum();
+    let freed = args.clean.then(|| before.saturating_sub(total));
+    let mut rows = Vec::from_iter(places.iter().zip(sizes).filter(|(_, bytes)| *bytes > 0));
+    rows.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+    let text = if args.json {
+        to_json(&rows, total, freed)
+    } else {
+        to_table(&rows, total, freed)
+    };
+    print(&text).map(|_| exit)
+}
+
+/// Returns the bytes of each place without those of the places in it. A file with several names
+/// counts once. One that vanishes meanwhile does not count.
+fn measure(places: &[Place]) -> Vec<u64> {
+    let roots: BTreeSet<&Path> = places.iter().map(|place| &*place.path).collect();
+    let mut linked = HashSet::new();
+    let bytes_of = |place: &Place| {
+        let entries = WalkDir::new(&place.path)
+            .into_iter()
+            .filter_entry(|it| it.depth() == 0 || !roots.contains(it.path()));
+        let files = entries
+            .filter_map(|it| it.ok()?.metadata().ok())
+            .filter(|it| it.is_file());
+        files
+            .filter(|it| it.nlink() == 1 || linked.insert((it.dev(), it.ino())))
+            .map(|it| it.blocks() * BLOCK_BYTES)
+            .sum()
+    };
+    places.iter().map(bytes_of).collect()
+}
+
+fn to_table(rows: &[(&Place, u64)], total: u64, freed: Option<u64>) -> String {
+    let size = |bytes: u64| amounts::bytes(bytes as f64);
+    let mut table = TextTable::new([Left, Right, Right, Left]);
+    table.row([&"purpose", &"size", &"disk free", &"directory"]);
+    for (place, bytes) in rows {
+        let free = free_bytes(&place.path).map(size).unwrap_or_default();
+        table.row([
+            &place.purpose.describe(),
+            &size(*bytes),
+            &free,
+            &escape_control(&place.path.to_string_lossy()),
+        ]);
+    }
+    table.row([&"total", &size(total), &"", &""]);
+    match freed {
+        Some(bytes) => format!("{table}{} were freed.\n", size(bytes)),
+        None => table.to_string(),
+    }
+}
+
+fn to_json(rows: &[(&Place, u64)], total: u64, freed: Option<u64>) -> String {
+    let row = |(place, bytes): &(&Place, u64)| {
+        json!({
+            "purpose": place.purpose,
+            "path": place.path.to_string_lossy(),
+            "bytes": bytes,
+            "free_bytes": free_bytes(&place.path),
+        })
+    };
+    let places = Vec::from_iter(rows.iter().map(row));
+    let shown = json!({ "schema": "muster.disk/1", "places": places, "bytes": total, "freed_bytes": freed });
+    format!("{shown}\n")
+}
+
+fn free_bytes(path: &Path) -> Option<u64> {
+    Some(
+        File::open(path)
+            .and_then(muster_store::measure_space)
+            .ok()?
+            .free_bytes,
+    )
+}
+
+/// The unit in which the system counts the space of a file.
+const BLOCK_BYTES: u64 = 512;

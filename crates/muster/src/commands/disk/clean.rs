@@ -1,0 +1,96 @@
+//! Deletes the files that can be fetched again. A daemon that runs is asked to do so itself,
+//! because only it knows what its tasks need.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::Duration;
+
+use muster_executor::{remove_expired, remove_tree};
+use muster_frontend::local::scratch::remove_abandoned;
+use muster_node::daemon::{STORE_DIR, clean_stopped_foreman};
+use muster_node::driver::CLEAN_REQUEST_FILE;
+use muster_store::{DirLock, FileError, LockError};
+
+use super::places::{Place, Purpose, entries};
+
+/// Cleans all places, and returns the errors.
+pub fn clean(places: &[Place]) -> Vec<FileError> {
+    let (mut errors, mut requests) = (Vec::new(), Vec::new());
+    for place in places.iter().filter(|place| place.path.exists()) {
+        match clean_place(place) {
+            Ok(request) => requests.extend(request),
+            Err(error) => errors.push(FileError::new(&place.path, error)),
+        }
+    }
+    for _ in 0..POLLS_MAX {
+        let were_taken = requests.iter().all(|request| !request.exists());
+        if !requests.is_empty() {
+            // After the last request is taken, this is the time to delete the files.
+            thread::park_timeout(POLL_INTERVAL);
+        }
+        if were_taken {
+            break;
+        }
+    }
+    for request in requests
+        .iter()
+        .filter(|request| fs::remove_file(request).is_ok())
+    {
+        let error = io::Error::other(
+            "its daemon does not answer; it may be of an earlier release. Stop it, and clean again",
+        );
+        errors.push(FileError::new(request.parent().unwrap_or(request), error));
+    }
+    errors
+}
+
+/// Cleans a place, or returns the file by which its running daemon is asked to.
+fn clean_place(place: &Place) -> io::Result<Option<PathBuf>> {
+    let locked = match place.purpose {
+        Purpose::WorkerCache => place.owner.clone(),
+        Purpose::SiteFiles => place.owner.join("journal"),
+        Purpose::Jobs | Purpose::Runs => {
+            remove_abandoned(&place.path);
+            return Ok(None);
+        }
+        Purpose::FailedTasks => {
+            remove_expired(&place.path);
+            return Ok(None);
+        }
+        Purpose::MasterFiles
+        | Purpose::Sandboxes
+        | Purpose::Journal
+        | Purpose::KeptRuns
+        | Purpose::UnplacedResults
+        | Purpose::UnclaimedFiles
+        | Purpose::Records => return Ok(None),
+    };
+    match DirLock::acquire(&locked) {
+        Ok(_lock) if place.purpose == Purpose::WorkerCache => clean_stopped_worker(&place.owner)?,
+        Ok(lock) => {
+            drop(lock);
+            clean_stopped_foreman(&place.owner).map_err(io::Error::other)?;
+        }
+
+        Err(LockError::Held { .. }) => {
+            let request = place.path.join(CLEAN_REQUEST_FILE);
+            return File::create(&request).map(|_| Some(request));
+        }
+        Err(error) => return Err(io::Error::other(error)),
+    }
+    Ok(None)
+}
+
+/// Empties the cache, the sandboxes and the unpacked software of a worker. Its identity stays.
+fn clean_stopped_worker(dir: &Path) -> io::Result<()> {
+    let mut contents = [STORE_DIR, "slots", "software"]
+        .into_iter()
+        .flat_map(|name| entries(&dir.join(name)));
+    contents.try_for_each(|path| remove_tree(&path))
+}
+
+/// Daemons look for requests every five seconds at least.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLLS_MAX: u32 = 15;

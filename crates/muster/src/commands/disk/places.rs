@@ -1,0 +1,172 @@
+//! Finds the directories in which Muster has files of this user, and says what each is for.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use muster_frontend::records::dirs;
+use muster_node::daemon::{OWNER_LINK, STORE_DIR, STORES_DIR};
+use muster_node::host;
+use muster_proto::diagnostic::CommandError;
+use muster_proto::peer::Role;
+use muster_transport::identity::Credentials;
+use serde::Serialize;
+
+use crate::commands::worker::state_dir::jobs_below;
+use crate::defaults::KEPT_SANDBOXES;
+
+/// A directory with files of one purpose. Places may be inside others.
+#[derive(Debug)]
+pub struct Place {
+    pub purpose: Purpose,
+    /// Its path, without links.
+    pub path: PathBuf,
+    /// The directory that has it, or that has a link to it.
+    pub owner: PathBuf,
+}
+
+/// What the files of a place are for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Purpose {
+    MasterFiles,
+    SiteFiles,
+    WorkerCache,
+    Sandboxes,
+    Journal,
+    Jobs,
+    Runs,
+    KeptRuns,
+    FailedTasks,
+    UnplacedResults,
+    UnclaimedFiles,
+    Records,
+}
+
+impl Purpose {
+    /// Returns its name for people.
+    pub fn describe(self) -> &'static str {
+        match self {
+            Purpose::MasterFiles => "inputs and results at a master",
+            Purpose::SiteFiles => "cache and results at a foreman",
+            Purpose::WorkerCache => "cache of a worker",
+            Purpose::Sandboxes => "sandboxes and software of a worker",
+            Purpose::Journal => "journal and logs of a daemon",
+            Purpose::Jobs => "workers of jobs",
+            Purpose::Runs => "running or killed commands",
+            Purpose::KeptRuns => "runs kept by --keep",
+            Purpose::FailedTasks => "sandboxes kept by --keep-failed",
+            Purpose::UnplacedResults => "results that could not be placed",
+            Purpose::UnclaimedFiles => "files of a moved or deleted daemon",
+            Purpose::Records => "records and settings",
+        }
+    }
+}
+
+/// Returns the places in the state directory, in scratch directories, on the node's disk, and in
+/// the directories that `--state-dir` has named.
+pub fn find() -> Result<Vec<Place>, CommandError> {
+    let (state, mut found) = (dirs::state()?, Places::default());
+    let named = Vec::from_iter(
+        entries(&state.join("state-dirs")).filter_map(|link| link.canonicalize().ok()),
+    );
+    let is_scratch = |dir: &&PathBuf| {
+        dir.parent()
+            .is_some_and(|base| dirs::own_below(base) == **dir)
+    };
+    let mut bases = Vec::from_iter(
+        named
+            .iter()
+            .filter(is_scratch)
+            .filter_map(|dir| Some(dir.parent()?.to_owned())),
+    );
+    bases.extend(dirs::named_scratch());
+    named.iter().for_each(|dir| found.add_daemon(dir));
+    found.add_top(&state);
+    bases
+        .iter()
+        .for_each(|base| found.add_top(&dirs::own_below(base)));
+    for base in bases
+        .into_iter()
+        .chain(host::temporary_dirs())
+        .chain([state])
+    {
+        let jobs = jobs_below(&base);
+        // Other users may write to these bases.
+        if jobs.is_dir() && muster_store::claim_private(&jobs).is_ok() {
+            found.add(Purpose::Jobs, &jobs);
+            entries(&jobs).for_each(|job| found.add_daemon(&job.join("worker")));
+        }
+    }
+    Ok(found.0.into_values().collect())
+}
+
+#[derive(Default)]
+struct Places(BTreeMap<PathBuf, Place>);
+
+impl Places {
+    /// Adds the user's state directory, or the user's directory below a scratch directory.
+    fn add_top(&mut self, top: &Path) {
+        self.add(Purpose::Records, top);
+        for kind in ["masters", "foremen", "workers", "catalogs"] {
+            entries(&top.join(kind)).for_each(|dir| self.add_daemon(&dir));
+        }
+        for store in entries(&top.join(STORES_DIR)) {
+            self.add_daemon(&store.join(OWNER_LINK));
+            self.add(Purpose::UnclaimedFiles, &store);
+        }
+        for (name, purpose) in [
+            ("runs", Purpose::Runs),
+            ("queues", Purpose::Runs),
+            ("kept", Purpose::KeptRuns),
+            (KEPT_SANDBOXES, Purpose::FailedTasks),
+            ("results", Purpose::UnplacedResults),
+        ] {
+            self.add(purpose, &top.join(name));
+        }
+    }
+
+    /// Adds a directory, if it is the state directory of a daemon.
+    fn add_daemon(&mut self, dir: &Path) {
+        let store = dir.join(STORE_DIR);
+        if dir.join("journal").exists() {
+            let is_foreman = Credentials::load(dir)
+                .ok()
+                .flatten()
+                .is_some_and(|it| it.peer().role == Role::Foreman);
+            self.add(Purpose::Journal, dir);
+            self.add(
+                if is_foreman {
+                    Purpose::SiteFiles
+                } else {
+                    Purpose::MasterFiles
+                },
+                &store,
+            );
+        } else if dir.join("slots").exists() {
+            self.add(Purpose::Sandboxes, dir);
+            self.add(Purpose::WorkerCache, &store);
+        }
+    }
+
+    /// Adds a directory that exists. Its first purpose counts.
+    fn add(&mut self, purpose: Purpose, dir: &Path) {
+        if let Ok(path) = dir.canonicalize() {
+            let owner = dir.parent().unwrap_or(dir).to_owned();
+            self.0.entry(path.clone()).or_insert(Place {
+                purpose,
+                path,
+                owner,
+            });
+        }
+    }
+}
+
+/// Lists the entries of a directory; none if it is missing.
+pub fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path())
+}

@@ -1,0 +1,149 @@
+//! Chooses the directory of a worker without `--state-dir`, which holds its cache and its sandboxes.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use muster_frontend::local::scratch::{Cleanup, Scratch};
+use muster_frontend::records::dirs;
+use muster_node::{daemon, host};
+use muster_proto::diagnostic::{CommandError, Diagnostic};
+use muster_store::{DirLock, FileError, claim_private};
+
+/// The directory of a worker that ends with its job. Dropping it removes all files. Those of a killed
+/// worker are removed by the next one on its host.
+pub struct JobDir {
+    scratch: Scratch,
+    /// Dropped after `scratch`.
+    _parent: SharedParent,
+}
+
+/// The directory of a host's jobs. The last worker removes it.
+struct SharedParent(PathBuf);
+
+impl JobDir {
+    /// Creates it below `MUSTER_SCRATCH`, or else on the node's disk, or else in the state directory.
+    pub fn create() -> Result<JobDir, CommandError> {
+        if let Some(base) = dirs::named_scratch() {
+            match JobDir::below(&base) {
+                Ok(dir) => return Ok(dir),
+                Err(error) => tracing::warn!(
+                    "{error}; this worker uses another directory than MUSTER_SCRATCH"
+                ),
+            }
+        }
+        if let Some(dir) = host::job_scratch_dirs()
+            .iter()
+            .find_map(|base| JobDir::below(base).ok())
+        {
+            return Ok(dir);
+        }
+        let base = dirs::state()?;
+        tracing::warn!(
+            "this node has no disk with room for temporary files, so the worker uses {}; `pool add --scratch` or MUSTER_SCRATCH names another place",
+            base.display()
+        );
+        dirs::create_private(&base).map_err(|source| FileError::new(&base, source))?;
+        Ok(JobDir::below(&base)?)
+    }
+
+    /// Creates it below a directory that other users and hosts may share.
+    pub fn below(base: &Path) -> Result<JobDir, FileError> {
+        let parent = jobs_below(base);
+        let create =
+            || claim_private(&parent).and_then(|()| Scratch::create(&parent, Cleanup::Remove));
+        // The last worker before this one may remove the parent in between.
+        let created = create().or_else(|error| {
+            if error.kind() == io::ErrorKind::NotFound {
+                create()
+            } else {
+                Err(error)
+            }
+        });
+        let scratch = created.map_err(|source| FileError::new(&parent, source))?;
+        Ok(JobDir {
+            scratch,
+            _parent: SharedParent(parent),
+        })
+    }
+
+    /// Returns the state directory of the worker.
+    pub fn state_dir(&self) -> PathBuf {
+        self.scratch.path().join("worker")
+    }
+}
+
+impl Drop for SharedParent {
+    fn drop(&mut self) {
+        // This fails while other workers have directories there.
+        fs::remove_dir(&self.0).ok();
+    }
+}
+
+/// Returns the directory below `base` in which the workers of this user's jobs on this host have theirs.
+pub fn jobs_below(base: &Path) -> PathBuf {
+    dirs::own_below(base).with_extension(format!("jobs-{}", daemon::host_name()))
+}
+
+/// Locks the first state directory of this user and host that no running worker uses. Its cache is used again.
+///
+/// Hosts may share a home directory without sharing its locks, so the host's name is a part of the path.
+pub fn lock_free_state_dir() -> Result<(PathBuf, DirLock), CommandError> {
+    let workers = dirs::data()?.join("workers");
+    let host = daemon::host_name();
+    for n in 1..=WORKERS_PER_HOST_MAX {
+        let dir = workers.join(format!("{host}-{n}"));
+        take_over(&workers.join(n.to_string()), &dir);
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&dir);
+        made.map_err(|source| FileError::new(&dir, source))?;
+        if let Ok(lock) = DirLock::acquire(&dir) {
+            return Ok((dir, lock));
+        }
+    }
+    Err(TooManyWorkers.into())
+}
+
+/// Renames the state directory of an earlier release, whose path was without a host, unless a worker uses it.
+fn take_over(former: &Path, dir: &Path) {
+    if former.exists()
+        && !dir.exists()
+        && let Ok(_lock) = DirLock::acquire(former)
+    {
+        // If that fails, the cache begins anew.
+        fs::rename(former, dir).ok();
+    }
+}
+
+/// Running workers hold every state directory.
+#[derive(Debug, thiserror::Error)]
+#[error("too many workers of yours run on this host; give this one a --state-dir")]
+struct TooManyWorkers;
+
+impl Diagnostic for TooManyWorkers {
+    fn code(&self) -> &'static str {
+        "MU0201"
+    }
+}
+
+/// Workers of one user on one host that may run without `--state-dir`.
+const WORKERS_PER_HOST_MAX: u32 = 1_024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_directory_of_an_earlier_release_is_taken_over_once_it_is_free() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (former, new) = (dir.path().join("1"), dir.path().join("node7-1"));
+        fs::create_dir(&former).expect("a directory");
+        fs::write(former.join("cached"), "a file").expect("a disk");
+        let used = DirLock::acquire(&former).expect("nobody has it");
+        take_over(&former, &new);
+        assert!(!new.exists());
+        drop(used);
+        take_over(&former, &new);
+        assert!(new.join("cached").exists() && !former.exists());
+    }
+}

@@ -1,0 +1,154 @@
+//! The place of a daemon's content store: in its state directory, or behind a link from there to a
+//! scratch directory. The link decides, so a later start finds the files with any environment.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::sync::Arc;
+
+use muster_foreman::{Spool, SpoolEvent};
+use muster_proto::Digest;
+use muster_proto::failure_text::binary_bytes;
+use muster_proto::task::FileRef;
+use muster_store::publish::{create_dirs, sync};
+use muster_store::{ContentError, ContentStore, Durability, FileSystemKind};
+
+use super::{DaemonError, state};
+
+/// The name of the content store in a state directory.
+pub const STORE_DIR: &str = "files";
+
+/// The directory of the stores in a scratch directory.
+pub const STORES_DIR: &str = "stores";
+
+/// The link from such a store back to its state directory, for people and `muster disk`.
+pub const OWNER_LINK: &str = "state";
+
+/// Opens the content store of a daemon and lists its contents. Their seals are broken, so that they are verified
+/// before use.
+pub(super) fn open_store(
+    dir: &Path,
+    durability: Durability,
+) -> Result<(Arc<ContentStore>, Vec<FileRef>), DaemonError> {
+    finish_relocation(dir).map_err(ContentError::from)?;
+    // A scratch directory may have been purged. The store is then created again, behind its link.
+    let path = dir.join(fs::read_link(dir.join(STORE_DIR)).unwrap_or_else(|_| STORE_DIR.into()));
+    let store = ContentStore::open(&path)?.with_durability(durability);
+    store.remove_leftovers()?;
+    let mut files = Vec::new();
+    for stored in store.list() {
+        let stored = stored.and_then(|stored| store.unseal(&stored).map(|()| stored));
+        let stored = stored.map_err(|source| DaemonError::State {
+            path: path.clone(),
+            source,
+        })?;
+        files.push(FileRef {
+            digest: stored.digest,
+            bytes: stored.size,
+        });
+    }
+    Ok((Arc::new(store), files))
+}
+
+/// Gives a state directory a store below `scratch`, unless it has a link already. Of a store that
+/// it has, the `needed` files move and the others are deleted.
+///
+/// # Errors
+/// One of the disks. The state directory then has its store as before.
+pub(super) fn relocate_store(
+    dir: &Path,
+    scratch: &Path,
+    needed: &BTreeSet<Digest>,
+) -> Result<(), ContentError> {
+    let (link, new_link) = (dir.join(STORE_DIR), dir.join(NEW_LINK));
+    finish_relocation(dir)?;
+    if link.is_symlink() {
+        return Ok(());
+    }
+    let name = format!(
+        "{}-{:016x}",
+        dir.file_name().unwrap_or_default().to_string_lossy(),
+        state::random_number()
+    );
+    let target = scratch.join(STORES_DIR).join(name);
+    let fill = || {
+        create_dirs(&target, Durability::Synced)?;
+        symlink(std::path::absolute(dir)?, target.join(OWNER_LINK))?;
+        if !needed.is_empty() {
+            let (old, new) = (
+                ContentStore::open(&link)?,
+                ContentStore::open(&target)?.with_durability(Durability::Synced),
+            );
+            for digest in needed.iter().filter(|it| old.contains(**it).is_some()) {
+                new.import(&old.path(*digest))?;
+            }
+            new.make_durable(needed)?;
+        }
+        Ok::<_, ContentError>(symlink(&target, &new_link)?)
+    };
+    fill().inspect_err(|_| drop(fs::remove_dir_all(&target)))?;
+    tracing::info!("the files are in {}", target.display());
+    Ok(finish_relocation(dir)?)
+}
+
+/// Replaces a store by the link to its complete successor, if there is one. A crash may have
+/// interrupted that.
+fn finish_relocation(dir: &Path) -> io::Result<()> {
+    let (link, new_link) = (dir.join(STORE_DIR), dir.join(NEW_LINK));
+    if new_link.is_symlink() {
+        sync(&File::open(dir)?)?;
+        if link.exists() {
+            fs::remove_dir_all(&link)?;
+        }
+        fs::rename(new_link, link)?;
+        sync(&File::open(dir)?)?;
+    }
+    Ok(())
+}
+
+/// Says how much a store on a network file system may take there. A master's has no limit.
+pub(super) fn warn_of_network(store: &ContentStore, cache_bytes_max: Option<u64>) {
+    if let FileSystemKind::Network(name) = store.file_system().kind {
+        let amount = match cache_bytes_max {
+            Some(bytes) => format!("up to {} there as a cache, and more for the files of its tasks", binary_bytes(bytes)),
+            None => "as much there as its open tasks and undelivered results have, and its --output-cache".to_owned(),
+        };
+        let free = File::open(store.root())
+            .and_then(muster_store::measure_space)
+            .map_or(0, |it| it.free_bytes);
+        tracing::warn!(
+            "{} is on a network file system, {name}, with {} free; a quota may allow less. This process may use {amount}. MUSTER_SCRATCH names another place",
+            store.root().display(),
+            binary_bytes(free)
+        );
+    }
+}
+
+/// Returns the files of which a foreman with this journal may have the only copy.
+pub(super) fn spooled_files(events: &[SpoolEvent]) -> BTreeSet<Digest> {
+    let mut spool = Spool::default();
+    events.iter().for_each(|event| spool.apply(event));
+    spool.files()
+}
+
+/// Deletes the cache of a foreman that does not run. Results and site outputs stay.
+///
+/// # Errors
+/// The foreman runs, or its state cannot be read.
+pub fn clean_stopped_foreman(dir: &Path) -> Result<(), DaemonError> {
+    // It holds the lock until the end.
+    let opened = state::open_journal::<SpoolEvent>(dir)?;
+    let (needed, (store, files)) = (
+        spooled_files(&opened.events),
+        open_store(dir, Durability::Unsynced)?,
+    );
+    for file in files.iter().filter(|it| !needed.contains(&it.digest)) {
+        store.remove(file.digest)?;
+    }
+    Ok(())
+}
+
+/// The name of the link to a new store until the old store is gone.
+const NEW_LINK: &str = "files.new";

@@ -1,0 +1,50 @@
+//! Finds the disk of a cluster's node, for the files of a worker that ends with its job.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use muster_store::{FileSystem, FileSystemKind, measure_space};
+use rustix::fs::StatVfsMountFlags;
+
+use super::{scratch_of, variable};
+
+/// Lists the directories that serve for caches and sandboxes, the best first. That of the batch
+/// system leads, because it is removed even after a crash. Those on file servers come last.
+pub fn job_scratch_dirs() -> Vec<PathBuf> {
+    let mut usable = Vec::from_iter(
+        temporary_dirs()
+            .into_iter()
+            .filter_map(|dir| Some((examine(&dir)?.is_remote(), dir))),
+    );
+    usable.sort_by_key(|(is_remote, _)| *is_remote);
+    usable.into_iter().map(|(_, dir)| dir).collect()
+}
+
+/// Lists the directories for temporary files that a node may have.
+pub fn temporary_dirs() -> Vec<PathBuf> {
+    let named = variable("TMPDIR")
+        .map(PathBuf::from)
+        .filter(|dir| dir.is_absolute());
+    scratch_of(&variable)
+        .into_iter()
+        .chain(named)
+        .chain(["/tmp", "/var/tmp"].map(PathBuf::from))
+        .collect()
+}
+
+/// Returns the file system of a directory, unless it takes the memory of tasks, is tiny, or forbids
+/// the programs that tasks bring along.
+fn examine(dir: &Path) -> Option<FileSystem> {
+    let dir = File::open(dir).ok()?;
+    let may_execute = !rustix::fs::fstatvfs(&dir)
+        .ok()?
+        .f_flag
+        .contains(StatVfsMountFlags::NOEXEC);
+    let has_room = measure_space(&dir).ok()?.free_bytes >= FREE_BYTES_MIN;
+    FileSystem::of(&dir)
+        .ok()
+        .filter(|it| it.kind != FileSystemKind::Memory && may_execute && has_room)
+}
+
+/// The free space below which a disk is tiny, such as the system partition of a diskless node.
+const FREE_BYTES_MIN: u64 = 1 << 30;

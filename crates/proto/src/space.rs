@@ -1,0 +1,79 @@
+//! The space of a file system, and how much of it a store may take (X11).
+
+/// A measurement of the file system that holds a store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiskSpace {
+    /// The size of the file system.
+    pub total_bytes: u64,
+    /// The bytes that are free for this user. Most quotas do not show here.
+    pub free_bytes: u64,
+    /// Whether a write has lacked space since the measurement before.
+    pub was_full: bool,
+    /// Whether such a write has exceeded a quota.
+    pub was_over_quota: bool,
+}
+
+impl DiskSpace {
+    /// A file system that is not measured yet, or that does not tell its size.
+    pub const UNKNOWN: DiskSpace = DiskSpace::new(1 << 60, 1 << 60);
+
+    /// Returns the space of a file system on which no write has failed.
+    pub const fn new(total_bytes: u64, free_bytes: u64) -> DiskSpace {
+        DiskSpace {
+            total_bytes,
+            free_bytes,
+            was_full: false,
+            was_over_quota: false,
+        }
+    }
+
+    /// Returns the bytes that a cache may hold, if it holds `stored` now. It leaves a quarter of
+    /// its room to sandboxes and other programs, and never makes the disk short of space.
+    pub fn cache_limit(self, stored: u64) -> u64 {
+        let room = stored.saturating_add(self.free_bytes);
+        room.saturating_sub((room / 4).clamp(self.free_bytes_min(), RESERVE_BYTES_MAX))
+    }
+
+    /// Returns whether less than a tenth of a small disk is free, or a gibibyte of a large one.
+    pub fn is_short(self) -> bool {
+        self.free_bytes < self.free_bytes_min()
+    }
+
+    /// Returns whether files of this size would make even the empty disk short of space.
+    pub fn is_too_small_for(self, bytes: u64) -> bool {
+        bytes > self.total_bytes - self.free_bytes_min()
+    }
+
+    /// Returns whether a master has room for an input, and then for an output of the same size.
+    /// Inputs that filled its disk would keep out the results that release them.
+    pub fn has_room_for_input(self, bytes: u64) -> bool {
+        bytes.saturating_add(bytes.min(self.total_bytes / 4).min(SHORT_BYTES)) <= self.free_bytes
+    }
+
+    fn free_bytes_min(self) -> u64 {
+        (self.total_bytes / 10).min(SHORT_BYTES)
+    }
+}
+
+/// The free bytes below which a large disk is short of space.
+const SHORT_BYTES: u64 = 1 << 30;
+
+/// The most bytes that a cache leaves free.
+const RESERVE_BYTES_MAX: u64 = 50 << 30;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_a_cache_does_not_depend_on_how_full_the_cache_is() {
+        for stored in [0, 300, 800] {
+            assert_eq!(DiskSpace::new(1_000, 800 - stored).cache_limit(stored), 600);
+        }
+    }
+
+    #[test]
+    fn a_cache_takes_nothing_of_a_disk_that_others_have_made_short() {
+        assert_eq!(DiskSpace::new(1_000, 50).cache_limit(40), 0);
+    }
+}

@@ -1,0 +1,55 @@
+//! Samples of the frames about full disks.
+
+use muster_proto::outcome::{AttemptEnd, AttemptReport, Failure, Loss};
+use muster_proto::wire::{Frame, Inventory, Reports};
+use muster_proto::{MasterId, TaskId};
+
+use crate::golden::{decoded, encoded, encoded_for, golden};
+use crate::samples::{attempt_no, digest, ran};
+
+fn reports(lost: AttemptEnd, failures: [Failure; 2]) -> Frame {
+    let ends = failures.map(|failure| AttemptEnd::Ran(ran(Err(failure))));
+    let report = |end| AttemptReport {
+        task: TaskId(300),
+        attempt_no: attempt_no(1),
+        end,
+    };
+    Frame::from(Reports {
+        master: MasterId::default(),
+        reports: ends.into_iter().chain([lost]).map(report).collect(),
+    })
+}
+
+fn reports_of_full_disks() -> Frame {
+    reports(
+        AttemptEnd::TooLarge(1 << 40),
+        [Failure::NoRoom(1 << 40), Failure::DirectoryFull],
+    )
+}
+
+#[test]
+fn frames_about_full_disks_have_the_bytes_they_had() {
+    let inventory = Frame::from(Inventory {
+        held: Vec::new(),
+        last: true,
+        settled: true,
+        retained: vec![(MasterId::default(), digest(7))],
+    });
+    for frame in [reports_of_full_disks(), inventory] {
+        let name = format!("{:03}-{:?}.10.hex", frame.kind() as u16, frame.kind());
+        golden(&name, &[encoded(&frame)], "a released payload is frozen");
+        assert_eq!(decoded(&encoded(&frame)), Some(frame));
+    }
+}
+
+#[test]
+fn a_peer_of_version_9_gets_ends_that_it_knows() {
+    let known = reports(
+        AttemptEnd::Lost(Loss::NoSpace),
+        [28, 28].map(Failure::CannotStart),
+    );
+    assert_eq!(
+        decoded(&encoded_for(9, &reports_of_full_disks())),
+        Some(known)
+    );
+}

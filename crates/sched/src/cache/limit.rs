@@ -1,0 +1,87 @@
+//! The size limit of a cache: the least of what its user, its disk and its quota allow (X11).
+
+use muster_proto::space::DiskSpace;
+use muster_proto::{Span, Time};
+
+/// The limits of one cache, in bytes of whole disk blocks.
+#[derive(Debug)]
+pub(super) struct CacheLimit {
+    configured: u64,
+    /// The last measurement of the disk.
+    pub space: DiskSpace,
+    of_disk: u64,
+    /// The limit that an exceeded quota has shown, and the time until which it holds.
+    of_quota: Option<(u64, Time)>,
+    /// The most that was stored since the last measurement.
+    peak: u64,
+}
+
+impl CacheLimit {
+    pub fn new(configured: u64) -> CacheLimit {
+        CacheLimit {
+            configured,
+            space: DiskSpace::UNKNOWN,
+            of_disk: u64::MAX,
+            of_quota: None,
+            peak: 0,
+        }
+    }
+
+    /// Notes the size of the cache before an eviction.
+    pub fn note_size(&mut self, stored: u64) {
+        self.peak = self.peak.max(stored);
+    }
+
+    /// Takes a measurement that was made while the cache held `stored` bytes.
+    pub fn set_space(&mut self, now: Time, space: DiskSpace, stored: u64) {
+        let peak = std::mem::replace(&mut self.peak, stored).max(stored);
+        (self.space, self.of_disk) = (space, space.cache_limit(stored));
+        // Half is left to the other files of the user. What has fitted since shows more room.
+        self.of_quota = if space.was_over_quota {
+            Some((peak / 2, now + QUOTA_REMEMBERED))
+        } else {
+            self.of_quota
+                .filter(|(_, until)| now < *until)
+                .map(|(bytes, until)| (bytes.max(peak / 2), until))
+        };
+    }
+
+    /// Returns the limit of the disk and its quota.
+    pub fn room(&self) -> u64 {
+        self.of_quota
+            .map_or(self.of_disk, |(bytes, _)| bytes.min(self.of_disk))
+    }
+
+    /// Returns the least of all limits.
+    pub fn bytes_max(&self) -> u64 {
+        self.room().min(self.configured)
+    }
+}
+
+/// The time after which a quota is learned anew. Its user may have deleted files.
+const QUOTA_REMEMBERED: Span = Span::secs(24 * 3_600);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn x11_a_cache_keeps_to_half_of_what_has_exceeded_a_quota_for_a_day() {
+        let (mut limit, plenty) = (CacheLimit::new(5_000), DiskSpace::UNKNOWN);
+        limit.note_size(800);
+
+        limit.set_space(
+            Time(0),
+            DiskSpace {
+                was_over_quota: true,
+                ..plenty
+            },
+            0,
+        );
+        limit.set_space(Time(1), plenty, 400);
+        assert_eq!(limit.bytes_max(), 400);
+
+        limit.set_space(Time(0) + QUOTA_REMEMBERED, plenty, 400);
+        assert_eq!(limit.bytes_max(), 5_000);
+    }
+}

@@ -1,0 +1,54 @@
+//! Tasks whose files are too large for the disks of some children (W4).
+//!
+//! The size of a task's files shows only when it runs. So such a task tries other children, each
+//! once. The child is not at fault, and gets other tasks as before.
+
+use muster_proto::TaskKey;
+use muster_proto::limits::DISKS_TRIED_MAX;
+
+use super::Scheduler;
+
+impl Scheduler {
+    /// Keeps a task from the child that holds it, until [`Scheduler::forget_too_large`].
+    pub fn note_too_large(&mut self, key: TaskKey) {
+        let holder = self.child_of(key);
+        self.too_small.entry(key).or_default().extend(holder);
+    }
+
+    /// Lets a task go to any child again.
+    pub fn forget_too_large(&mut self, key: TaskKey) {
+        self.too_small.remove(&key);
+    }
+
+    /// Whether a child may have room for a task, now or after its quarantine. A task that is
+    /// neither ready nor leased may still find one.
+    pub fn may_find_room(&self, key: TaskKey) -> bool {
+        let Some(task) = self.tasks.find(key) else {
+            return true;
+        };
+        let class = self.tasks.get(task).class;
+        let request = &self.classes.get(class).spec.request;
+        self.children.iter().any(|child| {
+            let could_run = self.could_run(class, child)
+                || child.health.is_quarantined() && child.slots(request) > 0;
+            could_run && !self.is_too_large(task, child.number)
+        })
+    }
+
+    /// Whether a child gets a task no more: it has had it, or enough others have.
+    pub(super) fn is_too_large(&self, task: u32, child: u32) -> bool {
+        let tried = self.too_small.get(&self.tasks.get(task).key);
+        tried.is_some_and(|it| {
+            it.len() >= DISKS_TRIED_MAX || it.contains(&self.children.get(child).id)
+        })
+    }
+
+    /// Removes the candidates for which a task is too large.
+    pub(super) fn drop_small_candidates(&mut self, task: u32) {
+        if !self.too_small.is_empty() {
+            let mut candidates = std::mem::take(&mut self.candidates);
+            candidates.retain(|child| !self.is_too_large(task, child.number));
+            self.candidates = candidates;
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! The events in the queue of a simulated world.
+
+use muster_proto::AttemptId;
+use muster_proto::outcome::Loss;
+use muster_worker::OutputRead;
+
+use crate::actor::ActorId;
+use crate::network::{ConnId, Side};
+
+/// An event in the queue.
+#[derive(Debug)]
+pub(super) enum ScheduledEvent {
+    Wake {
+        actor: ActorId,
+        incarnation: u32,
+    },
+    Dial {
+        actor: ActorId,
+        incarnation: u32,
+        dial: usize,
+    },
+    PacketArrived {
+        conn: ConnId,
+        from: Side,
+    },
+    IdleTimeout {
+        conn: ConnId,
+        side: Side,
+        silence_no: u32,
+    },
+    FsyncDone {
+        actor: ActorId,
+        incarnation: u32,
+    },
+    FetchDone {
+        actor: ActorId,
+        incarnation: u32,
+        fetch: u64,
+    },
+    FetchStarted {
+        actor: ActorId,
+        incarnation: u32,
+        fetch: u64,
+    },
+    RunDone {
+        actor: ActorId,
+        incarnation: u32,
+        run: u64,
+    },
+    RunLost {
+        actor: ActorId,
+        incarnation: u32,
+        run: u64,
+        attempt: AttemptId,
+        loss: Loss,
+    },
+    KillDone {
+        actor: ActorId,
+        incarnation: u32,
+        run: u64,
+    },
+    RecallDone {
+        actor: ActorId,
+        incarnation: u32,
+        run: u64,
+    },
+    OutputRead {
+        actor: ActorId,
+        incarnation: u32,
+        request: Box<OutputRead>,
+    },
+    DataRead {
+        actor: ActorId,
+        incarnation: u32,
+        request: Box<muster_foreman::DataRequest>,
+    },
+    StoreAnswered {
+        actor: ActorId,
+        incarnation: u32,
+        event: Box<muster_proto::machine::StoreEvent>,
+    },
+    Restart {
+        actor: ActorId,
+    },
+    Resume {
+        actor: ActorId,
+    },
+    Heal {
+        from: ActorId,
+        to: ActorId,
+    },
+}

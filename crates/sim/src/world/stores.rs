@@ -1,0 +1,221 @@
+//! The stores of hosts: their size, and what a power cut leaves of them.
+//!
+//! A small disk grows until it holds the files of the largest task that it has met. So each task's
+//! own files always fit, and little else does. That is the condition under which X11 promises progress.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use muster_proto::machine::{Input, StoreEvent, StoreRequest};
+use muster_proto::outcome::{AttemptEnd, RunResult};
+use muster_proto::peer::Role;
+use muster_proto::rng::mix;
+use muster_proto::task::FileRef;
+use muster_proto::task::Template;
+use muster_proto::wire::Frame;
+use muster_proto::{Digest, MasterId, Span, TemplateId, Time};
+
+use super::{HostDetails, Mutant, ScheduledEvent, World};
+use crate::actor::{ActorId, Observer, RoleStateMachine, RunSpec};
+use crate::chaos_task::digest_from_seed;
+
+/// What a host's store has besides its contents.
+#[derive(Debug, Default)]
+pub(super) struct StoreState {
+    /// The contents that a power cut drops.
+    pub unsynced: BTreeSet<Digest>,
+    /// No transfer starts before this time, as in the driver.
+    pub paused_until: Time,
+    /// The bytes of the files of the largest task so far.
+    task_bytes_max: u64,
+    /// The files that it has read from the data directories of its site. They take no room.
+    pub site_data: BTreeSet<Digest>,
+    templates: BTreeMap<(MasterId, TemplateId), Arc<Template>>,
+    /// The bytes of the files that its state machine has saved.
+    saved: BTreeMap<Digest, Vec<u8>>,
+}
+
+/// The pause of transfers after one has found the disk full.
+pub(super) const FULL_DISK_PAUSE: Span = Span::secs(1);
+
+impl<B: RoleStateMachine> HostDetails<B> {
+    /// Syncs the files that a record names, as the driver does before it writes the record.
+    pub(super) fn sync_files_of(&mut self, record: &[u8]) {
+        if !self.store.unsynced.is_empty() {
+            for digest in B::files_of(&self.spec.config, record) {
+                self.store.unsynced.remove(&digest);
+            }
+        }
+    }
+}
+
+impl<B: RoleStateMachine, O: Observer> World<B, O> {
+    /// Puts contents into an actor's store, as a user does with inputs. New ones are not synced.
+    pub fn put_content(&mut self, actor: ActorId, digest: Digest, bytes: u64) {
+        let host = &mut self.actors[actor.0].details;
+        if host.contents.insert(digest, bytes).is_none() && self.config.has_power_cuts {
+            host.store.unsynced.insert(digest);
+        }
+    }
+
+    /// Drops the files that were not synced, in three of four crashes. The others kill only the process.
+    pub(super) fn cut_power(&mut self, actor: ActorId) {
+        if !self.config.has_power_cuts {
+            return;
+        }
+        let syncs_files = !self.has_mutant(Mutant::SkipFileSync);
+        let host = &mut self.actors[actor.0];
+        for record in host
+            .journal
+            .unsynced_survivors()
+            .iter()
+            .filter(|_| syncs_files)
+        {
+            host.details.sync_files_of(record);
+        }
+        if self.rng.below(4) > 0 {
+            for digest in std::mem::take(&mut host.details.store.unsynced) {
+                host.details.contents.remove(&digest);
+            }
+        }
+    }
+
+    /// Returns whether a disk has room for so many more bytes.
+    pub(super) fn has_room(&self, actor: ActorId, bytes: u64) -> bool {
+        let (host, role) = (&self.actors[actor.0].details, self.actors[actor.0].role);
+        self.config
+            .cache_disk_bytes
+            .filter(|_| matches!(role, Role::Foreman | Role::Worker))
+            .is_none_or(|size| {
+                let counted = host
+                    .contents
+                    .iter()
+                    .filter(|(it, _)| !host.store.site_data.contains(it));
+                counted.map(|(_, bytes)| bytes).sum::<u64>() + bytes
+                    <= size.max(host.store.task_bytes_max)
+            })
+    }
+
+    /// Stores the files of a run that has ended. Returns whether they had room.
+    pub(super) fn store_outputs(&mut self, actor: ActorId, run: &RunSpec, ran: &RunResult) -> bool {
+        if self.config.cache_disk_bytes.is_some() {
+            let host = &mut self.actors[actor.0].details;
+            // Inputs that others of the same name replace are fetched all the same.
+            let inputs = run.template.files().chain(run.files()).map(|it| it.file);
+            host.store
+                .grow_for(bytes_of(inputs.chain(ran.files())) + REPLACED_INPUT_BYTES);
+            let new = bytes_of(
+                ran.files()
+                    .filter(|it| !host.contents.contains_key(&it.digest)),
+            );
+            if !self.has_room(actor, new) {
+                return false;
+            }
+        }
+        self.actors[actor.0]
+            .details
+            .contents
+            .extend(ran.files().map(|it| (it.digest, it.bytes)));
+        true
+    }
+
+    /// Lets a small disk grow for the tasks or results that a frame brings.
+    pub(super) fn grow_disk(&mut self, actor: ActorId, frame: &Frame) {
+        let store = &mut self.actors[actor.0].details.store;
+        if let Frame::Assign(assign) = frame {
+            store.templates.extend(
+                assign
+                    .templates
+                    .iter()
+                    .map(|(id, it)| ((assign.master, *id), Arc::clone(it))),
+            );
+            for task in &assign.tasks {
+                let shared = store
+                    .templates
+                    .get(&(assign.master, task.template))
+                    .into_iter()
+                    .flat_map(|it| it.files());
+                store.grow_for(bytes_of(shared.chain(task.body.files()).map(|it| it.file)));
+            }
+        } else if let Frame::Reports(frame) = frame {
+            for report in &frame.reports {
+                if let AttemptEnd::Ran(ran) = &report.end {
+                    store.grow_for(bytes_of(ran.files()));
+                }
+            }
+        } else if let Frame::FoundData(found) = frame
+            && let Ok(file) = found.found
+        {
+            store.site_data.insert(file.digest);
+            store.grow_for(file.bytes);
+        }
+    }
+
+    /// Saves or loads a file for a state machine, which gets the answer a moment later.
+    pub(super) fn request_of_store(&mut self, actor: ActorId, request: StoreRequest) {
+        let event = match request {
+            StoreRequest::Save(_) if self.rng.permille(self.config.disk_full_permille) => {
+                StoreEvent::Saved(None)
+            }
+            StoreRequest::Save(contents) => {
+                let digest = digest_from_seed(
+                    contents
+                        .iter()
+                        .fold(0, |sum, byte| mix(sum ^ u64::from(*byte))),
+                );
+                let bytes = contents.len() as u64;
+                self.put_content(actor, digest, bytes);
+                self.actors[actor.0]
+                    .details
+                    .store
+                    .saved
+                    .insert(digest, contents);
+                StoreEvent::Saved(Some(FileRef { digest, bytes }))
+            }
+            StoreRequest::Load(digest) => {
+                let host = &self.actors[actor.0].details;
+                StoreEvent::Loaded(
+                    digest,
+                    host.contents
+                        .get(&digest)
+                        .and(host.store.saved.get(&digest))
+                        .cloned(),
+                )
+            }
+        };
+        let (at, incarnation) = (
+            self.now + Span(self.rng.between(50, 20_000)),
+            self.actors[actor.0].incarnation,
+        );
+        self.event_queue.schedule(
+            at,
+            ScheduledEvent::StoreAnswered {
+                actor,
+                incarnation,
+                event: Box::new(event),
+            },
+        );
+    }
+
+    pub(super) fn store_answered(&mut self, actor: ActorId, incarnation: u32, event: StoreEvent) {
+        if self.process(actor, incarnation).is_some() {
+            self.handle_input(actor, Input::Store(event));
+        }
+    }
+}
+
+impl StoreState {
+    fn grow_for(&mut self, bytes: u64) {
+        self.task_bytes_max = self.task_bytes_max.max(bytes);
+    }
+}
+
+fn bytes_of(files: impl Iterator<Item = FileRef>) -> u64 {
+    BTreeSet::from_iter(files)
+        .iter()
+        .map(|file| file.bytes)
+        .sum()
+}
+
+/// The most bytes of a task's own inputs that outputs of other tasks replace.
+const REPLACED_INPUT_BYTES: u64 = 120_000;

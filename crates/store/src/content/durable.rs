@@ -1,0 +1,187 @@
+//! Makes the only copies in a store durable (X10).
+//!
+//! A file becomes the only copy when a journal names it, because the record lets the sender drop
+//! its own. So the files of a batch of records are synced together, before these records. A name
+//! may thus be older than its sync. After a start, a file that no record names is read before
+//! anybody is told that the store has it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{MutexGuard, PoisonError};
+
+use muster_proto::Digest;
+
+use super::{ContentError, ContentStore, FileUse, Stamp};
+use crate::publish::{Durability, in_parallel, sync};
+
+/// What a process knows of the durability of its store.
+#[derive(Debug, Default)]
+pub(super) struct SyncState {
+    /// The files that were synced lately. Many records name the same inputs.
+    synced: BTreeMap<Digest, Stamp>,
+    /// The directories whose own names are durable.
+    directories: BTreeSet<PathBuf>,
+    /// Files whose sync has failed. A second sync would succeed without writing them.
+    failed: BTreeSet<Digest>,
+    /// Files from before the start that a power cut may have damaged.
+    distrusted: BTreeSet<Digest>,
+}
+
+impl ContentStore {
+    /// Makes these contents and their names durable. Those that the store lacks are skipped.
+    ///
+    /// # Errors
+    /// The disk. The call may be repeated.
+    pub fn make_durable(&self, digests: &BTreeSet<Digest>) -> Result<(), ContentError> {
+        if self.durability == Durability::Unsynced || digests.is_empty() {
+            return Ok(());
+        }
+        self.rewrite_failed()?;
+        let stamped = digests
+            .iter()
+            .filter_map(|it| Some((*it, self.stamp(*it, FileUse::Data)?)));
+        let files: Vec<_> = stamped
+            .filter(|(digest, stamp)| self.sync_state().synced.get(digest) != Some(stamp))
+            .collect();
+        let mut paths: Vec<PathBuf> = files.iter().map(|(digest, _)| self.path(*digest)).collect();
+        let directories: BTreeSet<PathBuf> = paths
+            .iter()
+            .filter_map(|it| it.parent())
+            .map(Path::to_owned)
+            .collect();
+        paths.extend(directories.iter().cloned());
+        if !directories.is_subset(&self.sync_state().directories) {
+            paths.extend([
+                self.objects(FileUse::Data),
+                self.root.clone(),
+                self.root.join(".."),
+            ]);
+        }
+        let results = in_parallel(&paths, |path| match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            opened => sync(&opened?),
+        });
+        let mut state = self.sync_state();
+        let failed = files
+            .iter()
+            .zip(&results)
+            .filter(|(_, result)| result.is_err());
+        state.failed.extend(failed.map(|((digest, _), _)| *digest));
+        results.into_iter().collect::<io::Result<()>>()?;
+        if state.synced.len() > SYNCED_MAX {
+            state.synced.clear();
+        }
+        state.synced.extend(files);
+        state.directories.extend(directories);
+        Ok(())
+    }
+
+    /// Makes [`ContentStore::has_intact`] read these files once.
+    pub fn distrust(&self, digests: impl IntoIterator<Item = Digest>) {
+        self.sync_state().distrusted.extend(digests);
+    }
+
+    /// Returns whether the store has these contents, so that their sender need not send them.
+    pub fn has_intact(&self, digest: Digest) -> bool {
+        let is_distrusted = self.sync_state().distrusted.remove(&digest);
+        if is_distrusted {
+            self.verify(digest).unwrap_or(false)
+        } else {
+            self.contains(digest).is_some()
+        }
+    }
+
+    /// Returns whether a new file is synced before it gets its name. A large one is, so that the
+    /// journal does not wait for it.
+    pub(super) fn durability_of_new(&self, digest: Digest, file: &File) -> io::Result<Durability> {
+        let is_large =
+            self.durability == Durability::Synced && file.metadata()?.len() > LARGE_BYTES;
+        Ok(if is_large {
+            Durability::Synced
+        } else {
+            self.durability_of_replacement(digest)
+        })
+    }
+
+    /// Returns whether a file is synced because it replaces one that a record may name.
+    pub(super) fn durability_of_replacement(&self, digest: Digest) -> Durability {
+        let replaces = self.durability == Durability::Synced && self.contains(digest).is_some();
+        if replaces {
+            Durability::Synced
+        } else {
+            Durability::Unsynced
+        }
+    }
+
+    /// Copies the files whose sync has failed. One that is damaged by now is removed.
+    fn rewrite_failed(&self) -> Result<(), ContentError> {
+        let failed = self.sync_state().failed.clone();
+        for digest in failed {
+            let path = self.path(digest);
+            if fs::exists(&path)? && self.verify(digest)? {
+                self.import_as(&path, digest, &|| ())?;
+            }
+            self.sync_state().failed.remove(&digest);
+        }
+        Ok(())
+    }
+
+    fn sync_state(&self) -> MutexGuard<'_, SyncState> {
+        // What a panic leaves half done costs a second sync at most.
+        self.sync_state
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Synced files that are remembered.
+const SYNCED_MAX: usize = 16_384;
+
+/// The length from which the sync of a file takes longer than that of a batch of records.
+const LARGE_BYTES: u64 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use rustix::io::Errno;
+
+    use super::*;
+    use crate::disk::fault::{self, Plan};
+
+    #[test]
+    fn x10_a_file_whose_sync_has_failed_is_written_again() {
+        let (_dir, store, digest) = store_with_a_file();
+        let (files, before) = (BTreeSet::from([digest]), store.stamp(digest, FileUse::Data));
+
+        let (first, _) = fault::with(Plan::Once(0), Errno::IO, || store.make_durable(&files));
+        store.make_durable(&files).unwrap();
+
+        assert!(first.is_err());
+        assert_ne!(store.stamp(digest, FileUse::Data), before);
+        assert!(store.verify(digest).unwrap());
+    }
+
+    #[test]
+    fn x10_a_file_that_a_power_cut_has_emptied_is_sent_again() {
+        let (_dir, store, digest) = store_with_a_file();
+        fs::remove_file(store.path(digest)).unwrap();
+        fs::write(store.path(digest), "").unwrap();
+
+        store.distrust([digest]);
+
+        assert!(!store.has_intact(digest));
+        assert_eq!(store.contains(digest), None);
+    }
+
+    fn store_with_a_file() -> (tempfile::TempDir, ContentStore, Digest) {
+        let dir = tempfile::tempdir().unwrap();
+        let store = ContentStore::open(&dir.path().join("files"))
+            .unwrap()
+            .with_durability(Durability::Synced);
+        let mut writer = store.writer(6).unwrap();
+        writer.write_all(b"result").unwrap();
+        let (digest, _) = writer.finish(None).unwrap();
+        (dir, store, digest)
+    }
+}

@@ -1,0 +1,51 @@
+//! Keeps space for the journal on the disk of a store (X11).
+//!
+//! A file is deleted only after the record that releases it. If files took the last block, that
+//! record could never be written. So a file of ballast holds some space, which works under a quota
+//! too. The journal takes it when it needs it, and the store accepts nothing until it is back.
+
+use std::fs::{self, File};
+use std::io;
+use std::sync::PoisonError;
+
+use super::ContentStore;
+use crate::Durability;
+use crate::file_system::fill;
+
+impl ContentStore {
+    /// Frees the space that is kept for the journal. Returns whether there was any.
+    pub fn release_reserve(&self) -> bool {
+        let mut has_reserve = self
+            .has_reserve
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        *has_reserve = false;
+        fs::remove_file(self.root.join(FILE_NAME)).is_ok()
+    }
+
+    /// Takes that space, unless the store has it or has no durable journal beside it.
+    pub(super) fn restore_reserve(&self) -> io::Result<()> {
+        let mut has_reserve = self
+            .has_reserve
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if self.durability == Durability::Synced && !*has_reserve {
+            let path = self.root.join(FILE_NAME);
+            match File::create_new(&path) {
+                // The next write creates a store again that was removed.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                created => {
+                    fill(&created?, RESERVE_BYTES).inspect_err(|_| drop(fs::remove_file(&path)))?
+                }
+            }
+            *has_reserve = true;
+        }
+        Ok(())
+    }
+}
+
+const FILE_NAME: &str = "reserve";
+
+/// Room for the records that release some ten thousand files.
+const RESERVE_BYTES: usize = 256 << 10;

@@ -1,0 +1,182 @@
+//! What kind of file system holds a directory, and whether it has space.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::sync::LazyLock;
+
+use muster_proto::space::DiskSpace;
+use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
+
+use crate::disk;
+use crate::publish::{Durability, flush};
+
+/// The properties of a file system that do not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileSystem {
+    /// Where it keeps its files.
+    pub kind: FileSystemKind,
+    /// Whether it may have a quota that `statvfs` does not show.
+    may_hide_quota: bool,
+}
+
+/// The place where a file system keeps its files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileSystemKind {
+    /// A disk of this host.
+    Disk,
+    /// The memory of this host.
+    Memory,
+    /// Servers, by the protocol of this name.
+    Network(&'static str),
+    /// A program, by FUSE. It may use a network.
+    Fuse,
+}
+
+impl FileSystem {
+    /// Examines the file system of an open file or directory.
+    ///
+    /// # Errors
+    /// The file system does not answer.
+    pub fn of(file: impl AsFd) -> io::Result<FileSystem> {
+        let number = rustix::fs::fstatfs(&file)?.f_type as u32;
+        let known = KINDS.iter().find(|(known, _)| *known == number);
+        let mut found = FileSystem {
+            kind: known.map_or(FileSystemKind::Disk, |(_, kind)| *kind),
+            may_hide_quota: true,
+        };
+        if !found.is_remote() && !WITH_OWN_QUOTAS.contains(&number) {
+            let device = rustix::fs::fstat(&file)?.st_dev;
+            let device = format!(
+                "{}:{}",
+                rustix::fs::major(device),
+                rustix::fs::minor(device)
+            );
+            found.may_hide_quota = MOUNTS
+                .as_ref()
+                .is_none_or(|mounts| has_quota_option(mounts, &device));
+        }
+        Ok(found)
+    }
+
+    /// Returns whether a write may fail after the call has returned.
+    pub fn is_remote(self) -> bool {
+        matches!(self.kind, FileSystemKind::Network(_) | FileSystemKind::Fuse)
+    }
+
+    /// Returns the error that a program would get now for lack of space in `dir`. Where the free
+    /// space is short or may be hidden, a probe write decides.
+    pub fn find_lack_of_space(self, dir: impl AsFd) -> Option<io::Error> {
+        let has_plenty = || {
+            rustix::fs::fstatvfs(&dir).is_ok_and(|disk| {
+                // A file system without a limit of files reports none.
+                disk.f_bavail.saturating_mul(disk.f_frsize) >= PLENTY_BYTES
+                    && (disk.f_files == 0 || disk.f_favail >= PLENTY_FILES)
+            })
+        };
+        if !self.may_hide_quota && has_plenty() {
+            return None;
+        }
+        create_probe_file(dir)
+            .and_then(|file| fill(&file, PROBE_BYTES))
+            .err()
+            .filter(disk::is_full)
+    }
+}
+
+/// Returns the space of the file system of an open file or directory.
+///
+/// # Errors
+/// The file system does not answer.
+pub fn measure_space(file: impl AsFd) -> io::Result<DiskSpace> {
+    let disk = rustix::fs::fstatvfs(file)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+    Ok(if disk.f_blocks == 0 {
+        DiskSpace::UNKNOWN
+    } else {
+        DiskSpace::new(bytes(disk.f_blocks), bytes(disk.f_bavail))
+    })
+}
+
+/// Creates a file in `dir` that has no name. Without `O_TMPFILE`, as on NFS, it has one for a moment.
+///
+/// # Errors
+/// No file can be created there.
+pub fn create_probe_file(dir: impl AsFd) -> io::Result<File> {
+    let open = |name: &str, flags| {
+        openat(
+            &dir,
+            name,
+            flags | OFlags::WRONLY | OFlags::CLOEXEC,
+            Mode::RUSR | Mode::WUSR,
+        )
+    };
+    if let Ok(file) = open(".", OFlags::TMPFILE) {
+        return Ok(file.into());
+    }
+    let name = format!(".muster-{:08x}.probe", disk::random_u32()?);
+    let file = open(&name, OFlags::CREATE | OFlags::EXCL)?;
+    unlinkat(&dir, &name, AtFlags::empty())?;
+    Ok(file.into())
+}
+
+/// Writes bytes that no file system can compress, and checks that they were taken.
+pub(crate) fn fill(mut file: &File, bytes: usize) -> io::Result<()> {
+    let mut contents = vec![0; bytes];
+    blake3::Hasher::new().finalize_xof().fill(&mut contents);
+    file.write_all(&contents)?;
+    flush(file, Durability::Unsynced)
+}
+
+/// Returns whether a device is mounted with a quota, by the lines of `mountinfo`.
+fn has_quota_option(mounts: &str, device: &str) -> bool {
+    let lines = mounts
+        .lines()
+        .filter(|line| line.split(' ').nth(2) == Some(device));
+    let mut options = lines
+        .filter_map(|line| line.rsplit(' ').next())
+        .flat_map(|it| it.split(','));
+    options.any(|option| option.contains("quota") && option != "noquota")
+}
+
+/// The mounts of this process when it first asked.
+static MOUNTS: LazyLock<Option<String>> =
+    LazyLock::new(|| fs::read_to_string("/proc/self/mountinfo").ok());
+
+/// The numbers of file systems, from the kernel's headers and their own.
+const KINDS: [(u32, FileSystemKind); 12] = [
+    (0x6969, FileSystemKind::Network("NFS")),
+    (0x517b, FileSystemKind::Network("SMB")),
+    (0xff53_4d42, FileSystemKind::Network("CIFS")),
+    (0xfe53_4d42, FileSystemKind::Network("SMB2")),
+    (0x0bd0_0bd0, FileSystemKind::Network("Lustre")),
+    (0x4750_4653, FileSystemKind::Network("GPFS")),
+    (0x1983_0326, FileSystemKind::Network("BeeGFS")),
+    (0x00c3_6400, FileSystemKind::Network("Ceph")),
+    (0x5346_414f, FileSystemKind::Network("AFS")),
+    (0x0102_1994, FileSystemKind::Memory),
+    (0x8584_58f6, FileSystemKind::Memory),
+    (0x6573_5546, FileSystemKind::Fuse),
+];
+
+/// ZFS and Btrfs, whose quotas are no mount options.
+const WITH_OWN_QUOTAS: [u32; 2] = [0x2fc1_2fc1, 0x9123_683e];
+
+/// Free bytes and files with which a write does not fail.
+const PLENTY_BYTES: u64 = 16 << 20;
+const PLENTY_FILES: u64 = 64;
+
+/// The length of a probe write. A program that has filled a disk leaves less than this.
+const PROBE_BYTES: usize = 64 << 10;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_quota_is_read_from_the_options_of_the_device() {
+        let mounts = "1 0 8:1 / /quota rw - xfs /dev/a rw,noquota\n2 1 8:2 / /b rw - ext4 /dev/b rw,usrquota\n";
+        assert!(!has_quota_option(mounts, "8:1"));
+        assert!(has_quota_option(mounts, "8:2"));
+    }
+}

@@ -1,0 +1,204 @@
+//! Publishes files of which no other copy stays (X10).
+//!
+//! A successful `write` stores nothing yet. A power cut drops the page cache, and NFS reports an
+//! exceeded quota only to `fsync` and `close`. So a file is written under a temporary name, synced,
+//! closed and renamed, and then its directory is synced. Each step is checked.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use rustix::io::Errno;
+
+use crate::disk;
+
+/// Whether files must outlast a power cut.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Durability {
+    /// They may be the only copies, and are synced.
+    Synced,
+    /// They can be fetched or computed again. Only their `close` is checked.
+    #[default]
+    Unsynced,
+}
+
+/// A complete file under a temporary name.
+pub trait Draft {
+    /// The file.
+    fn file(&self) -> &File;
+
+    /// The directory in which it gets its name.
+    fn directory(&self) -> &File;
+
+    /// Gives it its name.
+    ///
+    /// # Errors
+    /// The disk.
+    fn rename(&self) -> io::Result<()>;
+}
+
+/// Publishes files in order, and returns a result for each. They share the time of their syncs.
+pub fn publish(drafts: &[impl Draft + Sync], durability: Durability) -> Vec<io::Result<()>> {
+    if durability == Durability::Unsynced {
+        return drafts
+            .iter()
+            .map(|it| flush(it.file(), durability).and_then(|()| it.rename()))
+            .collect();
+    }
+    let flushed = in_parallel(drafts, |it| flush(it.file(), durability));
+    let rename =
+        |(draft, flushed): (_, io::Result<()>)| flushed.and_then(|()| Draft::rename(draft));
+    let renamed: Vec<_> = drafts.iter().zip(flushed).map(rename).collect();
+    let mut directories = BTreeMap::new();
+    let mut sync_once = |dir: &File| {
+        let found = dir.metadata()?;
+        let synced = directories.entry((found.dev(), found.ino()));
+        (*synced.or_insert_with(|| sync(dir).map_err(|error| error.kind())))
+            .map_err(io::Error::from)
+    };
+    let renamed = drafts.iter().zip(renamed);
+    renamed
+        .map(|(draft, renamed)| renamed.and_then(|()| sync_once(draft.directory())))
+        .collect()
+}
+
+/// Publishes what `write` writes as the file `path`. After an error, an earlier file is unchanged.
+///
+/// # Errors
+/// The disk, or that of `write`.
+pub fn write_file(
+    path: &Path,
+    durability: Durability,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
+    let dir = path
+        .parent()
+        .filter(|dir| !dir.as_os_str().is_empty())
+        .unwrap_or(Path::new("."));
+    let temporary = dir.join(format!(".muster-{:08x}.part", disk::random_u32()?));
+    let mut draft = PathDraft {
+        directory: File::open(dir)?,
+        file: File::create_new(&temporary)?,
+        temporary: temporary.clone(),
+        path,
+    };
+    let written =
+        write(&mut draft.file).and_then(|()| publish(&[draft], durability).into_iter().collect());
+    written.inspect_err(|_| drop(fs::remove_file(temporary)))
+}
+
+/// Creates a directory and its parents, for files of this durability.
+///
+/// # Errors
+/// The disk.
+pub fn create_dirs(path: &Path, durability: Durability) -> io::Result<()> {
+    let is_new = |dir: &&Path| {
+        durability == Durability::Synced && !dir.as_os_str().is_empty() && !dir.exists()
+    };
+    let new: Vec<&Path> = path.ancestors().take_while(is_new).collect();
+    fs::create_dir_all(path)?;
+    new.iter()
+        .try_for_each(|dir| sync(&File::open(dir.join(".."))?))
+}
+
+/// Returns the error that the writes to a file have met on their way to its disk. It stays open.
+///
+/// # Errors
+/// That error.
+pub fn flush(file: &File, durability: Durability) -> io::Result<()> {
+    if durability == Durability::Synced {
+        sync(file)?;
+    }
+    // Closing any descriptor of a file makes the file system report. `File` ignores the answer.
+    Ok(nix::unistd::close(file.as_fd().try_clone_to_owned()?)?)
+}
+
+/// Syncs a file or a directory, unless its file system has no such operation.
+///
+/// # Errors
+/// The disk.
+pub fn sync(file: &File) -> io::Result<()> {
+    disk::sync_all(file).or_else(|error| match Errno::from_io_error(&error) {
+        Some(Errno::INVAL | Errno::OPNOTSUPP) => Ok(()),
+        Some(_) | None => Err(error),
+    })
+}
+
+/// Applies `sync` to all items. A file system merges concurrent syncs into one commit.
+pub(crate) fn in_parallel<T: Sync, R: Send>(items: &[T], sync: impl Fn(&T) -> R + Sync) -> Vec<R> {
+    let each = &|part: &[T]| part.iter().map(&sync).collect::<Vec<R>>();
+    let mut parts = items.chunks(items.len().div_ceil(THREADS_MAX).max(SYNCS_PER_THREAD_MIN));
+    let first = parts.next().unwrap_or_default();
+    thread::scope(|scope| {
+        let start = |part| {
+            thread::Builder::new()
+                .spawn_scoped(scope, move || each(part))
+                .map_err(|_| part)
+        };
+        let others: Vec<_> = parts.map(start).collect();
+        let mut results = each(first);
+        for other in others {
+            // Under a limit of processes, this thread does the work.
+            results.extend(other.map_or_else(each, |it| {
+                it.join().unwrap_or_else(|panic| resume_unwind(panic))
+            }));
+        }
+        results
+    })
+}
+
+struct PathDraft<'a> {
+    file: File,
+    directory: File,
+    temporary: PathBuf,
+    path: &'a Path,
+}
+
+impl Draft for PathDraft<'_> {
+    fn file(&self) -> &File {
+        &self.file
+    }
+
+    fn directory(&self) -> &File {
+        &self.directory
+    }
+
+    fn rename(&self) -> io::Result<()> {
+        disk::rename(&self.temporary, self.path)
+    }
+}
+
+/// Syncs that are under way at once.
+const THREADS_MAX: usize = 8;
+
+/// Syncs that are worth the start of a thread.
+const SYNCS_PER_THREAD_MIN: usize = 2;
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+    use crate::disk::fault::{self, Plan};
+
+    #[test]
+    fn x10_a_failure_of_any_step_is_reported_and_leaves_a_whole_file() {
+        for (step, expected) in [(0, "old"), (1, "old"), (2, "new")] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("result");
+            fs::write(&path, "old").unwrap();
+            let write = || write_file(&path, Durability::Synced, |file| file.write_all(b"new"));
+
+            let (written, _) = fault::with(Plan::Once(step), Errno::DQUOT, write);
+
+            assert_eq!(written.unwrap_err().kind(), io::ErrorKind::QuotaExceeded);
+            assert_eq!(fs::read_to_string(&path).unwrap(), expected);
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        }
+    }
+}

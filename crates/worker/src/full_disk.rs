@@ -1,0 +1,95 @@
+//! Runs that find the disk full (W4).
+//!
+//! Such a run is repeated here with more room: without the idle files of the cache, then beside
+//! fewer other runs, and at last alone. Only then does its attempt go back to the parent.
+
+use muster_proto::machine::Output;
+use muster_proto::outcome::{AttemptEnd, Loss};
+use muster_proto::space::DiskSpace;
+use muster_proto::{Span, TaskKey, Time};
+use muster_sched::input_bytes;
+
+use crate::{Effect, RunnerCommand, Worker, forget};
+
+/// The pause before the next run when the disk was full although no other run was running.
+const FULL_DISK_PAUSE: Span = Span::secs(1);
+/// Runs that end well before one more may run at once after the disk was full.
+const SUCCESSES_PER_STEP: usize = 16;
+
+impl Worker {
+    /// Sizes the cache by a measurement. The copies that slots keep go when the disk gets short.
+    pub(crate) fn set_space(&mut self, now: Time, space: DiskSpace, out: &mut Vec<Effect>) {
+        self.cache.set_space(now, space);
+        if space.is_short() || space.was_full {
+            out.push(Output::Local(RunnerCommand::FreeSpace));
+        }
+    }
+
+    /// Deletes all files that are kept for later runs. Returns whether the cache had any.
+    pub(crate) fn delete_idle_files(&mut self, out: &mut Vec<Effect>) -> bool {
+        let idle = self.cache.evict_all();
+        out.extend(idle.iter().copied().map(forget));
+        out.push(Output::Local(RunnerCommand::FreeSpace));
+        !idle.is_empty()
+    }
+
+    /// Makes room for a task whose run has lacked it. Returns whether it is worth another run.
+    pub(crate) fn make_room_for(&mut self, now: Time, key: TaskKey, out: &mut Vec<Effect>) -> bool {
+        if self.short_of_space.replace(key) != Some(key) {
+            self.full_disk_retries = 0;
+        }
+        let others = self.slots.running_count();
+        if others > 0 {
+            // The disk has space for fewer runs than the resources. This one goes on when another has ended.
+            (self.concurrent_max, self.successes) = (others, 0);
+            self.delete_idle_files(out);
+            return true;
+        }
+        self.paused_until = now + FULL_DISK_PAUSE;
+        self.park_all_but(key, out)
+    }
+
+    /// Returns the end of an attempt whose last run has filled the disk with `bytes`. It is too
+    /// large only if that run had the disk to itself.
+    pub(crate) fn confirm_too_large(&mut self, key: TaskKey, bytes: u64) -> AttemptEnd {
+        let holds_results = self
+            .results
+            .values()
+            .any(|ran| ran.files().next().is_some());
+        let Some(attempt) = self
+            .attempts
+            .get(&key)
+            .filter(|it| it.stop.is_none() && !holds_results)
+        else {
+            return AttemptEnd::Lost(Loss::DiskFull);
+        };
+        // This task was the reason to run fewer at once.
+        self.concurrent_max = usize::MAX;
+        // A run that could not start has lacked room for a second copy of its inputs.
+        let inputs = input_bytes(&attempt.template, &attempt.body);
+        AttemptEnd::TooLarge(bytes.max(inputs).saturating_add(inputs))
+    }
+
+    /// Whether inputs of this size, which the disk has refused, are too large for it. On a disk
+    /// that others have filled, they may fit later.
+    pub(crate) fn exceeds_disk(&self, bytes: u64) -> bool {
+        let space = self.cache.space();
+        let empty = DiskSpace::new(
+            space.total_bytes,
+            space.free_bytes + self.cache.bytes_stored(),
+        );
+        bytes > self.config.shape.disk_bytes
+            || space.is_too_small_for(bytes)
+            || !empty.is_short() && bytes > empty.free_bytes
+    }
+
+    /// Counts a run that ended well: after enough of them, one more may run at once.
+    pub(crate) fn count_success(&mut self) {
+        self.full_disk_retries = 0;
+        self.successes += 1;
+        if self.successes >= SUCCESSES_PER_STEP {
+            self.successes = 0;
+            self.concurrent_max = self.concurrent_max.saturating_add(1);
+        }
+    }
+}
