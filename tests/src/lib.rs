@@ -85,6 +85,8 @@ mod pages;
 #[cfg(test)]
 mod partition;
 #[cfg(test)]
+mod pipelines;
+#[cfg(test)]
 mod pools;
 #[cfg(test)]
 mod proc;

@@ -41,8 +41,6 @@ struct Execution {
     identity: Identity,
     /// The input that it has read. It fails if that begins with `bad`, and copies it otherwise.
     input: String,
-    /// Whether a retry reads the input again, as it does for a submit.
-    is_read_again: bool,
 }
 
 struct Sequence<'a> {
@@ -139,11 +137,7 @@ impl<'a> Sequence<'a> {
     }
 
     fn submit(&mut self, directory: &'static str, names: &[&'static str]) {
-        // Of two successes with one name, the second would get another.
-        if self.undelivered.iter().any(|it| it.identity.0 == directory) {
-            self.wait();
-        }
-        let started = self.begin_run(directory, names, true);
+        let started = self.begin_run(directory, names);
         self.run(directory, &line("submit", names)).ended_with(0);
         self.await_ends(started);
     }
@@ -163,7 +157,7 @@ impl<'a> Sequence<'a> {
                 && self.output(identity).as_ref() == input
         };
         let names = Vec::from_iter(NAMES.into_iter().filter(|name| !is_current(name)));
-        let started = self.begin_run(directory, &names, false);
+        let started = self.begin_run(directory, &names);
         let line = line("run --on p --resume-changed", &NAMES);
         if let Some(held) = held.filter(|it| names.contains(it)) {
             let hold = self.fixture.path(&format!("hold-{held}"));
@@ -199,7 +193,7 @@ impl<'a> Sequence<'a> {
             later.any(|it| it.identity == old.identity && !it.has_failed())
         };
         let mut started = Vec::from_iter(self.failed.extract_if(.., |it| !is_superseded(it)));
-        for execution in started.iter_mut().filter(|it| it.is_read_again) {
+        for execution in &mut started {
             execution
                 .input
                 .clone_from(&self.inputs[&execution.identity]);
@@ -241,19 +235,13 @@ impl<'a> Sequence<'a> {
         self.delivered.extend(new);
     }
 
-    fn begin_run(
-        &mut self,
-        directory: &'static str,
-        names: &[&'static str],
-        is_read_again: bool,
-    ) -> Vec<Execution> {
+    fn begin_run(&mut self, directory: &'static str, names: &[&'static str]) -> Vec<Execution> {
         self.runs += 1;
         fs::write(self.fixture.path("ledger"), "").expect("a ledger");
         let execution = |name: &&'static str| Execution {
             run: self.runs,
             identity: (directory, name),
             input: self.inputs[&(directory, *name)].clone(),
-            is_read_again,
         };
         names.iter().map(execution).collect()
     }

@@ -92,6 +92,7 @@ impl Recorder {
     ) -> Result<Recorder, CommandError> {
         start.tasks = ensemble.task_count();
         start.is_in_place = ensemble.in_place().is_some();
+        start.predecessors = ensemble.predecessors().ranges().collect();
         Ok(Recorder {
             writer: RecordWriter::create(&dirs::state()?, &start)?,
             start,

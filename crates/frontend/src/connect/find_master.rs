@@ -188,7 +188,19 @@ impl MasterLocation {
             reconnect_timeout: reconnect_timeout.max(CONNECT_TIMEOUT),
             share_dir: ShareDir::PerUser,
         };
-        Ok(Client::connect_within(options, CONNECT_TIMEOUT).await?)
+        let project = options.project.clone();
+        Client::connect_within(options, CONNECT_TIMEOUT)
+            .await
+            .map_err(|error| {
+                // A killed master leaves its registration, and a free port.
+                let is_killed = |name: &String| {
+                    find_on_this_host(name).is_ok_and(|it| it == Some(address))
+                        && std::net::UdpSocket::bind(address).is_ok()
+                };
+                project
+                    .filter(is_killed)
+                    .map_or_else(|| error.into(), |name| NoMaster::NotRunning { name }.into())
+            })
     }
 }
 

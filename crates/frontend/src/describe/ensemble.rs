@@ -23,6 +23,7 @@ mod spec;
 mod task_identities;
 mod task_versions;
 
+use muster_proto::task_set::TaskSet;
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -91,6 +92,7 @@ pub struct Ensemble {
     submitted_count: u64,
     dependencies: Vec<TaskDependency>,
     passed_files: passed_files::PassedFiles,
+    skipped_predecessors: TaskSet,
     /// The working directory and what earlier runs have delivered, if the tasks have checkpoints.
     deliveries: Option<(PathBuf, Deliveries)>,
     /// The directory of each task, if they differ, with the working directory and its signer.
@@ -165,6 +167,7 @@ impl Ensemble {
             command_pattern: command.pattern,
             dependencies: Vec::new(),
             passed_files: passed_files::PassedFiles::default(),
+            skipped_predecessors: TaskSet::default(),
             deliveries: None,
             own_output_dirs: None,
             submitted_count: 0,
@@ -360,7 +363,12 @@ impl Ensemble {
         for NamedFile { path, name } in &self.command_files {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
-        for input in self.inputs.iter().filter(|input| !input.has_placeholders()) {
+        let passed = self.shared_passed_files()?;
+        for input in self
+            .inputs
+            .iter()
+            .filter(|it| !it.has_placeholders() && !it.is_only_passed(&row, &passed))
+        {
             sandbox_files.add_explicit(|files| input.add_to(files, input_files, &row, &row))?;
         }
         let outputs = self.output_files(&row, Placeholders::Without)?;
@@ -373,7 +381,7 @@ impl Ensemble {
         let argv = Argv::new(&words);
         let argv = argv.map_err(|source| EnsembleError::Argv { number: 0, source })?;
         let software = sandbox_files.software.take();
-        let passed = self.shared_passed_files()?;
+
         let inputs = self.local_inputs(sandbox_files, &passed, input_files)?;
         let shared = self.shared_inputs.lock();
         shared
@@ -435,7 +443,12 @@ impl Ensemble {
         for NamedFile { path, name } in &named {
             sandbox_files.add_path(input_files, name, &local_path(path))?;
         }
-        for input in self.inputs.iter().filter(|input| input.has_placeholders()) {
+        let passed = self.own_passed_files(row, &sandbox_row)?;
+        for input in self
+            .inputs
+            .iter()
+            .filter(|it| it.has_placeholders() && !it.is_only_passed(row, &passed))
+        {
             sandbox_files
                 .add_explicit(|files| input.add_to(files, input_files, row, &sandbox_row))?;
         }
@@ -461,7 +474,7 @@ impl Ensemble {
             })?
         };
         let software = sandbox_files.software.take();
-        let passed = self.own_passed_files(&sandbox_row)?;
+
         let mut inputs = self.local_inputs(sandbox_files, &passed, input_files)?;
         // An argument may be a file that all tasks have.
         let shared = self

@@ -1,7 +1,7 @@
 //! Where the results of one command go. No result overwrites another, nor what the user has changed meanwhile.
 //!
 //! The records say which task a file has come from. The file of an unsuccessful task gives way to
-//! that of its repeat, and the result of a later run stays.
+//! that of its repeat, and of two results the one of the later run has the name.
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsStr;
@@ -58,6 +58,8 @@ pub struct TaskOrigin {
     pub submitted: Option<FileTime>,
     /// Its place in a recorded run, and the start of that in milliseconds since 1970.
     pub recorded: Option<(ResultSource, u64)>,
+    /// Whether its results come to the current directory, although it was submitted in another.
+    pub is_from_elsewhere: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -95,6 +97,16 @@ pub enum ApartReason {
     ChangedMeanwhile,
     /// The file of this name is the result of a later run.
     LaterRun,
+    /// The file of this name is the result of a run in another directory than that of the task.
+    OtherDirectory,
+}
+
+/// What happens if a result finds a file of its name.
+enum Conflict {
+    /// The file stays, and the result gets another name.
+    Stays(ApartReason),
+    /// The file is an outdated result of this task, and gets another name.
+    Moves(TaskId),
 }
 
 /// A result that could not be placed.
@@ -179,15 +191,13 @@ impl ResultPlaces {
         let origin = placed.origins.get(&task).copied().unwrap_or_default();
         let source = origin.recorded.map(|(source, _)| source);
         let own = key(name);
-        let reason = match placed.written.get(&own).or_else(|| placed.older.get(&own)) {
-            Some(other) => {
-                let gives_way = other
-                    .source
-                    .zip(source)
-                    .is_some_and(|(it, next)| it.gives_way_to(next));
-                (other.task != task && other.digest != digest && !gives_way)
-                    .then_some(ApartReason::SameName)
-            }
+        let conflict = match placed.written.get(&own).or_else(|| placed.older.get(&own)) {
+            Some(other) => match other.source.zip(source) {
+                _ if other.task == task || other.digest == digest => None,
+                Some((it, next)) if it.gives_way_to(next) => None,
+                Some((it, next)) if it.is_outdated_by(next) => Some(Conflict::Moves(it.task)),
+                Some(_) | None => Some(Conflict::Stays(ApartReason::SameName)),
+            },
             None => {
                 let origin = TaskOrigin {
                     submitted: origin.submitted.into_iter().chain(self.since).min(),
@@ -196,10 +206,18 @@ impl ResultPlaces {
                 placed.protects((dir, name), path, origin, digest)
             }
         };
+        let reason = match conflict {
+            Some(Conflict::Stays(reason)) => Some(reason),
+            Some(Conflict::Moves(outdated)) => {
+                placed.move_apart((dir, name), path, outdated)?;
+                None
+            }
+            None => None,
+        };
         let mut name = name.to_vec();
         let mut path = path.to_owned();
         if reason.is_some() {
-            name.extend(format!(".{task}").bytes());
+            name = name_apart(&name, task);
             path.set_file_name(OsStr::from_bytes(&name));
         }
         let before = placed.written.insert(
@@ -228,26 +246,60 @@ impl ResultPlaces {
 }
 
 impl Placed {
-    /// Returns why a file that this command has not written stays, if there is one and it does.
+    /// Gives the result of a task another name.
+    fn move_apart(
+        &mut self,
+        (dir, name): (BorrowedFd<'_>, &[u8]),
+        path: &Path,
+        task: TaskId,
+    ) -> io::Result<()> {
+        let apart = name_apart(name, task);
+        match rustix::fs::renameat(dir, name, dir, &*apart) {
+            Ok(()) => self.notes.apart.push((
+                path.with_file_name(OsStr::from_bytes(&apart)),
+                ApartReason::LaterRun,
+            )),
+            Err(rustix::io::Errno::NOENT) => {}
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Returns the conflict with a file that this command has not written, unless that is replaced.
     fn protects(
         &mut self,
         (dir, name): (BorrowedFd<'_>, &[u8]),
         path: &Path,
         origin: TaskOrigin,
         digest: Digest,
-    ) -> Option<ApartReason> {
+    ) -> Option<Conflict> {
         let there = rustix::fs::statat(dir, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
         let is_changed = origin
             .submitted
             .is_some_and(|since| change_time(&there) > since);
         let source = origin.recorded.map(|(source, _)| source);
-        let earlier = origin
-            .recorded
-            .map_or(&[][..], |(_, ms)| self.deliveries_to(path, ms));
+        let earlier = origin.recorded.map_or(&[][..], |(_, ms)| {
+            self.deliveries_to(path, if origin.is_from_elsewhere { 0 } else { ms })
+        });
         let is_later = |it: &Delivery| {
-            it.source.has_succeeded && source.is_some_and(|own| own.run < it.source.run)
+            source.is_some_and(|own| {
+                ResultSource {
+                    has_succeeded: true,
+                    ..own
+                }
+                .is_outdated_by(it.source)
+            })
         };
-        if !is_changed && !earlier.iter().any(is_later) {
+        let is_of_other_directory = |it: &Delivery| {
+            origin.is_from_elsewhere
+                && it.source.has_succeeded
+                && source.is_some_and(|own| own.directory != it.source.directory)
+        };
+        if !is_changed
+            && !earlier
+                .iter()
+                .any(|it| is_later(it) || is_of_other_directory(it))
+        {
             return None;
         }
         let contents = read_digest((dir, name), &there);
@@ -256,9 +308,17 @@ impl Placed {
             .rfind(|it| contents.map(short_contents) == Some(it.digest));
         match delivery.zip(source) {
             _ if contents == Some(digest) => None,
-            Some((delivery, _)) if is_later(delivery) => Some(ApartReason::LaterRun),
+            Some((delivery, _)) if is_later(delivery) => {
+                Some(Conflict::Stays(ApartReason::LaterRun))
+            }
+            Some((delivery, _)) if is_of_other_directory(delivery) => {
+                Some(Conflict::Stays(ApartReason::OtherDirectory))
+            }
+            Some((delivery, own)) if delivery.source.is_outdated_by(own) => {
+                is_changed.then_some(Conflict::Moves(delivery.source.task))
+            }
             Some((delivery, own)) if delivery.source.gives_way_to(own) => None,
-            Some(_) | None => is_changed.then_some(ApartReason::ChangedMeanwhile),
+            Some(_) | None => is_changed.then_some(Conflict::Stays(ApartReason::ChangedMeanwhile)),
         }
     }
 
@@ -296,6 +356,10 @@ pub fn file_system_time(dir: &Path) -> FileTime {
                 (now_ms % 1_000) as i64 * 1_000_000 + 999_999,
             )
         })
+}
+
+fn name_apart(name: &[u8], task: TaskId) -> Vec<u8> {
+    [name, format!(".{task}").as_bytes()].concat()
 }
 
 fn change_time(found: &Stat) -> FileTime {

@@ -20,9 +20,18 @@ pub struct ResultSource {
     pub task: TaskId,
     /// Whether it has succeeded.
     pub has_succeeded: bool,
+    /// The digest of the directory of its run.
+    pub directory: u64,
 }
 
 impl ResultSource {
+    /// Whether both have succeeded, and `next` is of a later run or repeats this task.
+    pub fn is_outdated_by(self, next: ResultSource) -> bool {
+        let is_repeated =
+            (self.run, self.number) == (next.run, next.number) && self.task < next.task;
+        self.has_succeeded && next.has_succeeded && (self.run < next.run || is_repeated)
+    }
+
     /// Whether a file of this task gives way to one of `next`: this has not succeeded and `next`
     /// repeats it or is of a later run, or `next` is the same task after a restore.
     pub fn gives_way_to(self, next: ResultSource) -> bool {
@@ -82,6 +91,7 @@ impl Deliveries {
             number: task.number,
             task: task.task,
             has_succeeded: task.failure.is_none(),
+            directory: record.start.directory_digest(),
         };
         let files = task
             .delivered

@@ -1,5 +1,7 @@
 //! What the recorded runs of one directory have done last with each task.
 
+use crate::receive::result_places::FileTime;
+use muster_proto::TaskId;
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -16,12 +18,21 @@ pub struct EarlierRuns {
     tasks: HashMap<u64, RecordedTask>,
     /// Whether the last task with a command line has succeeded, by the digest of that line.
     commands: HashMap<u64, bool>,
-    /// The digest that was last delivered to a path and the index of its run, by the digest of the path.
-    contents: HashMap<u64, (u64, usize)>,
+    /// The last delivery to a path, by the digest of the path.
+    contents: HashMap<u64, LastDelivery>,
     /// The numbers under which tasks have ended.
     numbers: HashSet<u64>,
     /// The runs, oldest first.
     runs: Vec<EarlierRun>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct LastDelivery {
+    digest: u64,
+    /// The index of its run.
+    run: usize,
+    task: TaskId,
+    at_ms: u64,
 }
 
 /// A recorded run.
@@ -98,8 +109,17 @@ impl EarlierRuns {
 
     fn add_task(&mut self, run: usize, mut task: TaskEntry) {
         let delivered = task.delivered.iter();
-        self.contents
-            .extend(delivered.map(|(path, digest)| (short_digest(path), (*digest, run))));
+        self.contents.extend(delivered.map(|(path, digest)| {
+            (
+                short_digest(path),
+                LastDelivery {
+                    digest: *digest,
+                    run,
+                    task: task.task,
+                    at_ms: task.delivered_ms,
+                },
+            )
+        }));
         let command = short_digest(&std::mem::take(&mut task.command));
         if !task.is_cancelled {
             self.commands.insert(command, task.failure.is_none());
@@ -139,7 +159,7 @@ impl EarlierRuns {
             .enumerate()
             .any(|(at, (path, digest))| {
                 let last = self.contents.get(&short_digest(path));
-                last.is_some_and(|(last, run)| last != digest && Some(*run) > own_run)
+                last.is_some_and(|last| last.digest != *digest && Some(last.run) > own_run)
                     || is_damaged(
                         &local_path(path),
                         task.delivered_bytes.get(at).copied().unwrap_or(0),
@@ -147,6 +167,21 @@ impl EarlierRuns {
                     )
                     .unwrap_or(true)
             })
+    }
+
+    /// Returns whether a predecessor has passed a file to a task, and the file here is that one. It
+    /// was `changed` last at this time.
+    pub fn was_passed(&self, task: &TaskEntry, path: &str, changed: FileTime) -> bool {
+        let found = self
+            .contents
+            .get(&short_digest(&path))
+            .zip(self.task(task.identity));
+        found.is_some_and(|(delivery, (_, run))| {
+            let mut predecessors = run.start.predecessors.iter();
+            !self.runs[delivery.run].start.is_in_place
+                && predecessors.any(|(first, last)| (*first..=*last).contains(&delivery.task))
+                && changed.0 * 1_000 + changed.1 / 1_000_000 <= delivery.at_ms as i64
+        })
     }
 
     /// Returns the last run with this job log.

@@ -1,5 +1,6 @@
 //! Finds the tasks of a master in the records of this computer.
 
+use muster_proto::task_set::tasks_of;
 use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -101,6 +102,45 @@ impl RecordedTasks {
             origins.extend(self.origin_of(client, task)?);
         }
         Ok(origins)
+    }
+
+    /// Returns recorded `tasks` and the last repeats of all that their runs wait for, directly or not.
+    /// The earliest run comes first.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn with_ancestors(
+        &mut self,
+        client: &Client,
+        tasks: &TaskSet,
+    ) -> Result<Vec<TaskId>, FileError> {
+        let (mut open, mut found) = (Vec::from_iter(tasks.ranges()), BTreeMap::new());
+        let (mut runs, mut seen) = (BTreeSet::new(), TaskSet::default());
+        while let Some(range) = open.pop() {
+            for task in seen.absent_in(range).into_iter().flat_map(tasks_of) {
+                let Some(it) = self.find(client, task)? else {
+                    continue;
+                };
+                found.insert((it.run.number, it.number), task);
+                if runs.insert(it.run.number) {
+                    open.extend(&it.run.start.predecessors);
+                }
+            }
+            seen.insert_range(range);
+        }
+        for run in runs {
+            for rows in self.submitted.tasks_of_run(client, run) {
+                for (repeat, number) in tasks_of(rows.range()).zip(rows.row + 1..) {
+                    if let Some(task) = found
+                        .get_mut(&(run, number))
+                        .filter(|it| !tasks.contains(**it))
+                    {
+                        *task = repeat;
+                    }
+                }
+            }
+        }
+        Ok(found.into_values().collect())
     }
 
     /// Finds a task, if this computer has submitted it.

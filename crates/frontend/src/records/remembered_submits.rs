@@ -3,6 +3,10 @@
 //! The master keeps them, signed, as the note of the submit. They are in a file of this computer
 //! only if the master's release keeps no submits, or if they are too long for a note.
 
+use super::recorded_tasks::RecordedTasks;
+use crate::FileError;
+use muster_proto::task::DependencyKind;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::env;
 use std::fs::{self, File, OpenOptions};
@@ -56,6 +60,9 @@ pub struct RememberedSubmit {
     /// The digest of its rows, if they came from a file and the master keeps it.
     #[serde(skip)]
     pub table: Option<u64>,
+    /// Whether the arguments are those of `muster run`.
+    #[serde(skip)]
+    pub is_run: bool,
 }
 
 /// What the arguments of a submit took from the time at which it was typed.
@@ -120,10 +127,55 @@ impl RememberedSubmit {
                     context: Some(context),
                     key,
                     table,
+                    is_run: false,
                 });
             }
         }
         Ok(submits)
+    }
+
+    /// Returns the recorded commands `muster run` that have submitted some of `tasks`.
+    ///
+    /// # Errors
+    /// A record cannot be read.
+    pub fn of_runs(
+        client: &Client,
+        records: &mut RecordedTasks,
+        tasks: &TaskSet,
+    ) -> Result<Vec<RememberedSubmit>, FileError> {
+        let mut starts = BTreeMap::new();
+        for task in records.submitted.samples_of_runs(tasks) {
+            if let Some(found) = records
+                .find(client, task)?
+                .filter(|it| !it.run.start.job_log.is_empty())
+            {
+                starts
+                    .entry(found.run.number)
+                    .or_insert_with(|| found.run.start.clone());
+            }
+        }
+        let submits = starts.into_iter().map(|(run, start)| {
+            let runs = records.submitted.tasks_of_run(client, run).into_iter();
+            RememberedSubmit {
+                directory: start.directory,
+                arguments: start.words.into_iter().skip(1).collect(),
+                runs: runs.map(|it| (it.first.0, it.row, it.count)).collect(),
+                last: None,
+                context: None,
+                key: None,
+                table: None,
+                is_run: true,
+            }
+        });
+        Ok(submits.collect())
+    }
+
+    /// Returns the tasks whose successes one of its own waits for.
+    pub fn predecessors_of(&self, task: TaskId) -> impl Iterator<Item = crate::TaskRange> {
+        let all = self.context.iter().flat_map(|it| &it.predecessors);
+        let own = all.filter_map(move |it| it.of_task(self.row(task)? + 1));
+        own.filter(|it| it.kind == DependencyKind::Succeeded)
+            .map(|it| (it.first, it.last))
     }
 
     /// Returns the row of a task, counted from 0, if the submit had it.
@@ -183,6 +235,7 @@ impl RememberedSubmits {
             context: Some(context),
             key: None,
             table: None,
+            is_run: false,
         };
         // A master that counts from 1 is a new one.
         let is_first = rows

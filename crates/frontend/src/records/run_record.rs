@@ -40,9 +40,17 @@ pub struct RunStart {
     pub is_in_place: bool,
     /// Whether it writes their streams to files, which no other command does for it.
     pub has_stream_files: bool,
+    /// The tasks whose successes some of its own wait for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub predecessors: Vec<crate::TaskRange>,
 }
 
 impl RunStart {
+    /// Returns a digest of its directory.
+    pub fn directory_digest(&self) -> u64 {
+        short_contents(Digest(*blake3::hash(self.directory.as_bytes()).as_bytes()))
+    }
+
     /// Returns the absolute form of a path in its record.
     pub fn locate(&self, path: &str) -> PathBuf {
         local_path(&self.directory)

@@ -365,6 +365,22 @@ impl SubmittedTasks {
         ))
     }
 
+    /// Returns the tasks of a recorded run, repeats included, in the order of their numbers.
+    pub fn tasks_of_run(&self, client: &Client, run: u64) -> Vec<RowRun> {
+        let found = self
+            .in_runs
+            .iter()
+            .filter(|((incarnation, first), (part, _))| {
+                part.run == run
+                    && client
+                        .identify(*first)
+                        .is_some_and(|it| it.incarnation == *incarnation)
+            });
+        let mut rows = Vec::from_iter(found.map(|(_, (_, rows))| *rows));
+        rows.sort_by_key(|it| it.first);
+        rows
+    }
+
     /// Returns the first task of a task's submit, and the description of that.
     pub fn description(
         &self,

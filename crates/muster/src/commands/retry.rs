@@ -18,7 +18,7 @@ use muster_frontend::records::last_submit::LastSubmit;
 use muster_frontend::records::recorded_tasks::RecordedTasks;
 use muster_frontend::records::remembered_submits::{RememberedSubmit, RememberedSubmits};
 use muster_frontend::records::submitted_tasks::{RunPart, SubmitRecorder, add_to_run};
-use muster_frontend::{Client, to_ranges};
+use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::TaskSet;
@@ -36,7 +36,7 @@ use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 use muster_frontend::receive::result_places::FileTime;
 use read_again::Reading;
-use selection::{Selection, prevented_by};
+use selection::{Selection, find_superseded, prevented_by};
 
 /// Submit tasks again, such as those that have failed
 ///
@@ -92,6 +92,8 @@ struct Retry<'a> {
     changes: OptionChanges,
     /// The tasks that get the changes.
     changed: TaskSet,
+    /// The predecessors that do not run again, and whose results later runs have delivered anew.
+    superseded: TaskSet,
     /// The time before it has read any file.
     began: FileTime,
 }
@@ -124,9 +126,19 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
         eprintln!(" no tasks to repeat");
     }
     runtime.block_on(client.check_room(QueueSize::of(count, 0)))?;
-    let selected = selection.tasks.keys().map(|task| (*task, *task)).collect();
+    let selected: TaskSet = selection.tasks.keys().map(|task| (*task, *task)).collect();
+    submits.extend(RememberedSubmit::of_runs(&client, &mut records, &selected)?);
     submits.extend(runtime.block_on(RememberedSubmit::at_master(&client, &selected))?);
+    let predecessors: TaskSet = selection
+        .tasks
+        .keys()
+        .flat_map(|task| predecessors_of(&submits, *task))
+        .collect();
+    let others = predecessors
+        .ranges()
+        .flat_map(|range| selected.absent_in(range));
     let retry = Retry {
+        superseded: find_superseded(&client, &others.collect(), &mut records)?,
         runtime: &runtime,
         client: &client,
         address: &args.master,
@@ -148,6 +160,13 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
     } else {
         ExitCode::Failed
     })
+}
+
+fn predecessors_of(submits: &[RememberedSubmit], task: TaskId) -> impl Iterator<Item = TaskRange> {
+    let submit = submits.iter().rfind(|it| it.row(task).is_some());
+    submit
+        .into_iter()
+        .flat_map(move |it| it.predecessors_of(task))
 }
 
 impl RetryArgs {
@@ -193,6 +212,7 @@ impl Retry<'_> {
             self.client.keeps_submits()
                 && (it.state == TaskState::Failed || it.has_checkpoints)
                 && it.retried_as.is_none()
+                && !self.has_superseded_predecessor(it)
         };
         let (kept, mut others): (Vec<&TaskRecord>, Vec<_>) = tasks.values().partition(is_kept);
         let amended = self.read_again(&kept, None);
@@ -209,6 +229,14 @@ impl Retry<'_> {
         others.sort_by_key(|it| it.task);
         retried.extend(self.submit_again(&others, &amended)?);
         Ok(retried)
+    }
+
+    /// Whether the master would give a task an outdated file, or fail it for a failure that a later run has
+    /// mended. A task that continues keeps the inputs of its checkpoint.
+    fn has_superseded_predecessor(&self, task: &TaskRecord) -> bool {
+        !(self.changes.continues && task.has_checkpoints)
+            && predecessors_of(&self.submits, task.task)
+                .any(|range| self.superseded.present_in(range).next().is_some())
     }
 
     /// Submits tasks from here, and leaves those to the master for which that is impossible.

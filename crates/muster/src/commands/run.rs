@@ -12,6 +12,8 @@ mod spilled_streams;
 mod streams;
 mod window;
 
+use crate::args::ReceiveArgs;
+use crate::submission::SubmitArgs;
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -353,6 +355,24 @@ fn exit_code(end: Completion, tally: &Tally, kept: &KeptResults) -> ExitCode {
         Completion::Complete if tally.cancelled > 0 => ExitCode::Cancelled,
         Completion::Complete if !kept.is_empty() => ExitCode::Failed,
         Completion::Complete => ExitCode::Success,
+    }
+}
+
+impl From<RunArgs> for SubmitArgs {
+    /// Returns a submit whose tasks have the same commands and files.
+    fn from(run: RunArgs) -> SubmitArgs {
+        SubmitArgs {
+            master: run.running_master(),
+            receive: ReceiveArgs {
+                output_dir: Some(local_path(&run.output_dir)),
+                timeout: None,
+                json: false,
+            },
+            tasks: run.tasks,
+            after: run.after,
+            on_done: None,
+            wait: false,
+        }
     }
 }
 

@@ -42,6 +42,10 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
             "would have replaced that of a later run and",
         ),
         (
+            ApartReason::OtherDirectory,
+            "would have replaced that of another directory's run and",
+        ),
+        (
             ApartReason::ChangedMeanwhile,
             "would have replaced what changed meanwhile and",
         ),

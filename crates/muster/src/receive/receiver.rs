@@ -66,6 +66,8 @@ pub struct Receiver<'a> {
     clock: Clock,
     started: Time,
     received: TaskSet,
+    /// The tasks whose results it has selected at its start.
+    watched: TaskSet,
     /// The exit code for the received outcomes.
     exit: ExitCode,
 }
@@ -98,6 +100,7 @@ impl<'a> Receiver<'a> {
             started: clock.now(),
             clock,
             received: TaskSet::default(),
+            watched: selection.watched.clone(),
             exit: ExitCode::Success,
         })
     }
@@ -200,18 +203,18 @@ impl<'a> Receiver<'a> {
         let default = self.args.output_dir();
         let output_dir = |task| dirs.get(&task).map_or(default, PathBuf::as_path).to_owned();
         let places = &Arc::clone(&self.places);
-        places.set_origins(self.origins_of(outcomes).await?);
+        places.set_origins(self.origins_of(outcomes, &dirs).await?);
         let written = download(self.client, self.scratch.path(), places, outcomes, |task| {
             Destinations::Below(output_dir(task))
         })
         .await?;
-        let commands = self.commands_of(outcomes).await?;
+        let listed = self.records_of(outcomes).await?;
         for (outcome, written) in outcomes.iter().zip(&written) {
             let task = ReceivedTask {
                 outcome,
                 written,
                 output_dir: &output_dir(outcome.task),
-                command: commands.get(&outcome.task).map(Vec::as_slice),
+                command: listed.get(&outcome.task).map(|it| &it.command[..]),
             };
             match self.records.find(self.client, outcome.task)? {
                 Some(found) => self.entries.add(found, task, places),
@@ -226,27 +229,12 @@ impl<'a> Receiver<'a> {
             self.note_exit(ExitCode::Failed);
         }
         for (outcome, written) in outcomes.iter().zip(written) {
-            if outcome.is_cancelled() {
-                self.note_exit(ExitCode::Cancelled);
-            } else if !outcome.is_done() {
-                self.note_exit(ExitCode::Failed);
-            }
-            let command = commands.get(&outcome.task).map(Vec::as_slice);
-            let lacks_program =
-                self.add_notes((outcome, &output_dir(outcome.task)), &written, command);
-            let words = || command.unwrap_or_default().to_vec();
-            self.tally.count(outcome, (!lacks_program).then_some(words));
-            if lacks_program && !self.args.json {
-                // A warning says it once for all tasks.
-                written
-                    .stdout
-                    .write_to(&mut io::stdout().lock())
-                    .map_err(stdout_error)?;
-            } else {
-                let command = command.map(shell_quote);
-                self.print(outcome, written, command.as_deref())
-                    .map_err(stdout_error)?;
-            }
+            self.report(
+                (outcome, &output_dir(outcome.task)),
+                written,
+                listed.get(&outcome.task),
+            )
+            .map_err(stdout_error)?;
         }
         crate::output::store_printed(self.client.durability())?;
         for task in &delivered {
@@ -254,6 +242,42 @@ impl<'a> Receiver<'a> {
         }
         self.client.mark_delivered(&delivered).await?;
         Ok(kept.check_stored(self.client)?)
+    }
+
+    /// Counts and prints an outcome. If this wait takes the repeat of an unsuccessful task, only
+    /// the repeat counts.
+    fn report(
+        &mut self,
+        (outcome, output_dir): (&Outcome, &Path),
+        written: TaskStreams,
+        record: Option<&TaskRecord>,
+    ) -> io::Result<()> {
+        let command = record.map(|it| &it.command[..]);
+        let line = command.map(shell_quote);
+        if let Some(repeat) = record
+            .and_then(|it| it.retried_as)
+            .filter(|it| !outcome.is_done() && self.watched.contains(*it))
+        {
+            self.print(outcome, written, line.as_deref())?;
+            eprintln!(
+                " {repeat} repeats {}, and counts in its place",
+                outcome.task
+            );
+            return Ok(());
+        }
+        if outcome.is_cancelled() {
+            self.note_exit(ExitCode::Cancelled);
+        } else if !outcome.is_done() {
+            self.note_exit(ExitCode::Failed);
+        }
+        let lacks_program = self.add_notes((outcome, output_dir), &written, command);
+        let words = || command.unwrap_or_default().to_vec();
+        self.tally.count(outcome, (!lacks_program).then_some(words));
+        if lacks_program && !self.args.json {
+            // A warning says it once for all tasks.
+            return written.stdout.write_to(&mut io::stdout().lock());
+        }
+        self.print(outcome, written, line.as_deref())
     }
 
     /// Keeps the results that could not be placed elsewhere, and says so.
@@ -392,20 +416,23 @@ impl<'a> Receiver<'a> {
         }
     }
 
-    /// Returns the command lines of tasks, if they are printed. A master of an earlier release does not tell them.
-    async fn commands_of(
+    /// Returns the records of the tasks whose commands are printed. An earlier release tells none.
+    async fn records_of(
         &self,
         outcomes: &[Outcome],
-    ) -> Result<BTreeMap<TaskId, Vec<String>>, CommandError> {
-        let mut commands = BTreeMap::new();
+    ) -> Result<BTreeMap<TaskId, TaskRecord>, CommandError> {
+        let mut records = BTreeMap::new();
         let named = outcomes.iter();
         let named = named.filter(|outcome| self.args.json || !outcome.is_done());
+        let tasks = BTreeSet::from_iter(named.map(|it| it.task));
         let add = |record: &TaskRecord| {
-            commands.insert(record.task, record.command.clone());
+            if tasks.contains(&record.task) {
+                records.insert(record.task, record.clone());
+            }
         };
-        self.for_each_record(named.map(|it| it.task).collect(), add)
+        self.for_each_record(tasks.iter().copied().collect(), add)
             .await?;
-        Ok(commands)
+        Ok(records)
     }
 
     /// Returns when and in which runs tasks were submitted. The master knows the times for those of
@@ -413,8 +440,10 @@ impl<'a> Receiver<'a> {
     async fn origins_of(
         &mut self,
         outcomes: &[Outcome],
+        dirs: &BTreeMap<TaskId, PathBuf>,
     ) -> Result<HashMap<TaskId, TaskOrigin>, CommandError> {
         let (mut origins, mut unrecorded) = (HashMap::new(), Vec::new());
+        let here = std::env::current_dir().unwrap_or_default();
         for outcome in outcomes {
             let task = outcome.task;
             let submitted = self.records.submitted.submit_time(self.client, task);
@@ -426,15 +455,20 @@ impl<'a> Receiver<'a> {
                     number: it.number,
                     task,
                     has_succeeded: outcome.is_done(),
+                    directory: it.run.start.directory_digest(),
                 };
                 (source, it.run.start.started_ms)
             });
+            let is_from_elsewhere = self.args.output_dir.is_none()
+                && !dirs.contains_key(&task)
+                && found.is_some_and(|it| local_path(&it.run.start.directory) != here);
             unrecorded.extend(submitted.is_none().then_some(task));
             origins.insert(
                 task,
                 TaskOrigin {
                     submitted,
                     recorded,
+                    is_from_elsewhere,
                 },
             );
         }

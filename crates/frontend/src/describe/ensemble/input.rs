@@ -1,5 +1,9 @@
 //! An input option of an ensemble: `--input`, `--unpack`, `--url` or `--piece`.
 
+use crate::describe::arguments::CommandWord;
+use crate::describe::command_files::normalize;
+use muster_executor::glob::PathPattern;
+use muster_proto::task::Dependency;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -86,6 +90,38 @@ impl InputOption {
     pub(super) fn has_placeholders(&self) -> bool {
         let SplitInput { path, name, .. } = &self.splits[0];
         path.has_placeholders() || name.as_ref().is_some_and(PlaceholderText::has_placeholders)
+    }
+
+    /// Returns it as a word of the command, if it is a path or pattern whose files keep their names.
+    pub(super) fn as_word(&self, row: &Row) -> Option<CommandWord> {
+        let whole = Some(&self.splits[0])
+            .filter(|it| it.kind == InputOptionKind::Path && self.splits.len() == 1)?;
+        let mut word = CommandWord::literal(whole.path.fill(row));
+        word.pattern =
+            Some(whole.path.fill_with(row, escape_pattern)).filter(|it| is_input_pattern(it));
+        Some(word)
+    }
+
+    /// Returns the path that it reads, if its files get other names or forms than they have there.
+    pub(super) fn converted_path(&self, row: &Row) -> Option<String> {
+        let shortest = self.splits.last().filter(|_| self.as_word(row).is_none())?;
+        shortest.file_path(row)
+    }
+
+    /// Returns whether it names files of predecessors, and none of this host.
+    pub(super) fn is_only_passed(&self, row: &Row, passed: &[Dependency]) -> bool {
+        let Some(word) = passed.first().and_then(|_| self.as_word(row)) else {
+            return false;
+        };
+        let mut names = passed.iter().filter_map(Dependency::input_name);
+        let is_here = word.pattern.as_ref().map_or_else(
+            || local_path(&word.text).exists(),
+            |it| matching_paths(it).is_ok(),
+        );
+        let pattern = PathPattern::new(&normalize(
+            &word.pattern.unwrap_or_else(|| escape_pattern(&word.text)),
+        ));
+        !is_here && names.any(|name| pattern.covers(name.as_str()))
     }
 
     /// Adds the file, or the files below the directory, to a sandbox.

@@ -1,5 +1,6 @@
 //! The tasks that an ensemble waits for, and the inputs that these make for it.
 
+use muster_proto::task_set::TaskSet;
 use std::collections::BTreeMap;
 
 use muster_proto::task::{Dependency, DependencyKind, InputFile};
@@ -17,6 +18,35 @@ pub enum TaskDependency {
     Common(Dependency),
     /// Each waits for the task with the same place in these ranges.
     Each(Vec<TaskRange>),
+}
+
+impl TaskDependency {
+    /// Returns the tasks that must succeed.
+    pub fn successes(&self) -> Vec<TaskRange> {
+        match self {
+            TaskDependency::Common(it) if it.kind == DependencyKind::Succeeded => {
+                vec![(it.first, it.last)]
+            }
+            TaskDependency::Common(_) => Vec::new(),
+            TaskDependency::Each(ranges) => ranges.clone(),
+        }
+    }
+
+    /// Returns what the task with this number waits for.
+    pub fn of_task(&self, number: u64) -> Option<Dependency> {
+        match self {
+            TaskDependency::Common(dependency) => Some(dependency.clone()),
+            TaskDependency::Each(ranges) => {
+                let mut all = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
+                let task = TaskId(all.nth(usize::try_from(number.checked_sub(1)?).ok()?)?);
+                Some(Dependency {
+                    first: task,
+                    last: task,
+                    kind: DependencyKind::Succeeded,
+                })
+            }
+        }
+    }
 }
 
 impl Ensemble {
@@ -52,21 +82,37 @@ impl Ensemble {
         Ok(())
     }
 
+    /// Lets no task wait for the successes of these, because later runs have delivered their results.
+    pub fn skip_predecessors(&mut self, tasks: TaskSet) {
+        self.skipped_predecessors = tasks;
+    }
+
+    /// Returns the tasks whose successes some of its own wait for.
+    pub fn predecessors(&self) -> TaskSet {
+        let all = self.dependencies.iter().flat_map(TaskDependency::successes);
+        all.flat_map(|range| self.skipped_predecessors.absent_in(range))
+            .collect()
+    }
+
     /// What a task waits for.
     pub(super) fn dependencies_of(&self, number: u64) -> impl Iterator<Item = Dependency> {
-        let dependency = move |dependency: &TaskDependency| match dependency {
-            TaskDependency::Common(dependency) => Some(dependency.clone()),
-            TaskDependency::Each(ranges) => {
-                let mut all = ranges.iter().flat_map(|(first, last)| first.0..=last.0);
-                let task = TaskId(all.nth(usize::try_from(number.checked_sub(1)?).ok()?)?);
-                Some(Dependency {
-                    first: task,
-                    last: task,
+        let all = self
+            .dependencies
+            .iter()
+            .filter_map(move |it| it.of_task(number));
+        all.flat_map(|it| {
+            if it.kind != DependencyKind::Succeeded {
+                return vec![it];
+            }
+            let left = self.skipped_predecessors.absent_in((it.first, it.last));
+            left.into_iter()
+                .map(|(first, last)| Dependency {
+                    first,
+                    last,
                     kind: DependencyKind::Succeeded,
                 })
-            }
-        };
-        self.dependencies.iter().filter_map(dependency)
+                .collect()
+        })
     }
 
     /// Reads the files of a sandbox, without those in whose place another task makes one.

@@ -1,5 +1,5 @@
-//! The files that tasks get from their predecessors, because the command names them and a
-//! predecessor declares them as outputs.
+//! The files that tasks get from their predecessors, because the command or `--input` names them
+//! and a predecessor, or an earlier step of the chain, declares them as outputs.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::env;
@@ -28,6 +28,8 @@ pub(super) struct PassedFiles {
     common: OutputIndex,
     /// Those of the predecessors of single tasks.
     own: HashMap<TaskId, OutputIndex>,
+    /// Those of the tasks that the predecessors wait for, directly or not.
+    ancestors: OutputIndex,
     /// The results of earlier runs, if a predecessor declares a pattern.
     earlier: Deliveries,
     here: PathBuf,
@@ -64,16 +66,11 @@ impl Ensemble {
             here: env::current_dir().unwrap_or_default(),
             ..PassedFiles::default()
         };
-        let mut unknown = TaskSet::default();
+        let (mut unknown, mut in_place) = (TaskSet::default(), None);
         for dependency in &self.dependencies {
-            let (ranges, is_common) = match dependency {
-                TaskDependency::Common(it) if it.kind == DependencyKind::Succeeded => {
-                    (vec![(it.first, it.last)], true)
-                }
-                TaskDependency::Common(_) => continue,
-                TaskDependency::Each(ranges) => (ranges.clone(), false),
-            };
-            for task in ranges.into_iter().flat_map(tasks_of) {
+            let is_common = matches!(dependency, TaskDependency::Common(_));
+            let tasks = dependency.successes().into_iter().flat_map(tasks_of);
+            for task in tasks.filter(|it| !self.skipped_predecessors.contains(*it)) {
                 let Some(found) = records
                     .find(client, task)?
                     .filter(|it| it.planned.is_some())
@@ -87,6 +84,9 @@ impl Ensemble {
                     passed.own.entry(task).or_default()
                 };
                 index.add(task, found, &passed.here);
+                if found.run.start.is_in_place && found.end.is_none() {
+                    in_place = Some(task);
+                }
             }
         }
         if passed
@@ -100,6 +100,7 @@ impl Ensemble {
                 is_here(&local_path(&it.start.directory))
             })?;
         }
+        passed.ancestors = self.index_ancestors(client, records, &passed.here)?;
         self.passed_files = passed;
         // A task without files cannot read an old one.
         let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
@@ -110,33 +111,105 @@ impl Ensemble {
                 first.0
             ));
         }
+        if let Some(task) = in_place.filter(|_| has_files) {
+            self.files.warn(format!(
+                "{task} runs in place, and files go along as they are here now: if these tasks read \
+                 what it writes, wait for it first, or let both steps run in place"
+ ));
+        }
         Ok(())
+    }
+
+    /// Returns the outputs of earlier steps that are still to come to their places below `here`. The
+    /// last step that declares a place decides.
+    fn index_ancestors(
+        &self,
+        client: &Client,
+        records: &mut RecordedTasks,
+        here: &Path,
+    ) -> Result<OutputIndex, CommandError> {
+        let (direct, mut index) = (self.predecessors(), OutputIndex::default());
+        for task in records.with_ancestors(client, &direct)? {
+            let Some((found, planned)) = records
+                .find(client, task)?
+                .and_then(|it| Some((it, it.planned?)))
+            else {
+                continue;
+            };
+            let Some(dir) = place_below(&found.run.start.locate(&planned.place), here) else {
+                continue;
+            };
+            let is_passed = !direct.contains(task)
+                && !self.skipped_predecessors.contains(task)
+                && !found.run.start.is_in_place;
+            let returned = planned
+                .outputs
+                .iter()
+                .map(|name| (name, found.end.is_none()));
+            let outputs = returned.chain(planned.site_outputs.iter().map(|name| (name, true)));
+            for (name, is_away) in outputs.filter(|(name, _)| !is_pattern(name)) {
+                let name = normalize(name);
+                if is_passed && is_away {
+                    index
+                        .placed
+                        .insert(format!("{dir}{name}"), Output { task, name });
+                } else {
+                    index.placed.remove(&format!("{dir}{name}"));
+                }
+            }
+        }
+        Ok(index)
     }
 
     /// Returns the outputs of common predecessors that the words without placeholders name.
     pub(super) fn shared_passed_files(&self) -> Result<Vec<Dependency>, EnsembleError> {
-        self.match_words(&[&self.passed_files.common], || {
-            self.command_pattern.shared_words()
+        let passed = &self.passed_files;
+        self.match_words(&[&passed.common, &passed.ancestors], || {
+            let inputs = self.inputs.iter().filter(|it| !it.has_placeholders());
+            inputs
+                .filter_map(|it| it.as_word(&Row::empty()))
+                .chain(self.command_pattern.shared_words())
+                .collect()
         })
     }
 
     /// Returns the outputs of its predecessors that the task of a row names.
     pub(super) fn own_passed_files(
         &self,
+        row: &Row,
         sandbox_row: &Row,
     ) -> Result<Vec<Dependency>, EnsembleError> {
         let passed = &self.passed_files;
         let own = self.dependencies_of(sandbox_row.number);
         let own = own.filter_map(|it| passed.own.get(&it.last).filter(|_| it.first == it.last));
-        let indexes = Vec::from_iter(own.chain([&passed.common]));
+        let indexes = Vec::from_iter(own.chain([&passed.common, &passed.ancestors]));
         self.match_words(&indexes, || {
+            self.warn_of_converted(&indexes, row);
             let values = sandbox_row.values.iter().cloned().map(CommandWord::literal);
             let words = self.command_pattern.own_words(sandbox_row).into_iter();
             words
                 .chain(values)
+                .chain(self.inputs.iter().filter_map(|it| it.as_word(row)))
                 .chain(self.command_pattern.shared_words())
                 .collect()
         })
+    }
+
+    /// Warns of an option that renames, unpacks or cuts an older file than a predecessor makes.
+    fn warn_of_converted(&self, indexes: &[&OutputIndex], row: &Row) {
+        for path in self.inputs.iter().filter_map(|it| it.converted_path(row)) {
+            if let Some(output) = indexes
+                .iter()
+                .find_map(|it| it.placed.get(&normalize(&path)))
+            {
+                self.files.warn(format!(
+                    "{} goes along as it is here now, although {} makes it anew: wait for that \
+                     task first, or use --input-from",
+                    shown(&path),
+                    output.task
+                ));
+            }
+        }
     }
 
     fn match_words(
@@ -146,7 +219,7 @@ impl Ensemble {
     ) -> Result<Vec<Dependency>, EnsembleError> {
         if indexes
             .iter()
-            .all(|it| it.named.is_empty() && it.patterns.is_empty())
+            .all(|it| it.placed.is_empty() && it.named.is_empty() && it.patterns.is_empty())
         {
             return Ok(Vec::new());
         }
@@ -236,15 +309,7 @@ impl OutputIndex {
         let (start, Some(planned)) = (&found.run.start, found.planned) else {
             return;
         };
-        let place = start.locate(&planned.place);
-        let dir = place.strip_prefix(here).ok().map(|dir| {
-            let dir = os_text::encode(dir.as_os_str().as_encoded_bytes());
-            if dir.is_empty() {
-                String::new()
-            } else {
-                format!("{dir}/")
-            }
-        });
+        let dir = place_below(&start.locate(&planned.place), here);
         let delivered = found
             .end
             .filter(|end| end.failure.is_none())
@@ -337,4 +402,20 @@ impl OutputIndex {
             .map(|(path, it)| (path.clone(), it.clone()));
         above.into_iter().chain(below).collect()
     }
+}
+
+/// Returns what stands before the names of files in `place`, if that is not outside of `here`.
+fn place_below(place: &Path, here: &Path) -> Option<String> {
+    let dir = os_text::encode(
+        place
+            .strip_prefix(here)
+            .ok()?
+            .as_os_str()
+            .as_encoded_bytes(),
+    );
+    Some(if dir.is_empty() {
+        String::new()
+    } else {
+        format!("{dir}/")
+    })
 }

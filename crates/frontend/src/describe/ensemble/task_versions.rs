@@ -6,6 +6,8 @@
 //! A small file counts by its contents. A large one counts by its length and time, because a task
 //! in place would otherwise be the only reason to read it here.
 
+use crate::describe::command_files::normalize;
+use crate::records::earlier_runs::EarlierRuns;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, Metadata};
@@ -73,13 +75,30 @@ impl Default for TaskVersions {
 
 impl TaskVersions {
     /// Returns whether the task at `at` has the version with which it has ended as `entry`.
-    pub fn is_current(&mut self, ensemble: &Ensemble, at: u64, entry: &TaskEntry) -> bool {
+    pub fn is_current(
+        &mut self,
+        ensemble: &Ensemble,
+        at: u64,
+        entry: &TaskEntry,
+        earlier: &EarlierRuns,
+    ) -> bool {
+        let own = self.own(ensemble, &row_at(ensemble, at));
         if let Some(since) = entry.inputs_at {
+            let recent = self
+                .shared(ensemble)
+                .files
+                .iter()
+                .take_while(|it| it.state.changed > since);
+            let passed = recent
+                .chain(&own)
+                .filter(|it| earlier.was_passed(entry, &it.name, it.state.changed));
             let mut entry = entry.clone();
+            entry
+                .delivered
+                .extend(passed.map(|it| (it.name.clone(), 0)));
             self.complete(ensemble, at, &mut entry, since);
             return entry.version.is_some();
         }
-        let own = self.own(ensemble, &row_at(ensemble, at));
         entry.version == Some(self.shared(ensemble).version(&own, entry))
     }
 
@@ -109,6 +128,13 @@ impl TaskVersions {
                     .entry(name)
                     .or_insert_with_key(|name| digest(name).unwrap_or_default());
             }
+        }
+        if ensemble.sources.is_empty() {
+            // A single task shares no log with others.
+            let recent = self.shared(ensemble).files.iter().take_while(is_recent);
+            let staying =
+                recent.filter(|it| ensemble.in_place().is_some() && ensemble.overwrites(&it.name));
+            written.extend(staying.map(|it| (it.name.clone(), it.state.digest)));
         }
         entry.delivered.extend(written);
         let is_input =
@@ -208,6 +234,12 @@ impl TaskVersions {
 }
 
 impl Ensemble {
+    /// Returns whether the command of all tasks redirects to a file, and replaces it.
+    fn overwrites(&self, path: &str) -> bool {
+        let mut words = self.command_pattern.shared_words().into_iter();
+        words.any(|it| it.is_overwritten && normalize(&it.text) == normalize(path))
+    }
+
     /// Returns whether an output that the task at `at` must have returned is not in its place.
     pub fn lacks_output(&self, at: u64, output_dir: &PlaceholderText) -> bool {
         self.results_of(at, OutputLocation::Master)

@@ -12,7 +12,7 @@ use super::NewNumbers;
 use crate::task_list::TaskFilter;
 
 /// Makes dependencies name the latest runs of their tasks. The master does not know the pairs in
-/// `later` yet.
+/// `later` yet. The `skipped` tasks keep their numbers.
 ///
 /// # Errors
 /// The master cannot be reached.
@@ -20,6 +20,7 @@ pub async fn redirect(
     client: &Client,
     dependencies: Vec<TaskDependency>,
     mut later: NewNumbers,
+    skipped: &TaskSet,
 ) -> Result<Vec<TaskDependency>, CommandError> {
     let mut open = TaskSet::default();
     for dependency in &dependencies {
@@ -40,7 +41,10 @@ pub async fn redirect(
         listed.for_each(client, add).await?;
     }
     let latest = |mut task: TaskId| {
-        while let Some(new) = later.get(&task).filter(|new| **new > task) {
+        while let Some(new) = later
+            .get(&task)
+            .filter(|new| **new > task && !skipped.contains(task))
+        {
             task = *new;
         }
         task

@@ -1,5 +1,8 @@
 //! Reads the files of a submit again, in its directory, for some of its tasks.
 
+use crate::commands::run::RunArgs;
+use muster_frontend::describe::ensemble::EnsembleSpec;
+use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use std::env;
 use std::io;
 use std::sync::Arc;
@@ -64,23 +67,17 @@ impl Retry<'_> {
         tasks: &[&TaskRecord],
         reading: Reading<'_>,
     ) -> Result<NewNumbers, CommandError> {
-        let args = parse_arguments(submit)?;
+        let args: SubmitArgs = match (submit.is_run, reading) {
+            (false, _) => parse_arguments(submit)?,
+            (true, Reading::Files) => parse_arguments::<RunArgs>(submit)?.into(),
+            // A resume submits these again.
+            (true, Reading::Tasks { .. }) => return Ok(NewNumbers::new()),
+        };
         let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
         let mut spec = args.spec(in_place);
-        let context = match (&submit.context, reading) {
-            (Some(context), _) => context.clone(),
-            (None, Reading::Files) => SubmitContext {
-                environment: spec.settings.environment.clone(),
-                predecessors: Vec::new(),
-            },
-            // A release before wire version 9 has not recorded what the arguments meant.
-            (None, Reading::Tasks { .. }) => {
-                let context = args.context(&spec, self.address, self.name)?;
-                if spec.options.reads_environment() || is_later(&context, tasks[0].task) {
-                    return Ok(NewNumbers::new());
-                }
-                context
-            }
+        let Some(context) = self.context_of((submit, tasks[0].task), (&args, &spec), reading)?
+        else {
+            return Ok(NewNumbers::new());
         };
         spec.settings.environment.clone_from(&context.environment);
         let mut dependencies = context.predecessors.clone();
@@ -88,9 +85,12 @@ impl Retry<'_> {
         if let Reading::Tasks { replaced, changes } = reading {
             changes.apply(&mut spec.settings);
             if !dependencies.is_empty() {
-                dependencies =
-                    self.runtime
-                        .block_on(redirect(self.client, dependencies, replaced.clone()))?;
+                dependencies = self.runtime.block_on(redirect(
+                    self.client,
+                    dependencies,
+                    replaced.clone(),
+                    &self.superseded,
+                ))?;
             }
         }
         let mut ensemble = Ensemble::new(&spec)?;
@@ -103,6 +103,9 @@ impl Retry<'_> {
         )?;
         let mut records = self.records.borrow_mut();
         if matches!(reading, Reading::Tasks { .. }) {
+            // This retry may have submitted predecessors.
+            records.submitted = SubmittedTasks::read(self.client.master_id())?;
+            ensemble.skip_predecessors(self.superseded.clone());
             ensemble.find_passed_files(self.client, &mut records)?;
             ensemble.find_saved_files()?;
         }
@@ -134,6 +137,25 @@ impl Retry<'_> {
             Err(error) if pairs.is_empty() => Err(error),
             Ok(_) | Err(_) => Ok(pairs),
         }
+    }
+
+    /// Returns what the arguments of the submit of `task` meant, unless that is unknown.
+    fn context_of(
+        &self,
+        (submit, task): (&RememberedSubmit, TaskId),
+        (args, spec): (&SubmitArgs, &EnsembleSpec),
+        reading: Reading<'_>,
+    ) -> Result<Option<SubmitContext>, CommandError> {
+        Ok(match (&submit.context, reading) {
+            (Some(context), _) => Some(context.clone()),
+            (None, Reading::Files) => Some(SubmitContext {
+                environment: spec.settings.environment.clone(),
+                predecessors: Vec::new(),
+            }),
+            // A release before wire version 9 has not recorded it.
+            (None, Reading::Tasks { .. }) => Some(args.context(spec, self.address, self.name)?)
+                .filter(|it| !spec.options.reads_environment() && !is_later(it, task)),
+        })
     }
 
     /// Sends the master the files of the selected rows, for the retry of `tasks`. Returns those
@@ -168,11 +190,11 @@ impl Retry<'_> {
     }
 }
 
-fn parse_arguments(submit: &RememberedSubmit) -> Result<SubmitArgs, FileError> {
-    let command = SubmitArgs::augment_args(clap::Command::new("submit").no_binary_name(true));
+fn parse_arguments<T: clap::Args>(submit: &RememberedSubmit) -> Result<T, FileError> {
+    let command = T::augment_args(clap::Command::new("submit").no_binary_name(true));
     let matches =
         command.try_get_matches_from(submit.arguments.iter().map(|word| local_path(word)));
-    let args = matches.and_then(|matches| SubmitArgs::from_arg_matches(&matches));
+    let args = matches.and_then(|matches| T::from_arg_matches(&matches));
     args.map_err(|error| FileError::new("the arguments of the submit", io::Error::other(error)))
 }
 
@@ -200,7 +222,7 @@ fn select_rows(
     if let Some(key) = submit.key {
         ensemble.join_submit(key);
     }
-    let has_other_table = submit.table.is_some() && submit.table != table;
+    let has_other_table = (submit.is_run || submit.table.is_some()) && submit.table != table;
     let values = ensemble.parse_placeholders("{}");
     let (mut left, mut rows, mut has_named_file) = (Vec::new(), Vec::new(), false);
     let mut files = InputFiles::with_hash_cache();

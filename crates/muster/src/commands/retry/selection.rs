@@ -1,6 +1,7 @@
 //! Selects the tasks of a retry. The master's journal says which there are, whatever its event log
 //! has dropped.
 
+use muster_proto::task_set::tasks_of;
 use std::collections::BTreeSet;
 
 use muster_frontend::records::deliveries::Deliveries;
@@ -160,36 +161,53 @@ fn note(tasks: impl IntoIterator<Item = TaskId>, what: &str) {
     }
 }
 
-/// Removes the unsuccessful tasks whose identity or output has a success in a later run, and those
-/// that have failed because of them.
+/// Removes the unsuccessful tasks whose identity or output has a success in a later run.
 fn leave_out_superseded(
     client: &Client,
     tasks: &mut Records,
     records: &mut RecordedTasks,
 ) -> Result<(), CommandError> {
-    let runs = tasks
-        .keys()
-        .filter_map(|task| records.submitted.place_in_run(client, *task));
-    let Some((first_run, _)) = runs.min() else {
-        return Ok(());
-    };
-    let later = Deliveries::read(records.state(), |record| record.number > first_run.run)?;
-    let mut superseded = BTreeSet::new();
-    for (task, record) in tasks.iter().filter(|(_, it)| it.state != TaskState::Done) {
-        if prevented_by(record).is_some_and(|it| superseded.contains(&it))
-            || records
-                .find(client, *task)?
-                .is_some_and(|found| is_superseded(found, &later))
-        {
-            superseded.insert(*task);
-        }
-    }
-    tasks.retain(|task, _| !superseded.contains(task));
+    let unsuccessful = tasks.values().filter(|it| it.state != TaskState::Done);
+    let superseded = find_superseded(
+        client,
+        &unsuccessful.map(|it| (it.task, it.task)).collect(),
+        records,
+    )?;
+    tasks.retain(|task, _| !superseded.contains(*task));
     note(
-        superseded,
+        superseded.ranges().flat_map(tasks_of),
         "skipped, because a later run has succeeded with the same command or output; name them by their numbers to repeat them",
     );
     Ok(())
+}
+
+/// Returns those of `tasks` whose identity or output has a success in a later run.
+///
+/// # Errors
+/// A record cannot be read.
+pub fn find_superseded(
+    client: &Client,
+    tasks: &TaskSet,
+    records: &mut RecordedTasks,
+) -> Result<TaskSet, CommandError> {
+    let mut superseded = TaskSet::default();
+    let runs = records.submitted.samples_of_runs(tasks).into_iter();
+    let Some((first_run, _)) = runs
+        .filter_map(|task| records.submitted.place_in_run(client, task))
+        .min()
+    else {
+        return Ok(superseded);
+    };
+    let later = Deliveries::read(records.state(), |record| record.number > first_run.run)?;
+    for task in tasks.ranges().flat_map(tasks_of) {
+        if records
+            .find(client, task)?
+            .is_some_and(|found| is_superseded(found, &later))
+        {
+            superseded.insert(task);
+        }
+    }
+    Ok(superseded)
 }
 
 fn is_superseded(found: TaskInRun<'_>, later: &Deliveries) -> bool {

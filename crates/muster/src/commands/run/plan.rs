@@ -68,7 +68,9 @@ impl Plan {
                 KnownEnd::Success(entry) if earlier.has_lost_output(entry) => {
                     EarlierTask::LostOutput
                 }
-                KnownEnd::Success(entry) if self.versions.is_current(ensemble, at, entry) => {
+                KnownEnd::Success(entry)
+                    if self.versions.is_current(ensemble, at, entry, earlier) =>
+                {
                     EarlierTask::Succeeded
                 }
                 KnownEnd::Success(_) => EarlierTask::OlderInput,

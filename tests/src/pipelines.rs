@@ -1,0 +1,184 @@
+//! U2 for a study of several steps at a running master: after corrections and repeats, each step
+//! has read the latest result of the one before.
+
+use crate::daemon::Daemon;
+use crate::fixture::{Fixture, Ran, finished};
+use crate::wait::{SOON, until_true};
+
+const FIRST: &str = "--output {}.mid 'sh first > {}.mid' ::: a";
+const SECOND: &str = "--output {}.out 'sh second < {}.mid > {}.out' ::: a";
+
+#[test]
+fn the_later_of_two_submits_has_the_name_and_the_earlier_result_is_kept() {
+    for waits in [&["wait"][..], &["wait 1", "wait 2"], &["wait 2", "wait 1"]] {
+        let fixture = Fixture::new();
+        let _daemons = start(&fixture);
+        for version in ["old", "new"] {
+            fixture.write("first", format!("echo {version}"));
+            succeed(&fixture, &format!("submit {FIRST}"));
+            await_ends(&fixture);
+        }
+
+        for line in waits {
+            succeed(&fixture, line);
+        }
+
+        assert_eq!(
+            [fixture.read("a.mid"), fixture.read("a.mid.t1")],
+            ["new\n", "old\n"],
+            "{waits:?}"
+        );
+    }
+}
+
+#[test]
+fn a_retried_step_reads_the_latest_result_of_its_predecessor() {
+    let again = format!("run {FIRST}");
+    for (first, second, repairs) in [
+        ("exit 1", "cat", &[&again, "retry"][..]),
+        ("echo old", "exit 1", &[&again, "retry"]),
+        ("echo old", "exit 1", &["retry 1", "retry 2"]),
+        ("echo old", "exit 1", &["retry all"]),
+        ("echo old", "cat", &["retry 1-2"]),
+    ] {
+        let fixture = Fixture::new();
+        let _daemons = start(&fixture);
+        submit_steps(&fixture, first, second);
+        fixture.run("wait", SOON);
+        fixture.write("first", "echo new");
+        fixture.write("second", "cat");
+
+        for line in repairs {
+            succeed(&fixture, line);
+        }
+
+        succeed(&fixture, "wait");
+        assert_eq!(
+            fixture.read("a.out"),
+            "new\n",
+            "{first}; {second}; {repairs:?}"
+        );
+    }
+}
+
+#[test]
+fn a_step_gets_files_of_all_earlier_steps_and_those_that_input_names() {
+    for third in ["cat a.mid a.out", "--input a.mid --input 'a.o*' sh third"] {
+        let fixture = Fixture::new();
+        let _daemons = start(&fixture);
+        fixture.write("third", "cat a.*");
+        for version in ["old", "new"] {
+            submit_steps(&fixture, &format!("echo {version}"), "cat");
+            succeed(&fixture, &format!("submit --after last {third}"));
+
+            assert_eq!(
+                succeed(&fixture, "wait").stdout,
+                format!("{version}\n{version}\n"),
+                "{third}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_step_that_cannot_get_the_new_file_is_warned_of() {
+    for (options, second, warning) in [
+        ("--in-place", "cat a.mid", "t1 runs in place"),
+        ("", "--input a.mid=in cat in", "t1 makes it anew"),
+    ] {
+        let fixture = Fixture::new();
+        let _daemons = start(&fixture);
+        fixture.write("a.mid", "old");
+        succeed(&fixture, &format!("submit {options} --output a.mid true"));
+
+        let said = succeed(&fixture, &format!("submit --after last {second}")).stderr;
+
+        assert!(said.contains(warning), "{said}");
+    }
+}
+
+#[test]
+fn a_passed_file_is_no_changed_input_until_it_is_edited() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    submit_steps(&fixture, "echo old", "cat");
+    succeed(&fixture, "wait");
+    let resume = format!("run --on p --resume-changed {SECOND}");
+
+    assert!(
+        succeed(&fixture, &resume)
+            .stderr
+            .contains("all tasks are done")
+    );
+    fixture.write("a.mid", "edited");
+    succeed(&fixture, &resume);
+    assert_eq!(fixture.read("a.out"), "edited");
+}
+
+#[test]
+fn a_wait_counts_the_repeat_in_place_of_the_failure() {
+    for (repaired, code) in [("echo new", 0), ("exit 2", 1)] {
+        let fixture = Fixture::new();
+        let _daemons = start(&fixture);
+        submit_steps(&fixture, "exit 1", "cat");
+        await_ends(&fixture);
+        fixture.write("first", repaired);
+        succeed(&fixture, "retry");
+
+        fixture.run("wait", SOON).ended_with(code);
+    }
+}
+
+#[test]
+fn a_wait_in_another_study_keeps_the_results_of_that() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    fixture.write("first", "echo own");
+    succeed(&fixture, &format!("submit --wait {FIRST}"));
+    fixture.write("other/first", "echo other");
+    let mut submit = fixture.muster(format!("submit {FIRST}"));
+    submit.current_dir(fixture.work().join("other"));
+    finished(submit, SOON).ended_with(0);
+
+    succeed(&fixture, "wait");
+
+    assert_eq!(
+        [fixture.read("a.mid"), fixture.read("a.mid.t2")],
+        ["own\n", "other\n"]
+    );
+}
+
+#[test]
+fn a_task_in_place_runs_again_if_another_has_overwritten_its_file() {
+    let fixture = Fixture::new();
+    for value in [1, 2, 1] {
+        succeed(
+            &fixture,
+            &format!("run --in-place --resume-changed 'echo {value} > q'"),
+        );
+        assert_eq!(fixture.read("q"), format!("{value}\n"));
+    }
+}
+
+fn start(fixture: &Fixture) -> [Daemon<'_>; 2] {
+    let mut master = Daemon::master(fixture, "p");
+    [Daemon::worker(fixture, "w", &master.address(), 2), master]
+}
+
+fn submit_steps(fixture: &Fixture, first: &str, second: &str) {
+    fixture.write("first", first);
+    fixture.write("second", second);
+    succeed(fixture, &format!("submit {FIRST}"));
+    succeed(fixture, &format!("submit --after-each last {SECOND}"));
+}
+
+fn succeed(fixture: &Fixture, line: &str) -> Ran {
+    fixture.run(line, SOON).ended_with(0)
+}
+
+fn await_ends(fixture: &Fixture) {
+    until_true("all tasks have ended", SOON, || {
+        let tasks = fixture.status("--project p")["tasks"].clone();
+        tasks["submitted"] == tasks["accounted"]
+    });
+}
