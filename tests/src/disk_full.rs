@@ -1,4 +1,4 @@
-//! M6, X7: work continues when a full disk has space again.
+//! M6, W4, X7, X11: work continues when a full disk has space again.
 //!
 //! The disk is a small tmpfs. Only root may mount one.
 
@@ -253,6 +253,84 @@ fn a_task_whose_input_exceeds_the_disk_of_a_worker_runs_at_another() {
     assert!(
         ran.stderr.contains("lost before: worker's disk full"),
         "{ran:?}"
+    );
+}
+
+/// W4, X11: the program ignores write errors, and its outputs together exceed the worker's disk.
+#[test]
+fn no_output_is_cut_short_on_a_small_disk() {
+    let fixture = Fixture::new();
+    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-w"), 12) else {
+        return;
+    };
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 4);
+
+    let line =
+        "run --on p --array 1-8 --output {}.out 'yes {} | head -c 4000000 > {}.out; sleep 0.2'";
+    fixture.run(line, LONG).ended_with(0);
+
+    for task in 1..=8 {
+        assert!(
+            fixture.read(&format!("{task}.out")) == format!("{task}\n").repeat(2_000_000),
+            "{task}"
+        );
+    }
+}
+
+#[test]
+fn a_task_for_which_no_worker_has_room_fails_and_says_what_it_needs() {
+    let fixture = Fixture::new();
+    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-w"), 12) else {
+        return;
+    };
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+    fixture.write("20M.out", "good");
+
+    let line = "run --on p --output {}.out 'yes | head -c {} > {}.out; true' ::: 20M 1M";
+    let ran = fixture.run(line, LONG).ended_with(1);
+
+    assert!(ran.stderr.contains("needs at least 1"), "{ran:?}");
+    assert_eq!(fixture.read("20M.out"), "good");
+    assert_eq!(fixture.read("1M.out").len(), 1 << 20);
+}
+
+#[test]
+fn a_task_in_place_that_fills_its_disk_fails() {
+    let fixture = Fixture::new();
+    let Some(_disk) = Disk::mount_or_skip(fixture.work(), 4) else {
+        return;
+    };
+
+    let ran = fixture
+        .run("run --in-place 'yes > out; true'", SOON)
+        .ended_with(1);
+
+    assert!(ran.stderr.contains("may be cut short"), "{ran:?}");
+}
+
+/// X11: the intermediate files of a workflow together exceed the site's disk.
+#[test]
+fn site_outputs_go_home_from_a_full_site() {
+    let fixture = Fixture::new();
+    let Some(_disk) = Disk::mount_or_skip(fixture.path("foreman-campus"), 24) else {
+        return;
+    };
+    let mut master = Daemon::master(&fixture, "p");
+    let mut foreman = Daemon::foreman(&fixture, "campus", &[master.address()]);
+    let _worker = Daemon::worker(&fixture, "w", &foreman.address(), 2);
+
+    for line in [
+        "submit --array 1-8 --output-at-site {}.mid 'yes {} | head -c 4000000 > {}.mid'",
+        "submit --array 1-8 --after last 'grep -c {} {}.mid'",
+    ] {
+        fixture.run(line, SOON).ended_with(0);
+    }
+
+    assert_eq!(
+        fixture.run("wait", LONG).ended_with(0).stdout,
+        "2000000\n".repeat(8)
     );
 }
 

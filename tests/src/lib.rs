@@ -121,6 +121,8 @@ mod size_limits;
 #[cfg(test)]
 mod standby;
 #[cfg(test)]
+mod storage;
+#[cfg(test)]
 mod submit_model;
 #[cfg(test)]
 mod submits;

@@ -1,4 +1,5 @@
-//! `cargo xtask guest`: tries cgroup v2 and `muster service` under systemd in an emulated Debian.
+//! Checks that need a kernel of their own. `cargo xtask guest` tries cgroup v2 and `muster service`
+//! under systemd, and `cargo xtask soak nfs` tries NFS with a quota.
 
 use std::env;
 use std::path::PathBuf;
@@ -8,8 +9,8 @@ use anyhow::{Result, ensure};
 
 use crate::{cargo, steps};
 
-/// Builds the program unless `MUSTER_BIN` names one, and runs the checks of `tests/guest` with it.
-pub fn run() -> Result<ExitCode> {
+/// Builds the program unless `MUSTER_BIN` names one, and runs the checks of `tests/NAME` with it.
+pub fn run(name: &str) -> Result<ExitCode> {
     let program = if let Some(given) = env::var_os("MUSTER_BIN") {
         PathBuf::from(given)
     } else {
@@ -17,7 +18,7 @@ pub fn run() -> Result<ExitCode> {
         ensure!(built.success(), "the program does not build");
         cargo::target()?.join("release/muster")
     };
-    let mut script = Command::new(cargo::root().join("tests/guest/run"));
-    script.arg(program).arg(cargo::target()?.join("guest"));
+    let mut script = Command::new(cargo::root().join(format!("tests/{name}/run")));
+    script.arg(program).arg(cargo::target()?.join(name));
     Ok(steps::exit_code(script.status()?))
 }

@@ -39,6 +39,7 @@ const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask soak year       a federation in which 400 days pass
        cargo xtask soak parallel   2 000 generated commands beside GNU parallel
        cargo xtask soak resume     500 sequences of runs, interruptions and edits
+       cargo xtask soak nfs        home, state and outputs on NFS 3 and 4.2 with a quota; as root
        cargo xtask soak folding    Folding@Work on Slurm and HTCondor, with faults; as root
        cargo xtask compare [--tasks N] [--workers N]
        cargo xtask compare --python [--tasks N] [--calls N] [--rounds N]
@@ -54,7 +55,8 @@ fn main() -> ExitCode {
         ["pytest", selection @ ..] if !selection.is_empty() => suite::run_pytest(selection),
         [runner::SUBCOMMAND, program, arguments @ ..] => runner::run_test(program, arguments),
         ["integrations", options @ ..] => suite::run_integrations(options),
-        ["guest"] => guest::run(),
+        ["guest"] => guest::run("guest"),
+        ["soak", "nfs"] => guest::run("nfs"),
         ["soak", "year"] => soak::run_test("year", "year::p7_", "400 days have passed"),
         ["soak", "parallel"] => {
             soak::run_test("parallel", "like_parallel::", "no difference is silent")

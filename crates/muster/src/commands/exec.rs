@@ -15,6 +15,7 @@ use muster_frontend::describe::task_options::{PassedVariables, TaskOptions, sele
 use muster_frontend::local::embedded::{Federation, FederationPlan};
 use muster_frontend::local::scratch::{Cleanup, Scratch, command_scratch};
 use muster_frontend::receive::destinations::Destinations;
+use muster_frontend::receive::download::TaskStreams;
 use muster_frontend::receive::download::{KeptResults, download};
 use muster_frontend::receive::notes::{RunNotes, Syntax};
 use muster_frontend::receive::result_places::ResultPlaces;
@@ -256,24 +257,7 @@ async fn run_task(
     let mut kept = KeptResults::default();
     kept.keep(client, &places).await?;
     eprint!("{}", describe_unplaced(&kept));
-    let mut patterns = UnmatchedPatterns::of_spec(spec);
-    for streams in &written {
-        streams
-            .stdout
-            .write_to(&mut io::stdout())
-            .map_err(stdout_error)?;
-        streams
-            .stderr
-            .write_to(&mut io::stderr())
-            .map_err(stdout_error)?;
-        patterns.add(&outcome, streams);
-        if let (OutcomeKind::Ran { ran, .. }, None) = (&outcome.kind, ensemble.in_place()) {
-            let mut notes = RunNotes::new(Syntax::CommandLine, ensemble.related_files());
-            notes.add(ran, &streams.stderr, &EnsembleTask { ensemble, at: 0 });
-            print_warnings(notes.warnings());
-        }
-    }
-    patterns.warn();
+    print_streams(spec, ensemble, &outcome, &written)?;
     kept.check_stored(client)?;
     crate::output::store_printed(client.durability())?;
     client.mark_delivered(&[outcome.task]).await?;
@@ -284,6 +268,34 @@ async fn run_task(
         true => INTERRUPTED,
         false => exit_code(&outcome),
     })
+}
+
+/// Prints what the task has printed, and the warnings about its files.
+fn print_streams(
+    spec: &EnsembleSpec,
+    ensemble: &Ensemble,
+    outcome: &Outcome,
+    written: &[TaskStreams],
+) -> Result<(), CommandError> {
+    let mut patterns = UnmatchedPatterns::of_spec(spec);
+    for streams in written {
+        streams
+            .stdout
+            .write_to(&mut io::stdout())
+            .map_err(stdout_error)?;
+        streams
+            .stderr
+            .write_to(&mut io::stderr())
+            .map_err(stdout_error)?;
+        patterns.add(outcome, streams);
+        if let (OutcomeKind::Ran { ran, .. }, None) = (&outcome.kind, ensemble.in_place()) {
+            let mut notes = RunNotes::new(Syntax::CommandLine, ensemble.related_files());
+            notes.add(ran, &streams.stderr, &EnsembleTask { ensemble, at: 0 });
+            print_warnings(notes.warnings());
+        }
+    }
+    patterns.warn();
+    Ok(())
 }
 
 /// Returns the exit code of a task's program. Where it has none, says why.

@@ -301,9 +301,7 @@ async fn execute(
         // The children die with this process.
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     }
-    if args.keep {
-        eprintln!(" logs and journals: {}", scratch.path().display());
-    }
+    args.name_kept_directory(&scratch);
     eprint!("{}", describe_unplaced(&kept));
     let end = end?;
     args.write_report(events.as_deref())?;
@@ -393,6 +391,12 @@ impl RunArgs {
         spec.filled_texts =
             Vec::from_iter([&self.output_dir].into_iter().chain(&self.results).cloned());
         Ok(spec)
+    }
+
+    fn name_kept_directory(&self, scratch: &Scratch) {
+        if self.keep {
+            eprintln!(" logs and journals: {}", scratch.path().display());
+        }
     }
 
     fn cleanup(&self) -> Cleanup {

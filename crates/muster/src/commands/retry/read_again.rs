@@ -7,7 +7,6 @@ use std::env;
 use std::io;
 use std::sync::Arc;
 
-use clap::{Args as _, FromArgMatches as _};
 use muster_frontend::FileError;
 use muster_frontend::describe::ensemble::{Ensemble, InputFiles, TaskDependency};
 use muster_frontend::describe::in_place::MarkerLifetime;

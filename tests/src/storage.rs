@@ -1,0 +1,194 @@
+//! The places of Muster's files, what a lost file costs, and `muster disk`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::daemon::Daemon;
+use crate::fixture::Fixture;
+use crate::wait::{SOON, until_true};
+
+/// A length that no file of Muster's own has.
+const BYTES: usize = 3_000_017;
+
+#[test]
+fn x10_a_lost_file_fails_its_task_by_name_and_the_others_are_delivered() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let mut worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+    let line = format!("submit --output {{}}.out 'yes | head -c {{}} > {{}}.out' ::: {BYTES} 4");
+    fixture.run(line, SOON).ended_with(0);
+    await_outcomes(&fixture, 2);
+    worker.kill();
+    master.kill();
+    for file in data_below(&fixture.path("")) {
+        fs::remove_file(file).expect("a file");
+    }
+    master.start();
+
+    let waited = fixture.run("wait", SOON).ended_with(1);
+
+    assert!(
+        waited.stderr.contains(&format!("{BYTES}.out")),
+        "{waited:?}"
+    );
+    assert_eq!(fixture.read("4.out"), "y\ny\n");
+    assert_eq!(fixture.status("--project p")["tasks"]["undelivered"], 0);
+}
+
+#[test]
+fn streams_that_wait_in_the_store_arrive_after_a_restart() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 2);
+    fixture
+        .run("submit --array 1-400 printf %4000s {}", SOON)
+        .ended_with(0);
+    await_outcomes(&fixture, 400);
+    let store = master.state_dir().join("files");
+    until_true("a pack is stored", SOON, || {
+        files_below(&store)
+            .iter()
+            .any(|(_, bytes)| *bytes > 500_000)
+    });
+    master.kill_and_start();
+
+    let printed = fixture.run("wait", SOON).ended_with(0).stdout;
+
+    let mut numbers = Vec::from_iter(printed.split_whitespace().flat_map(str::parse::<u32>));
+    numbers.sort_unstable();
+    assert_eq!(
+        (printed.len(), numbers),
+        (1_600_000, Vec::from_iter(1..=400))
+    );
+}
+
+#[test]
+fn a_new_master_has_its_files_in_the_scratch_directory_and_finds_them_without_the_variable() {
+    let mut fixture = Fixture::new();
+    let scratch = fixture.path("scratch");
+    fixture.set_prefix(vec![
+        "env".to_owned(),
+        format!("MUSTER_SCRATCH={}", scratch.display()),
+    ]);
+    fixture.write("in", vec![7; BYTES]);
+    let master = Daemon::master(&fixture, "p");
+    fixture.run("submit cksum in", SOON).ended_with(0);
+    assert_eq!(
+        [
+            data_below(&master.state_dir()).len(),
+            data_below(&scratch).len()
+        ],
+        [0, 1]
+    );
+    drop(master);
+    fixture.set_prefix(Vec::new());
+
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+
+    assert_eq!(
+        fixture.run("wait", SOON).ended_with(0).stdout,
+        fixture.sum_of("in")
+    );
+}
+
+#[test]
+fn the_next_worker_of_a_job_removes_the_files_of_a_killed_one_and_then_its_own() {
+    let mut fixture = Fixture::new();
+    let scratch = fixture.path("scratch");
+    // A master that exists keeps its files in its state directory.
+    drop(Daemon::master(&fixture, "p"));
+    fixture.set_prefix(vec![
+        "env".to_owned(),
+        "SLURM_JOB_ID=7".to_owned(),
+        format!("MUSTER_SCRATCH={}", scratch.display()),
+    ]);
+    let mut master = Daemon::master(&fixture, "p");
+    let line = format!("worker {} --cores 1", master.address());
+    let mut worker = Daemon::mute_with_state(&fixture, "w", line);
+    fixture.write("in", vec![7; BYTES]);
+    fixture.run("run --on p cksum in", SOON).ended_with(0);
+    worker.kill();
+    assert!(!data_below(&scratch).is_empty());
+
+    worker.start();
+    fixture.run("run --on p true", SOON).ended_with(0);
+    until_true("the files are removed", SOON, || {
+        data_below(&scratch).is_empty()
+    });
+    worker.leave();
+
+    assert_eq!(files_below(&scratch), []);
+}
+
+#[test]
+fn disk_shows_a_cache_and_cleans_it_without_touching_a_result() {
+    let fixture = Fixture::new();
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::mute_with_state(
+        &fixture,
+        "w",
+        format!("worker {} --cores 1", master.address()),
+    );
+    fixture.write("in", vec![7; BYTES]);
+    fixture
+        .run("submit --output out 'tr \"\\7\" x < in > out'", SOON)
+        .ended_with(0);
+    await_outcomes(&fixture, 1);
+
+    let shown = fixture.run("disk --json", SOON).ended_with(0).json();
+    let places = shown["places"].as_array().expect("a list");
+    assert!(
+        places.iter().any(|it| it["purpose"] == "master_files"),
+        "{shown}"
+    );
+    assert!(shown["bytes"].as_u64() > Some(2 * BYTES as u64), "{shown}");
+    let workers = fixture.path("state/workers");
+    assert!(!data_below(&workers).is_empty());
+    until_true("the cache is empty", SOON, || {
+        fixture.run("disk --clean", SOON).ended_with(0);
+        data_below(&workers).is_empty()
+    });
+
+    fixture.run("wait", SOON).ended_with(0);
+    assert!(fixture.read("out") == "x".repeat(BYTES));
+}
+
+#[test]
+fn a_resume_repeats_a_task_whose_output_a_power_cut_has_damaged() {
+    let fixture = Fixture::new();
+    let line = "run --resume-changed --output out 'echo whole > out'";
+    fixture.run(line, SOON).ended_with(0);
+    for damaged in ["", "\0\0\0\0\0\0"] {
+        fixture.write("out", damaged);
+        fixture.run(line, SOON).ended_with(0);
+        assert_eq!(fixture.read("out"), "whole\n");
+    }
+}
+
+fn await_outcomes(fixture: &Fixture, count: u64) {
+    until_true("the tasks have ended", SOON, || {
+        fixture.status("--project p")["tasks"]["accounted"] == count
+    });
+}
+
+fn data_below(dir: &Path) -> Vec<PathBuf> {
+    let files = files_below(dir).into_iter();
+    files
+        .filter(|(_, bytes)| *bytes == BYTES as u64)
+        .map(|(path, _)| path)
+        .collect()
+}
+
+/// Lists regular files with their lengths, and follows no link.
+fn files_below(dir: &Path) -> Vec<(PathBuf, u64)> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        match entry.metadata() {
+            Ok(found) if found.is_dir() => files.extend(files_below(&entry.path())),
+            Ok(found) if found.is_file() => files.push((entry.path(), found.len())),
+            Ok(_) | Err(_) => {}
+        }
+    }
+    files
+}
