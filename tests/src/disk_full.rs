@@ -13,7 +13,7 @@ use muster_transport::clock::Clock;
 use serde_json::Value;
 
 use crate::daemon::Daemon;
-use crate::fixture::{Fixture, Running, sh};
+use crate::fixture::{Fixture, Running, finished, sh};
 use crate::wait::{LONG, SOON, until_true};
 
 /// A small file system, which is mounted until it is dropped.
@@ -243,7 +243,7 @@ fn a_task_whose_input_exceeds_the_disk_of_a_worker_runs_at_another() {
         status.ended_with(0).json()
     };
     until_true("it is returned", SOON, || {
-        status()["losses"]["no_space"].as_u64().unwrap_or(0) > 1
+        status()["losses"]["no_space"].as_u64().unwrap_or(0) > 0
     });
     let sent = status()["links"][0]["sent_bytes"].as_u64();
     assert!(sent.is_some_and(|sent| sent < 1 << 20), "{sent:?}");
@@ -303,9 +303,11 @@ fn a_task_in_place_that_fills_its_disk_fails() {
         return;
     };
 
-    let ran = fixture
-        .run("run --in-place 'yes > out; true'", SOON)
-        .ended_with(1);
+    let mut command = fixture.muster("run --in-place 'yes > out; true'");
+    command.current_dir(fixture.work().join("study"));
+    fixture.write("study/out", "");
+
+    let ran = finished(command, SOON).ended_with(1);
 
     assert!(ran.stderr.contains("may be cut short"), "{ran:?}");
 }

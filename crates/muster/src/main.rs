@@ -25,6 +25,7 @@ mod submission;
 mod task_list;
 mod task_protection;
 mod unknown_option;
+mod worker_dir;
 
 use std::env;
 use std::process;
@@ -147,7 +148,7 @@ impl Command {
             Command::Logs(args) => logs::logs(args),
             Command::Disk(args) => commands::disk::disk(args),
             Command::Runs(args) => commands::runs::runs(args),
-            Command::Retry(args) => retry::retry(args),
+            Command::Retry(args) => retry::retry::<run::RunArgs>(args),
             // Its exit codes are those of any program.
             Command::Shell(args) => shell::shell(args).map(|code| std::process::exit(code)),
             Command::Drain(args) => drain::drain(args),

@@ -94,9 +94,8 @@ impl ProtectionArgs {
                 .state_dir
                 .ancestors()
                 .find(|dir| {
-                    dir.parent().is_some_and(|base| {
-                        crate::commands::worker::state_dir::jobs_below(base) == *dir
-                    })
+                    dir.parent()
+                        .is_some_and(|base| crate::worker_dir::jobs_below(base) == *dir)
                 })
                 .map(Path::to_owned),
         ];

@@ -33,6 +33,7 @@ use crate::error::SystemError;
 use crate::output::{print, shell_quote};
 use crate::recorder::file_time_now;
 use crate::runtime::runtime;
+use crate::submission::SubmitArgs;
 use crate::task_list::TaskFilter;
 use muster_frontend::receive::result_places::FileTime;
 use read_again::Reading;
@@ -96,10 +97,11 @@ struct Retry<'a> {
     superseded: TaskSet,
     /// The time before it has read any file.
     began: FileTime,
+    parse_run: fn(&RememberedSubmit) -> Result<SubmitArgs, CommandError>,
 }
 
-/// Submits the selected tasks again.
-pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
+/// Submits the selected tasks again. `Run` parses the recorded arguments of `muster run`.
+pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode, CommandError> {
     // A submit that has read its arguments from a pipe must not read those of this command.
     let nothing = File::open("/dev/null").map_err(SystemError)?;
     rustix::stdio::dup2_stdin(nothing).map_err(|error| SystemError(error.into()))?;
@@ -148,6 +150,7 @@ pub fn retry(args: &RetryArgs) -> Result<ExitCode, CommandError> {
         changes: args.changes(),
         changed: args.changed_tasks(&selection),
         began: file_time_now(),
+        parse_run: |run| Ok(read_again::parse_arguments::<Run>(run)?.into()),
     };
     let retried = retry.run(&selection.tasks)?;
     selection

@@ -1,6 +1,5 @@
 //! `muster worker`: runs tasks on this host.
 
-pub mod state_dir;
 mod timed_exit;
 
 use std::collections::BTreeSet;
@@ -43,6 +42,7 @@ use crate::args::{
 };
 use crate::defaults::KEPT_SANDBOXES;
 use crate::task_protection::ProtectionArgs;
+use crate::worker_dir;
 
 /// Run a worker, which runs tasks on this host
 #[derive(Args, Debug)]
@@ -145,10 +145,10 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
     let clock = Clock::start();
     // It is removed when the worker exits.
     let job_dir = args.job_dir()?;
-    let dir = job_dir.as_ref().map(state_dir::JobDir::state_dir);
+    let dir = job_dir.as_ref().map(worker_dir::JobDir::state_dir);
     let (state_dir, lock) = match dir.as_ref().or(args.daemon.state_dir.as_ref()) {
         Some(dir) => (dir.clone(), daemon::lock_state_dir(dir)?),
-        None => state_dir::lock_free_state_dir()?,
+        None => worker_dir::lock_free_state_dir()?,
     };
     let cache_bytes_max = args
         .cache
@@ -207,14 +207,14 @@ pub fn worker(args: &WorkerArgs) -> Result<(), CommandError> {
 
 impl WorkerArgs {
     /// Creates a temporary state directory, if the worker belongs to a pool or a batch job.
-    fn job_dir(&self) -> Result<Option<state_dir::JobDir>, CommandError> {
+    fn job_dir(&self) -> Result<Option<worker_dir::JobDir>, CommandError> {
         if let Some(base) = &self.state_below {
-            return Ok(Some(state_dir::JobDir::below(base)?));
+            return Ok(Some(worker_dir::JobDir::below(base)?));
         }
         let has_own = self.daemon.state_dir.is_some() || self.daemon.is_embedded();
         let is_job = self.identity.is_some() || host::is_in_batch_job();
         (is_job && !has_own)
-            .then(state_dir::JobDir::create)
+            .then(worker_dir::JobDir::create)
             .transpose()
     }
 

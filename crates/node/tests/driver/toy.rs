@@ -59,7 +59,7 @@ impl Machine for Toy {
         match input {
             Input::Local(deeds) => out.extend(deeds),
             Input::Drain => self.is_draining = true,
-            Input::Announced { .. } => {}
+            Input::Announced { .. } | Input::Store(_) => {}
             Input::Frame {
                 link,
                 frame: Frame::DescribeQueue(_),

@@ -257,7 +257,10 @@ fn no_golden_file_is_without_its_kind() {
     known.extend(tagged.map(|kind| file_name(*kind, 9)));
     known.extend(earlier_samples().map(|(schema, frame)| file_name(frame.kind(), schema)));
     known.extend(["bulk", "origins", "proofs", "siblings"].map(|name| format!("{name}.2.hex")));
-    known.push(file_name(FrameKind::Submit, 10));
+    known.extend(
+        [FrameKind::Submit, FrameKind::Reports, FrameKind::Inventory]
+            .map(|kind| file_name(kind, 10)),
+    );
     known.sort();
     let entries = fs::read_dir(golden_dir()).expect("the folder").flatten();
     let mut found: Vec<String> = entries

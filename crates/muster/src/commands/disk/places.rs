@@ -12,8 +12,8 @@ use muster_proto::peer::Role;
 use muster_transport::identity::Credentials;
 use serde::Serialize;
 
-use crate::commands::worker::state_dir::jobs_below;
 use crate::defaults::KEPT_SANDBOXES;
+use crate::worker_dir::jobs_below;
 
 /// A directory with files of one purpose. Places may be inside others.
 #[derive(Debug)]

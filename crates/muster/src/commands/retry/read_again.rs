@@ -1,6 +1,5 @@
 //! Reads the files of a submit again, in its directory, for some of its tasks.
 
-use crate::commands::run::RunArgs;
 use muster_frontend::describe::ensemble::EnsembleSpec;
 use muster_frontend::records::submitted_tasks::SubmittedTasks;
 use std::env;
@@ -68,7 +67,7 @@ impl Retry<'_> {
     ) -> Result<NewNumbers, CommandError> {
         let args: SubmitArgs = match (submit.is_run, reading) {
             (false, _) => parse_arguments(submit)?,
-            (true, Reading::Files) => parse_arguments::<RunArgs>(submit)?.into(),
+            (true, Reading::Files) => (self.parse_run)(submit)?,
             // A resume submits these again.
             (true, Reading::Tasks { .. }) => return Ok(NewNumbers::new()),
         };
@@ -189,7 +188,7 @@ impl Retry<'_> {
     }
 }
 
-fn parse_arguments<T: clap::Args>(submit: &RememberedSubmit) -> Result<T, FileError> {
+pub(super) fn parse_arguments<T: clap::Args>(submit: &RememberedSubmit) -> Result<T, FileError> {
     let command = T::augment_args(clap::Command::new("submit").no_binary_name(true));
     let matches =
         command.try_get_matches_from(submit.arguments.iter().map(|word| local_path(word)));

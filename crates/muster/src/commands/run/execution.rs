@@ -14,7 +14,7 @@ use muster_frontend::receive::notes::RunNotes;
 use muster_frontend::receive::result_places::ResultPlaces;
 use muster_frontend::records::left_results::RecoveredResults;
 use muster_frontend::records::resume_file::ResumeFile;
-use muster_frontend::records::run_record::RunStart;
+use muster_frontend::records::run_record::{RunStart, TaskEntry};
 use muster_frontend::records::submitted_tasks::{RunPart, add_to_run};
 use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_windowed,
@@ -374,7 +374,14 @@ impl Execution<'_> {
         };
         let places = &self.places;
         let written = download(self.client, &self.scratch, places, &outcomes, place).await?;
-        self.record(&outcomes, &written).await?;
+        let ends = Vec::from_iter(outcomes.iter().zip(&written).filter_map(
+            |(outcome, written)| {
+                let end = self
+                    .ends
+                    .describe(&self.start, outcome, written, &self.places)?;
+                Some((self.rows.row(outcome.task).unwrap_or_default(), end))
+            },
+        ));
         if let Some(warning) = self.client.take_restore_warning() {
             self.progress.clear();
             print_warnings([warning]);
@@ -402,15 +409,14 @@ impl Execution<'_> {
             let command = || self.ensemble.shown_command_of(row);
             self.tally
                 .count(outcome, (!lacks_program).then_some(command));
-            self.rows.mark_ended(outcome.task);
         }
         if let Some(last) = last_printed {
             self.progress.restore(last == b'\n');
-        }
-        self.kept.keep(self.client, &self.places).await?;
-        if last_printed.is_some() {
             crate::output::store_printed(self.client.durability())?;
         }
+        // A resume does not print what is recorded, so a kill before this point must leave the tasks open.
+        self.record(&outcomes, ends).await?;
+        self.kept.keep(self.client, &self.places).await?;
         let tasks = self.kept.deliverable(&outcomes);
         if let Some(file) = &self.resume_file {
             file.add_delivered(&tasks)?;
@@ -423,7 +429,7 @@ impl Execution<'_> {
     async fn record(
         &mut self,
         outcomes: &[Outcome],
-        written: &[TaskStreams],
+        ends: Vec<(u64, TaskEntry)>,
     ) -> Result<(), CommandError> {
         let mut unplaced = BTreeSet::new();
         self.places
@@ -437,16 +443,11 @@ impl Execution<'_> {
         });
         // An interrupt may end this function while it awaits the record, so the log comes first.
         self.job_log.add(logged)?;
-        let tasks = Vec::from_iter(outcomes.iter().zip(written).filter_map(
-            |(outcome, written)| {
-                let end = self
-                    .ends
-                    .describe(&self.start, outcome, written, &self.places)?;
-                Some((row_of(outcome), end))
-            },
-        ));
+        for outcome in outcomes {
+            self.rows.mark_ended(outcome.task);
+        }
         let (recorder, ensemble) = (Arc::clone(&self.recorder), Arc::clone(&self.ensemble));
-        let added = spawn_blocking(move || lock(&recorder).add(&ensemble, tasks)).await;
+        let added = spawn_blocking(move || lock(&recorder).add(&ensemble, ends)).await;
         added.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
         Ok(())
     }

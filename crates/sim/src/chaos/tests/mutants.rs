@@ -169,7 +169,7 @@ fn cancelling_the_run_that_is_furthest_along_is_caught() {
 
 #[test]
 fn x10_a_record_that_is_durable_before_its_files_is_caught() {
-    caught(Mutant::SkipFileSync, 20, &["failures", "ledger", "stored"]);
+    caught(Mutant::SkipFileSync, 20, &["failures", "ledger"]);
 }
 
 #[test]
@@ -179,21 +179,37 @@ fn x11_inputs_that_keep_results_out_are_caught() {
 
 #[test]
 fn x11_site_outputs_that_fill_a_site_are_caught() {
-    caught(Mutant::PinSiteOutputs, 40, &["liveness"]);
+    // The outputs of many tasks must meet at one site.
+    let profile = Profile {
+        foremen_min: 1,
+        foremen_max: 1,
+        ..Profile::default()
+    };
+    let has_least_room =
+        |seed: &u64| crate::chaos::describe_seed(*seed, &profile).starts_with("disks of 0 ");
+    caught_in(
+        &profile,
+        Mutant::PinSiteOutputs,
+        (0..1_000).filter(has_least_room),
+        &["liveness"],
+    );
 }
 
 /// Runs seeds with `mutant` until the expected checker catches it; the same seed without the mutant passes.
 fn caught(mutant: Mutant, seeds_max: u64, by: &[&str]) {
+    caught_in(&Profile::default(), mutant, 0..seeds_max, by);
+}
+
+fn caught_in(profile: &Profile, mutant: Mutant, seeds: impl Iterator<Item = u64>, by: &[&str]) {
     let mutated = Profile {
         mutant: Some(mutant),
-        ..Profile::default()
+        ..*profile
     };
-    let failures =
-        (0..seeds_max).filter_map(|seed| run_seeds(seed..seed + 1, &mutated).failures.pop());
+    let failures = seeds.filter_map(|seed| run_seeds(seed..seed + 1, &mutated).failures.pop());
     let failure = { failures }
         .find(|it| by.contains(&it.checker.as_str()))
         .expect("every mutant must be found");
-    let healthy = run_seeds(failure.seed..failure.seed + 1, &Profile::default());
+    let healthy = run_seeds(failure.seed..failure.seed + 1, profile);
     assert!(healthy.failures.is_empty(), "{}", told(&healthy));
     println!(
         "{mutant:?}: caught by {} with seed number {}",
