@@ -160,6 +160,68 @@ fn a_task_in_place_runs_again_if_another_has_overwritten_its_file() {
     }
 }
 
+#[test]
+fn a_retry_reads_an_intermediate_file_that_was_corrected_by_hand() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    submit_steps(&fixture, "echo bad", "grep good");
+    fixture.run("wait", SOON).ended_with(1);
+    await_ends(&fixture);
+    fixture.write("a.mid", "good\n");
+
+    succeed(&fixture, "retry");
+
+    succeed(&fixture, "wait");
+    assert_eq!(fixture.read("a.out"), "good\n");
+}
+
+#[test]
+fn a_resume_notices_edits_of_what_tasks_read_in_place() {
+    for first in ["submit --wait", "run"] {
+        for command in ["sh d/file", "cat d/file", "grep -rh . d"] {
+            let fixture = Fixture::new();
+            let _daemons = start(&fixture);
+            fixture.write("d/file", "echo old");
+            succeed(&fixture, &format!("{first} --in-place {command}"));
+            let resume = format!("run --in-place --resume-changed {command}");
+            assert_eq!(succeed(&fixture, &resume).stdout, "", "{first} {command}");
+
+            fixture.write("d/file", "echo new");
+
+            assert!(
+                succeed(&fixture, &resume).stdout.contains("new"),
+                "{first} {command}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_script_that_changes_during_its_run_is_no_log() {
+    let fixture = Fixture::new();
+    fixture.write("sim", "sleep 0.1; echo 'echo new' > sim; exit");
+    let line = "run --in-place --resume-changed sh sim";
+    succeed(&fixture, line);
+    assert_eq!(succeed(&fixture, line).stdout, "new\n");
+}
+
+#[test]
+fn a_resume_notices_exported_variables_and_functions() {
+    let fixture = Fixture::new();
+    for (value, body, wanted) in [
+        ("1", "a", "a 1\n"),
+        ("1", "a", ""),
+        ("2", "a", "a 2\n"),
+        ("2", "b", "b 2\n"),
+    ] {
+        let mut command = fixture.muster("run --resume-changed 'step $T'");
+        command
+            .env("T", value)
+            .env("BASH_FUNC_step%%", format!("() {{ echo {body} $1; }}"));
+        assert_eq!(finished(command, SOON).ended_with(0).stdout, wanted);
+    }
+}
+
 fn start(fixture: &Fixture) -> [Daemon<'_>; 2] {
     let mut master = Daemon::master(fixture, "p");
     [Daemon::worker(fixture, "w", &master.address(), 2), master]

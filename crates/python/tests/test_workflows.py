@@ -27,6 +27,14 @@ def test_a_failure_is_named_by_what_waited_for_it(federation):
     assert federation.wait_for(late, 60).status == "dependency"
 
 
+def test_an_input_comes_from_the_predecessor_that_makes_it(federation):
+    with open("mid", "w") as old:
+        old.write("old")
+    first = federation.submit("sleep 0.2; echo new > mid", outputs="mid")
+    second = federation.submit("cat mid", inputs="mid", after=first)
+    assert federation.wait_for(second, 60).stdout == "new\n"
+
+
 def test_a_graph_returns_results_in_the_order_of_its_tasks(federation):
     graph = federation.graph()
     first = graph.add("sleep 0.2; echo a")

@@ -7,6 +7,7 @@
 mod argument_names;
 mod argument_sources;
 mod command;
+mod command_roles;
 pub(crate) mod directory_files;
 mod error;
 pub(crate) mod generated_files;

@@ -142,7 +142,10 @@ impl fmt::Display for TaskError {
             }
             TaskError::Refused(_) => write!(f, "was not taken: {detail}"),
             TaskError::ResultTaken => {
-                write!(f, "has ended, and another command has taken its result")
+                write!(
+                    f,
+                    "has ended, and another command has taken its result or reused its key"
+                )
             }
             TaskError::NotDownloaded { .. } => {
                 write!(f, "has an output that could not be written here: {detail}")

@@ -358,6 +358,11 @@ pub fn file_system_time(dir: &Path) -> FileTime {
         })
 }
 
+/// Returns whether the time of a file is after one in milliseconds since 1970.
+pub fn is_after(time: FileTime, ms: u64) -> bool {
+    time.0 * 1_000 + time.1 / 1_000_000 > ms as i64
+}
+
 fn name_apart(name: &[u8], task: TaskId) -> Vec<u8> {
     [name, format!(".{task}").as_bytes()].concat()
 }

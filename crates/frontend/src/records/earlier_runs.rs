@@ -1,6 +1,6 @@
 //! What the recorded runs of one directory have done last with each task.
 
-use crate::receive::result_places::FileTime;
+use crate::receive::result_places::{FileTime, is_after};
 use muster_proto::TaskId;
 use std::collections::{HashMap, HashSet};
 use std::os::unix::fs::FileExt;
@@ -46,6 +46,8 @@ pub struct EarlierRun {
     pub start: RunStart,
     /// Whether its command is still running.
     pub is_running: bool,
+    /// The time of its last delivery in milliseconds since 1970.
+    delivered_ms: u64,
 }
 
 /// The last entry for a task.
@@ -74,7 +76,7 @@ impl EarlierRuns {
     }
 
     fn add_run(&mut self, mut record: RunRecord) -> Result<(), FileError> {
-        let run = self.runs.len();
+        let (run, mut delivered_ms) = (self.runs.len(), 0);
         if record.start.replaces_earlier && !record.start.job_log.is_empty() {
             let is_replaced =
                 |it: &&mut RecordedTask| self.runs[it.run].start.job_log == record.start.job_log;
@@ -94,7 +96,10 @@ impl EarlierRuns {
                     self.tasks
                         .insert(task.identity, RecordedTask { run, end: None }),
                 ),
-                Entry::Task(task) => self.add_task(run, task),
+                Entry::Task(task) => {
+                    delivered_ms = task.delivered_ms.max(delivered_ms);
+                    self.add_task(run, task);
+                }
                 Entry::Exit(_) => {}
             }
         }
@@ -102,6 +107,7 @@ impl EarlierRuns {
             number: record.number,
             path: record.path().to_owned(),
             is_running: record.is_running,
+            delivered_ms,
             start: record.start,
         });
         Ok(())
@@ -180,8 +186,14 @@ impl EarlierRuns {
             let mut predecessors = run.start.predecessors.iter();
             !self.runs[delivery.run].start.is_in_place
                 && predecessors.any(|(first, last)| (*first..=*last).contains(&delivery.task))
-                && changed.0 * 1_000 + changed.1 / 1_000_000 <= delivery.at_ms as i64
+                && !is_after(changed, delivery.at_ms)
         })
+    }
+
+    /// Returns whether the last delivery of a task's run was before a time.
+    pub fn has_ended_before(&self, task: &TaskEntry, time: FileTime) -> bool {
+        self.task(task.identity)
+            .is_some_and(|(_, run)| is_after(time, run.delivered_ms))
     }
 
     /// Returns the last run with this job log.

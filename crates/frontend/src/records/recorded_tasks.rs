@@ -3,6 +3,7 @@
 use muster_proto::task_set::tasks_of;
 use std::collections::btree_map::Entry as MapEntry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use muster_proto::diagnostic::CommandError;
@@ -12,7 +13,7 @@ use muster_proto::{MasterId, TaskId};
 use super::dirs;
 use super::run_record::{Entry, PlannedTask, RunRecord, RunStart, TaskEntry};
 use super::submitted_tasks::{RunPart, SubmittedTasks};
-use crate::receive::result_places::FileTime;
+use crate::receive::result_places::{FileTime, is_after};
 use crate::{Client, FileError};
 
 /// The records of the runs at one master. Each is read when a task of it is first wanted.
@@ -167,6 +168,23 @@ impl RecordedTasks {
             planned: run.planned.get(&number),
             end: run.ended.get(&(number, task)),
         }))
+    }
+}
+
+impl TaskInRun<'_> {
+    /// Returns whether it has succeeded, and one of its files has changed since their delivery.
+    pub fn has_edited_output(self) -> bool {
+        self.end
+            .filter(|end| end.failure.is_none() && !self.run.start.is_in_place)
+            .is_some_and(|end| {
+                let mut files = end
+                    .delivered
+                    .iter()
+                    .flat_map(|(path, _)| self.run.start.locate(path).metadata());
+                files.any(|it| {
+                    it.is_file() && is_after((it.ctime(), it.ctime_nsec()), end.delivered_ms)
+                })
+            })
     }
 }
 

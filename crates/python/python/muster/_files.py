@@ -8,7 +8,7 @@ import urllib.parse
 from typing import TYPE_CHECKING, Any, Iterable, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
 
 if TYPE_CHECKING:
-    from ._task import Result
+    from ._task import Result, Task
 
 PathLike = Union[str, "os.PathLike[str]"]
 
@@ -139,6 +139,19 @@ def staged(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> list[
         else:
             awaited.append(dependency(source.task, "input_from", (output, name)))
     return files
+
+
+def from_predecessors(pairs: list[tuple[Source, str]], after: Iterable[Task]) -> list[tuple[Source, str]]:
+    """Returns inputs, with the output of a predecessor in place of each file that it has yet to deliver."""
+    paths = {source: os.path.abspath(source) for source, _ in pairs if isinstance(source, str)}
+    coming = {
+        os.path.abspath(os.path.join(task.output_dir or "", name if path is None else path)): TaskOutput(task, name)
+        for task in (after if paths else ())
+        if task.result is None and not task.in_place
+        for name, path in task.outputs.items()
+        if not is_pattern(name)
+    }
+    return [(coming.get(paths[source], source) if isinstance(source, str) else source, name) for source, name in pairs]
 
 
 def await_in_place(pairs: Iterable[tuple[Source, str]], awaited: list[Awaited]) -> None:

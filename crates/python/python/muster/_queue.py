@@ -105,7 +105,7 @@ class Queue:
         awaited = [_files.dependency(other, option) for option in ("after", "after_end", "after_failure") for other in getattr(task, option)]
         if task.in_place:
             _files.await_in_place(task.inputs, awaited)
-        inputs = _files.staged([] if task.in_place else task.inputs, awaited)
+        inputs = _files.staged([] if task.in_place else _files.from_predecessors(task.inputs, task.after), awaited)
         self._mailbox.post(task, task._options(), (task.words, inputs, _files.landings(task.outputs, ""), awaited))
         for source, _ in task.inputs:
             if isinstance(source, _files.TaskOutput) and source.task.result is not None:

@@ -6,7 +6,6 @@
 //! A small file counts by its contents. A large one counts by its length and time, because a task
 //! in place would otherwise be the only reason to read it here.
 
-use crate::describe::command_files::normalize;
 use crate::records::earlier_runs::EarlierRuns;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -96,8 +95,19 @@ impl TaskVersions {
             entry
                 .delivered
                 .extend(passed.map(|it| (it.name.clone(), 0)));
+            // What has changed after the last delivery of its run was not written by the run.
+            let recent = self
+                .shared(ensemble)
+                .files
+                .iter()
+                .take_while(|it| it.state.changed > since);
+            let is_edited = recent.chain(&own).any(|it| {
+                !it.goes_along
+                    && earlier.has_ended_before(&entry, it.state.changed)
+                    && !ensemble.writes(at, &it.name)
+            });
             self.complete(ensemble, at, &mut entry, since);
-            return entry.version.is_some();
+            return !is_edited && entry.version.is_some();
         }
         entry.version == Some(self.shared(ensemble).version(&own, entry))
     }
@@ -142,13 +152,8 @@ impl TaskVersions {
         let shared = self.shared(ensemble);
         let recent = shared.files.iter().take_while(is_recent).filter(is_input);
         // A file that tasks share and change is a log, unless it is their program.
-        let is_program = |name| {
-            local_path(name)
-                .metadata()
-                .is_ok_and(|it| it.mode() & 0o111 != 0)
-        };
         let (edited, logs): (Vec<&UsedFile>, Vec<_>) =
-            recent.partition(|it| it.goes_along || is_program(&it.name));
+            recent.partition(|it| it.goes_along || ensemble.executes(&it.name));
         let is_steady =
             edited.is_empty() && !own.iter().filter(is_recent).any(|file| is_input(&file));
         entry.logs = logs.into_iter().map(|file| file.name.clone()).collect();
@@ -203,9 +208,10 @@ impl TaskVersions {
             let pattern = &ensemble.command_pattern;
             let mut sources = match ensemble.in_place() {
                 None => sent(ensemble.shared_plan()),
-                Some(_) => staying(find_named(ensemble, |declared| {
-                    self.files.shared(pattern, declared)
-                })),
+                // Only those directories are found that are small enough to go along.
+                Some(_) => find_named(ensemble, |declared| self.files.shared(pattern, declared))
+                    .map(|path| (path.clone(), (path, false)))
+                    .collect(),
             };
             sources.extend(absolute(pattern.shared_words().into_iter()));
             let to_file = |(name, (path, goes_along)): (String, (String, bool))| {
@@ -217,6 +223,19 @@ impl TaskVersions {
                 }
             };
             let mut files = Vec::from_iter(sources.into_iter().map(to_file));
+            files.extend(
+                ensemble
+                    .exported_values()
+                    .into_iter()
+                    .map(|(name, value)| UsedFile {
+                        name,
+                        goes_along: true,
+                        state: FileState {
+                            digest: short_digest(&value.as_encoded_bytes()),
+                            ..FileState::default()
+                        },
+                    }),
+            );
             files.sort_by_key(|file| Reverse(file.state.changed));
             SharedFiles {
                 digests: files
@@ -234,12 +253,6 @@ impl TaskVersions {
 }
 
 impl Ensemble {
-    /// Returns whether the command of all tasks redirects to a file, and replaces it.
-    fn overwrites(&self, path: &str) -> bool {
-        let mut words = self.command_pattern.shared_words().into_iter();
-        words.any(|it| it.is_overwritten && normalize(&it.text) == normalize(path))
-    }
-
     /// Returns whether an output that the task at `at` must have returned is not in its place.
     pub fn lacks_output(&self, at: u64, output_dir: &PlaceholderText) -> bool {
         self.results_of(at, OutputLocation::Master)

@@ -181,7 +181,8 @@ fn leave_out_superseded(
     Ok(())
 }
 
-/// Returns those of `tasks` whose identity or output has a success in a later run.
+/// Returns those of `tasks` whose identity or output has a success in a later run, or whose
+/// delivered result the user has edited.
 ///
 /// # Errors
 /// A record cannot be read.
@@ -202,7 +203,7 @@ pub fn find_superseded(
     for task in tasks.ranges().flat_map(tasks_of) {
         if records
             .find(client, task)?
-            .is_some_and(|found| is_superseded(found, &later))
+            .is_some_and(|found| is_superseded(found, &later) || found.has_edited_output())
         {
             superseded.insert(task);
         }

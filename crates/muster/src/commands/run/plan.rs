@@ -6,11 +6,13 @@ use std::io;
 use muster_frontend::FileError;
 use muster_frontend::describe::arguments::PlaceholderText;
 use muster_frontend::describe::ensemble::{Ensemble, TaskIdentities, TaskVersions};
+use muster_frontend::describe::sandbox_path::local_path;
 use muster_frontend::receive::result_places::FileTime;
 use muster_frontend::records::earlier_runs::EarlierRuns;
 use muster_frontend::records::run_record::TaskEntry;
 use muster_proto::diagnostic::ExitCode;
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
+use muster_report::escape::escape_control;
 
 use super::job_log::{JobLogPath, LoggedEnds};
 use crate::output::print_warnings;
@@ -52,29 +54,34 @@ impl Plan {
     ) -> Result<(), FileError> {
         let logged = job_log.read(ensemble)?;
         let recorded = self.find_recorded(ensemble, earlier)?;
-        let mut kept = BTreeSet::new();
+        let (mut kept, mut changed) = (BTreeSet::new(), BTreeSet::new());
         for &at in BTreeSet::from_iter(recorded.keys().chain(logged.keys())) {
-            let state = match find_end(ensemble, at, (earlier, &recorded), (job_log, &logged)) {
-                KnownEnd::Plain(EarlierTask::Succeeded)
-                    if ensemble.lacks_output(at, output_dir) =>
-                {
-                    EarlierTask::LostOutput
-                }
-                KnownEnd::Plain(state) => {
-                    self.kept.uncompared +=
-                        u64::from((state, resumed) == (EarlierTask::Succeeded, Resumed::Unchanged));
-                    state
-                }
-                KnownEnd::Success(entry) if earlier.has_lost_output(entry) => {
-                    EarlierTask::LostOutput
-                }
-                KnownEnd::Success(entry)
-                    if self.versions.is_current(ensemble, at, entry, earlier) =>
-                {
-                    EarlierTask::Succeeded
-                }
-                KnownEnd::Success(_) => EarlierTask::OlderInput,
-            };
+            let state =
+                match find_end(ensemble, at, (earlier, &recorded), (job_log, &logged)) {
+                    KnownEnd::Plain(EarlierTask::Succeeded)
+                        if ensemble.lacks_output(at, output_dir) =>
+                    {
+                        EarlierTask::LostOutput
+                    }
+                    KnownEnd::Plain(state) => {
+                        self.kept.uncompared += u64::from(
+                            (state, resumed) == (EarlierTask::Succeeded, Resumed::Unchanged),
+                        );
+                        state
+                    }
+                    KnownEnd::Success(entry) if earlier.has_lost_output(entry) => {
+                        EarlierTask::LostOutput
+                    }
+                    KnownEnd::Success(entry)
+                        if self.versions.is_current(ensemble, at, entry, earlier) =>
+                    {
+                        changed.extend(entry.logs.iter().filter(|it| {
+                            resumed == Resumed::Unchanged && !ensemble.writes(at, it)
+                        }));
+                        EarlierTask::Succeeded
+                    }
+                    KnownEnd::Success(_) => EarlierTask::OlderInput,
+                };
             if !runs_again(state, resumed) {
                 kept.insert(at);
                 self.kept.failed += u64::from(state == EarlierTask::Failed);
@@ -82,6 +89,9 @@ impl Plan {
                 self.kept.with_lost_output += u64::from(state == EarlierTask::LostOutput);
             }
         }
+        print_warnings(changed.into_iter().find(|it| local_path(it).is_file()).map(|name| format!(
+                "{} changed while the earlier tasks ran, so it counts as their log and is not \
+                 compared; if they read it, run them without --resume-changed", escape_control(name))));
         ensemble.skip(kept);
         Ok(())
     }

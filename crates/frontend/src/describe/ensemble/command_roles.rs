@@ -1,0 +1,79 @@
+//! What a command line says about the files and variables that it names, for the versions of tasks.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::ffi::OsString;
+use std::os::unix::fs::MetadataExt;
+
+use super::Ensemble;
+use crate::describe::command_files::normalize;
+use crate::describe::sandbox_path::local_path;
+
+impl Ensemble {
+    /// Returns whether the command of all tasks redirects to a file, and replaces it.
+    pub(super) fn overwrites(&self, path: &str) -> bool {
+        let mut words = self.command_pattern.shared_words().into_iter();
+        words.any(|it| it.is_overwritten && normalize(&it.text) == normalize(path))
+    }
+
+    /// Returns whether the task at `at` declares a file as its output, or redirects to it.
+    pub fn writes(&self, at: u64, path: &str) -> bool {
+        let line = self.given_command_of(at).join(" ");
+        let mut targets = line
+            .split('>')
+            .skip(1)
+            .map(|it| it.trim_start_matches([' ', '\'', '"']));
+        self.declared_outputs().covers(path)
+            || targets.any(|it| {
+                it.strip_prefix(path).is_some_and(|rest| {
+                    !rest.starts_with(|c: char| c.is_alphanumeric() || "._-".contains(c))
+                })
+            })
+    }
+
+    /// Returns whether a file is a program, or the script that the command gives to an interpreter.
+    pub(super) fn executes(&self, path: &str) -> bool {
+        let is_interpreter = |word: &str| {
+            let name = word.rsplit('/').next().unwrap_or(word);
+            INTERPRETERS
+                .contains(&name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '.'))
+        };
+        let mut words = self.command_pattern.shared_words();
+        words.retain(|it| !it.text.starts_with('-'));
+        local_path(path)
+            .metadata()
+            .is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
+            || words
+                .windows(2)
+                .any(|it| is_interpreter(&it[0].text) && it[1].text == path)
+    }
+
+    /// Returns the exported variables that the command reads, and the functions of bash that it calls.
+    pub(super) fn exported_values(&self) -> BTreeMap<String, OsString> {
+        let variables = self.command_pattern.unassigned_variables().into_iter();
+        let variables = variables.filter(|name| {
+            self.settings
+                .environment
+                .iter()
+                .all(|(given, _)| given != name)
+        });
+        let mut values = BTreeMap::from_iter(
+            variables.filter_map(|name| Some((format!("${name}"), env::var_os(name)?))),
+        );
+        let mut texts = self.command.clone();
+        while let Some(text) = texts.pop() {
+            for name in text.split(|it: char| !it.is_alphanumeric() && it != '_') {
+                if let Some(body) = env::var_os(format!("BASH_FUNC_{name}%%"))
+                    && values.insert(format!("{name}()"), body.clone()).is_none()
+                {
+                    texts.push(body.to_string_lossy().into_owned());
+                }
+            }
+        }
+        values
+    }
+}
+
+const INTERPRETERS: [&str; 11] = [
+    "sh", "bash", "zsh", "source", "python", "perl", "Rscript", "julia", "ruby", "lua", "octave",
+];
