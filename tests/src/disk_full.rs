@@ -312,6 +312,68 @@ fn a_task_in_place_that_fills_its_disk_fails() {
     assert!(ran.stderr.contains("may be cut short"), "{ran:?}");
 }
 
+/// W4, X11: the master, the foreman and two workers of a run share one disk.
+#[test]
+fn a_run_whose_files_together_exceed_its_disk_is_right() {
+    let fixture = Fixture::new();
+    let Some(_disk) = Disk::mount_or_skip(fixture.path("state"), 40) else {
+        return;
+    };
+    let names = Vec::from_iter((0..6).map(|n| format!("in{n}")));
+    for (n, name) in (0..).zip(&names) {
+        fixture.write(name, contents(n));
+    }
+    fixture.write("large", contents(9).repeat(6));
+
+    let ran = fixture
+        .run(format!("run -k cksum ::: {} large", names.join(" ")), LONG)
+        .ended_with(1);
+    assert_eq!(
+        ran.stdout,
+        String::from_iter(names.iter().map(|it| fixture.sum_of(it)))
+    );
+    assert!(ran.stderr.contains("no room for large"), "{ran:?}");
+
+    let line = "run --workers 2 --array 1-4 --output {}.out 'yes {} | head -c 12M > {}.out; true'";
+    fixture.run(line, LONG).ended_with(0);
+    for task in 1..=4 {
+        assert_eq!(fixture.read(&format!("{task}.out")).len(), 12 << 20);
+    }
+}
+
+#[test]
+fn a_task_that_fills_the_disk_with_temporary_files_or_its_stream_fails() {
+    let fixture = Fixture::new();
+    let Some(_disk) = Disk::mount_or_skip(fixture.path("worker-w"), 12) else {
+        return;
+    };
+    let mut master = Daemon::master(&fixture, "p");
+    let _worker = Daemon::worker(&fixture, "w", &master.address(), 1);
+
+    for command in [
+        "seq 3000000 | sort -S 1M | wc -l",
+        "yes | head -c 20M; true",
+    ] {
+        let ran = fixture
+            .run(format!("run --on p '{command}'"), LONG)
+            .ended_with(1);
+        assert!(ran.stderr.contains("disk space"), "{ran:?}");
+    }
+}
+
+#[test]
+fn a_local_rule_that_fills_its_disk_fails() {
+    let fixture = Fixture::new();
+    let Some(_disk) = Disk::mount_or_skip(fixture.work(), 4) else {
+        return;
+    };
+    fixture.write("Makeflow", "a:\n\tyes > a; true\n");
+
+    let ran = fixture.run("makeflow", SOON).ended_with(1);
+
+    assert!(ran.stderr.contains("may be cut short"), "{ran:?}");
+}
+
 /// X11: the intermediate files of a workflow together exceed the site's disk.
 #[test]
 fn site_outputs_go_home_from_a_full_site() {

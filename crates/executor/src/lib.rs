@@ -51,6 +51,7 @@ mod second_name;
 mod short_link;
 mod slot_supervisor;
 mod software;
+mod space_watch;
 mod staged_files;
 mod start_program;
 mod streams;

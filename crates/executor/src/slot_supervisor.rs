@@ -46,6 +46,7 @@ use super::result_log::ResultLog;
 use super::running_program::{CHECK_INTERVAL, RunningProgram, Upkeep};
 use super::sandbox::Sandbox;
 use super::software::{Software, SoftwareDir};
+use super::space_watch::SpaceWatch;
 use super::start_program::{ProgramStarter, WorkPlace};
 use super::streams::Streams;
 use super::sys;
@@ -94,6 +95,7 @@ struct SlotSupervisor<'a> {
     /// For runs in the directory of the user who had the last one.
     beat: Option<Heartbeat>,
     streams: Streams,
+    space: SpaceWatch,
     store: ContentStore,
     results: ResultLog,
     /// The directory for copies of failed tasks' sandboxes; empty for none.
@@ -160,6 +162,7 @@ impl<'a> SlotSupervisor<'a> {
             beat: None,
             streams,
             store,
+            space: SpaceWatch::default(),
             kept_dir: &request.kept_dir,
             results: ResultLog::create(&request.results_dir, request.slot),
             decoder: Decoder::default(),
@@ -503,6 +506,10 @@ impl<'a> SlotSupervisor<'a> {
             // Most scripts go on after a failed write, so not even a success is trusted (W4).
             finished.reason = ExitReason::NoSpace;
             finished.disk_bytes = self.streams.bytes()?;
+            if finished.disk_bytes > run.tail_bytes_max as u64 {
+                // No result would name them in the store, so nothing would delete them.
+                self.streams.clear()?;
+            }
         }
         finished.ran_in_bash = self.starter.has_started_bash;
         finished.killed_processes = program.killed_processes;

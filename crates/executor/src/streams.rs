@@ -69,12 +69,22 @@ impl Streams {
     /// Empties both files after a run that did not start.
     pub fn clear(&self) -> io::Result<()> {
         self.out.file.set_len(0)?;
-        self.err.file.set_len(0)
+        self.err.file.set_len(0).map(|()| self.err.reserve())
     }
 
     /// Returns the bytes of both files.
     pub fn bytes(&self) -> io::Result<u64> {
         Ok(self.out.bytes()? + self.err.bytes()?)
+    }
+
+    /// Returns whether the end of standard error has the system's message for a full disk.
+    pub fn names_full_disk(&self) -> io::Result<bool> {
+        let mut end = [0; ERROR_BYTES as usize];
+        let read = self
+            .err
+            .file
+            .read_at(&mut end, self.err.bytes()?.saturating_sub(ERROR_BYTES))?;
+        Ok(String::from_utf8_lossy(&end[..read]).contains("No space left on device"))
     }
 
     /// Sends both files to their file server, and returns the first error that it has had with them.
@@ -120,6 +130,9 @@ pub(super) const STDOUT_FILE: &CStr = c"out";
 /// Name of the file of standard error within the slot.
 pub(super) const STDERR_FILE: &CStr = c"err";
 
+/// Room for some error messages: one block.
+const ERROR_BYTES: u64 = 4_096;
+
 /// The file of one stream.
 struct StreamFile {
     file: File,
@@ -139,7 +152,23 @@ impl StreamFile {
         remove_tree::remove_at(slot, name)?;
         let flags = OFlags::RDWR | OFlags::APPEND | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = rustix::fs::openat(slot, name, flags, Mode::RUSR | Mode::WUSR)?.into();
-        Ok(Self { file, name })
+        let stream = Self { file, name };
+        stream.reserve();
+        Ok(stream)
+    }
+
+    /// Takes space for standard error, so that a program can still say that the disk is full.
+    fn reserve(&self) {
+        if self.name == STDERR_FILE {
+            // Not every file system can.
+            rustix::fs::fallocate(
+                &self.file,
+                rustix::fs::FallocateFlags::KEEP_SIZE,
+                0,
+                ERROR_BYTES,
+            )
+            .ok();
+        }
     }
 
     fn bytes(&self) -> io::Result<u64> {
@@ -172,6 +201,8 @@ impl StreamFile {
         if is_replaced {
             // The store may have kept the file itself, or the task has linked or replaced it.
             *self = Self::create(slot, self.name)?;
+        } else if bytes > 0 {
+            self.reserve();
         }
         let stream = file.map(|file| CapturedStream { bytes, tail, file });
         let name = self.name.to_string_lossy();

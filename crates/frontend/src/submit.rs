@@ -4,5 +4,6 @@
 //! `submit_ensemble` does so for the rows of a command, and a queue for the tasks of a program.
 
 pub(crate) mod send_inputs;
+mod small_master;
 pub mod submit_ensemble;
 pub mod task_rows;

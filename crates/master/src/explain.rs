@@ -134,8 +134,11 @@ impl Master {
                     );
                 }
                 format!(
-                    "{task} has run at {holder}; {} file(s) of its result are being received",
-                    result.missing.len()
+                    "{task} has run at {holder}; {} file(s) of its result are being received{}",
+                    result.missing.len(),
+                    self.full_disk_note()
+                        .map(|it| format!("; {it}"))
+                        .unwrap_or_default()
                 )
             }
             Some(TaskStage::Ready) | None => self.explain_wait(now, task),

@@ -85,12 +85,13 @@ impl Master {
         is_listed: fn(Role) -> bool,
     ) -> StatusReply {
         let losses = Loss::count_by_name(self.attempts.losses());
-        let pool_notes = self.pool_notes();
+        // Commands print these while they wait.
+        let mut pool_notes = self.pool_notes();
+        pool_notes.extend(self.full_disk_note());
         let notes = self
             .recovery
             .iter()
             .map(|recovery| recovery.note(now))
-            .chain(self.full_disk_note())
             .chain(self.children.notes(now, &self.sched))
             .chain(self.recompute_note())
             .chain(self.mixture_notes())
@@ -124,13 +125,9 @@ impl Master {
         .cut()
     }
 
-    /// Says how many files of results wait for space on the disk, if any.
-    fn full_disk_note(&self) -> Option<String> {
-        let count = self.fetches.out_of_space_count();
-        (count > 0).then(|| {
-            format!(
-                "the disk is full or fails: {count} file(s) of results wait until there is space"
-            )
-        })
+    /// Says that results wait for space on the disk, if any do.
+    pub(crate) fn full_disk_note(&self) -> Option<String> {
+        let note = "the disk is full or fails: results wait until the master has space; run `muster disk` on its host";
+        self.fetches.lacks_space().then(|| note.to_owned())
     }
 }

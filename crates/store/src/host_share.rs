@@ -118,6 +118,8 @@ impl HostShare {
             Ok(()) | Err(_) => {}
         }
         std::os::unix::fs::symlink(target, &entry)?;
+        // A full disk must not keep a daemon from starting.
+        store.set_neighbours(dir).ok();
         Ok(Self {
             is_temporary: dir.join(TEMPORARY_MARK).exists(),
             dir: dir.to_owned(),

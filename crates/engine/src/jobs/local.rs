@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::failure_text::describe_failure;
+use muster_proto::outcome::Failure;
 use muster_proto::{Time, os_text};
 use muster_transport::clock::Clock;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -184,7 +186,7 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
     let wall = clock.now().since(started.at);
     let missing = missing_output(&started);
     let failure = match status {
-        Ok(Some(status)) if status.success() => missing,
+        Ok(Some(status)) if status.success() => describe_full_disk().or(missing),
         Ok(Some(status)) => Some(describe(status)),
         Ok(None) => Some("ended because it took longer than its time limit".to_owned()),
         Err(error) => Some(error.to_string()),
@@ -206,6 +208,15 @@ fn wait(mut started: Started, clock: &Clock, streams: &mut [File; 2]) -> JobEnd 
         stderr,
         wall,
     }
+}
+
+/// Returns why a success does not count, if the current directory has no space (W4).
+fn describe_full_disk() -> Option<String> {
+    let dir = File::open(".").ok()?;
+    muster_store::FileSystem::of(&dir)
+        .ok()?
+        .find_lack_of_space(&dir)?;
+    Some(describe_failure(&Failure::DirectoryFull))
 }
 
 /// Waits for a process, and ends it at a time. Returns none if that was necessary.

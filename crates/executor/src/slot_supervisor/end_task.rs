@@ -26,7 +26,11 @@ impl SlotSupervisor<'_> {
         program: &mut RunningProgram,
         upkeep: &mut Upkeep,
     ) -> io::Result<LinkState> {
+        self.space.begin_run();
         let link = self.watch_program(run, program, upkeep)?;
+        if self.space.is_running_out() {
+            self.measure_space();
+        }
         if let (Some(_), Some((_, ended))) = (&program.stop, &mut program.exit) {
             // The grace time that other processes have used is part of the run.
             *ended = self.clock.now();
@@ -45,6 +49,9 @@ impl SlotSupervisor<'_> {
         upkeep: &mut Upkeep,
     ) -> io::Result<LinkState> {
         loop {
+            if self.space.next_check <= self.clock.now() {
+                self.measure_space();
+            }
             let ready = self.wait_ready(self.poll_timeout(program, run))?;
             if self.flush_at.is_some_and(|at| at <= self.clock.now()) {
                 self.flush()?;
@@ -189,6 +196,7 @@ impl SlotSupervisor<'_> {
         let flush_in = self.flush_at.map(|at| self.clock.until(at));
         program
             .poll_timeout(run)
+            .min(self.clock.until(self.space.next_check))
             .min(flush_in.unwrap_or(Duration::MAX))
     }
 

@@ -3,13 +3,31 @@
 use std::io;
 
 use muster_proto::Time;
+use muster_proto::space::DiskSpace;
 use muster_transport::clock::wall_ms;
+use rustix::io::Errno;
 
 use super::SlotSupervisor;
 use crate::message::{ExitReason, FinishedRun};
 use crate::place_inputs::FILE_TIME_SLACK_MS;
 
 impl SlotSupervisor<'_> {
+    /// Measures a local disk, and notes for all tasks on it if it is or was full.
+    pub(super) fn measure_space(&mut self) {
+        // Thousands of slots may share a file server.
+        let space = (!self.store.file_system().is_remote()).then(|| self.store.space().ok());
+        let space = space.flatten().unwrap_or(DiskSpace::UNKNOWN);
+        if self.space.add(self.clock.now(), space) {
+            self.note_lack_of_space();
+        } else if space.free_bytes == 0 {
+            self.store.note_full_disk();
+        }
+    }
+
+    fn note_lack_of_space(&self) {
+        self.store.note_error(&io::Error::from(Errno::NOSPC).into());
+    }
+
     /// Returns whether the disk or quota of the sandbox is full, or was at some time since `start`.
     pub(super) fn has_lacked_space(&self, start: Time) -> io::Result<bool> {
         if self.store.file_system().is_remote()
@@ -20,6 +38,9 @@ impl SlotSupervisor<'_> {
             }
             self.store.note_error(&error.into());
             return Ok(true);
+        }
+        if self.space.has_shrunk() && self.streams.names_full_disk()? {
+            self.note_lack_of_space();
         }
         // In this order: others note that the disk is full before they free space.
         if self.store.note_full_disk() {

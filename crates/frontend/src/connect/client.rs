@@ -547,6 +547,11 @@ impl Client {
         self.files.close().await;
     }
 
+    /// Lets the master delete the sent files that no task names.
+    pub(crate) async fn release_files(&self) {
+        self.files.close().await;
+    }
+
     /// Returns an error if the user's role may not send such a frame. The master would only close the connection.
     fn check_allowed(&self, kind: FrameKind) -> Result<(), ClientError> {
         match allowed(self.user.role, kind) {

@@ -84,7 +84,7 @@ pub enum EmbeddedError {
         source: io::Error,
     },
     /// A child ended or did not become ready in time.
-    #[error("the embedded federation cannot start: {name} did not start; it says in {}: {log_end}", log.display())]
+    #[error("the embedded federation cannot start: {name} did not start; it says in {}: {}", log.display(), if log_end.trim().is_empty() { "nothing, so that disk or quota may be full; MUSTER_SCRATCH names another" } else { log_end })]
     NotReady {
         /// The child's name.
         name: String,

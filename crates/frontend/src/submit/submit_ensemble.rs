@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::send_inputs::send_inputs;
+use super::small_master::InputBudget;
 use crate::describe::ensemble::{
     Ensemble, EnsembleError, InputFiles, Prepared, ReadableTasks, TaskDigests,
 };
@@ -49,6 +50,8 @@ pub struct SubmitOptions {
     pub has_digests: bool,
     /// The failed task of each row, if the rows only bring new files for these.
     pub amends: Vec<TaskId>,
+    /// Whether the caller takes the results meanwhile. Inputs then wait for room at the master.
+    pub takes_results: bool,
 }
 
 /// Submits all of `ensemble` that a master does not have, or stops early once `stop` is true, and sends each submitted part to `submitted`. A
@@ -87,26 +90,14 @@ pub async fn submit_windowed(
 ) -> Result<(), CommandError> {
     let part_rows_max = (*window_end.borrow()).clamp(1, BATCH_MAX as u64);
     let mut sender = FileSender::new(client);
-    let mut input_files = InputFiles::with_hash_cache().with_site_data(client.data_finder());
-    let template = loop {
-        let shared = Arc::clone(ensemble);
-        let prepared = spawn_blocking(move || (shared.template(&mut input_files), input_files));
-        let Some((template, files)) = run_unless_stopped(&mut stop, join_blocking(prepared)).await
-        else {
-            return Ok(());
-        };
-        let template = template?;
-        match run_unless_stopped(&mut stop, sender.send(&template)).await {
-            None => return Ok(()),
-            Some(sent) => match sent? {
-                None => {
-                    input_files = files;
-                    break template;
-                }
-                Some(changed) => input_files = copy_changed(files, changed).await?,
-            },
-        }
+    let Some(sent) = run_unless_stopped(&mut stop, sender.send_template(ensemble)).await else {
+        return Ok(());
     };
+    let (template, input_files) = sent?;
+    sender.budget = options.takes_results.then(|| InputBudget {
+        paths: template.files.iter().cloned().collect(),
+        ..InputBudget::default()
+    });
     let mut rows = 0..ensemble
         .unsubmitted_count()
         .min(FIRST_PART_ROWS.min(part_rows_max));
@@ -146,10 +137,21 @@ pub async fn submit_windowed(
             template_sent = clock.now();
             client.put_files(&template.files).await?;
         }
-        let tasks = (&template.value, prepared.value);
-        for part in submit_part(client, (ensemble, &mut options), tasks).await? {
-            // A receiver that is gone has set `stop` as well.
-            let _sent = submitted.send(part).await;
+        let mut rest = prepared.value;
+        while !rest.tasks.is_empty() || !rest.unreadable.is_empty() {
+            let group = sender.next_group(&template.value, &mut rest);
+            let Some(group) = run_unless_stopped(&mut stop, group).await else {
+                return Ok(());
+            };
+            for part in
+                submit_part(client, (ensemble, &mut options), (&template.value, group?)).await?
+            {
+                if let Some(budget) = &mut sender.budget {
+                    budget.submitted.extend(part.ranges.iter().copied());
+                }
+                // A receiver that is gone has set `stop` as well.
+                let _sent = submitted.send(part).await;
+            }
         }
         rows = next;
     }
@@ -219,6 +221,8 @@ struct FileSender<'a> {
     unsent: Vec<(Digest, PathBuf)>,
     /// The number of times that a file may still change while it is sent.
     changes_left: u32,
+    /// None if a refused input ends the submit.
+    budget: Option<InputBudget>,
 }
 
 impl FileSender<'_> {
@@ -227,11 +231,57 @@ impl FileSender<'_> {
             client,
             unsent: Vec::new(),
             changes_left: CHANGES_MAX,
+            budget: None,
+        }
+    }
+
+    /// Reads and sends the files of all tasks.
+    async fn send_template(
+        &mut self,
+        ensemble: &Arc<Ensemble>,
+    ) -> Result<(Prepared<Template>, InputFiles), CommandError> {
+        let mut input_files =
+            InputFiles::with_hash_cache().with_site_data(self.client.data_finder());
+        loop {
+            let shared = Arc::clone(ensemble);
+            let prepared = spawn_blocking(move || (shared.template(&mut input_files), input_files));
+            let (template, files) = join_blocking(prepared).await;
+            let template = template?;
+            let Some(changed) = self.send(&template).await? else {
+                return Ok((template, files));
+            };
+            input_files = copy_changed(files, changed).await?;
+        }
+    }
+
+    /// Takes the tasks of a part that can be submitted now: all, unless the master is short of space.
+    async fn next_group(
+        &mut self,
+        template: &Template,
+        part: &mut ReadableTasks,
+    ) -> Result<ReadableTasks, ClientError> {
+        match self
+            .budget
+            .as_mut()
+            .filter(|it| it.group_bytes.is_some() && !part.tasks.is_empty())
+        {
+            Some(budget) => {
+                budget
+                    .send_group(self.client, template, &mut part.tasks)
+                    .await
+            }
+            None => Ok(std::mem::take(part)),
         }
     }
 
     /// Adds the files of a part that is prepared once more.
     fn add<T>(&mut self, prepared: &Prepared<T>) {
+        if let Some(budget) = &mut self.budget {
+            budget.paths.extend(prepared.files.iter().cloned());
+            if budget.group_bytes.is_some() {
+                return;
+            }
+        }
         self.unsent.extend_from_slice(&prepared.files);
     }
 
@@ -244,6 +294,13 @@ impl FileSender<'_> {
         let Some(error) = unsent.into_values().next() else {
             return Ok(None);
         };
+        if let ClientError::NoRoom { .. } = error {
+            self.client.release_files().await;
+            self.unsent.clear();
+            // The first group finds out how much fits.
+            self.budget.as_mut().ok_or(error)?.group_bytes = Some(u64::MAX);
+            return Ok(None);
+        }
         let changed = error
             .changed_path()
             .filter(|_| self.changes_left > 0)

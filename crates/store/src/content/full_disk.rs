@@ -1,12 +1,13 @@
 //! Remembers when the disk of a store was last full.
 //!
 //! A program that runs at that moment may have cut a file short, and others may have freed space
-//! before it ends. So whoever frees space notes first that there was none.
+//! before it ends. So whoever frees space notes first that there was none. The note also goes to
+//! the other stores of the host's share that are on the same disk.
 
-use std::fs::{File, FileTimes, OpenOptions};
+use std::fs::{self, File, FileTimes, OpenOptions};
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use muster_proto::space::DiskSpace;
@@ -23,6 +24,8 @@ pub(super) struct FullDiskTime {
     file: File,
     /// The directory of the store.
     dir: File,
+    /// The link to the directory in which the stores of this host are registered.
+    neighbours: PathBuf,
 }
 
 impl FullDiskTime {
@@ -41,6 +44,7 @@ impl FullDiskTime {
         Ok(Self {
             file,
             dir: File::open(root)?,
+            neighbours: root.join(NEIGHBOURS_LINK),
         })
     }
 
@@ -53,10 +57,40 @@ impl FullDiskTime {
             .set_accessed(if is_quota { now } else { UNIX_EPOCH });
         // Without the note, only the probe at the end of each task remains.
         let _ = self.file.set_times(times);
+        // A store that refuses an input by itself has not filled the disk.
+        if error.raw_os_error().is_some() {
+            let device = |file: &File| file.metadata().map(|it| it.dev()).ok();
+            let mut options = OpenOptions::new();
+            options
+                .write(true)
+                .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
+            let stores = fs::read_dir(&self.neighbours)
+                .into_iter()
+                .flatten()
+                .flatten();
+            let notes = stores.flat_map(|store| options.open(store.path().join(FILE_NAME)));
+            for note in notes.filter(|it| device(it) == device(&self.file)) {
+                let _ = note.set_times(times);
+            }
+        }
     }
 }
 
 impl ContentStore {
+    /// Names the directory in which the stores of this host are registered, for all processes that use this one.
+    pub(crate) fn set_neighbours(&self, dir: &Path) -> io::Result<()> {
+        fs::remove_file(&self.full_disk.neighbours).ok();
+        std::os::unix::fs::symlink(std::path::absolute(dir)?, &self.full_disk.neighbours)
+    }
+
+    /// Returns the free space of the disk, without a probe.
+    ///
+    /// # Errors
+    /// The file system does not answer.
+    pub fn space(&self) -> io::Result<DiskSpace> {
+        measure_space(&self.full_disk.dir)
+    }
+
     /// Returns whether the disk or a quota is full, and notes it. Call this before you free space.
     pub fn note_full_disk(&self) -> bool {
         let lack = self.file_system.find_lack_of_space(&self.full_disk.dir);
@@ -121,3 +155,5 @@ fn is_since(noted: SystemTime, wall_ms: u64) -> bool {
 }
 
 const FILE_NAME: &str = "disk-was-full";
+
+const NEIGHBOURS_LINK: &str = "neighbours";

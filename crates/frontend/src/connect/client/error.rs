@@ -104,7 +104,7 @@ pub enum ClientError {
         path: PathBuf,
     },
     /// The master cannot store an input.
-    #[error("the master has no room for {}: its disk or quota is full, or has failed", path.display())]
+    #[error("the master has no room for {}: its disk or quota is full, or has failed; MUSTER_SCRATCH names a larger one for a new master", path.display())]
     NoRoom {
         /// The input.
         path: PathBuf,

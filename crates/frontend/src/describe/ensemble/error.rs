@@ -70,6 +70,9 @@ pub enum EnsembleError {
         /// The file.
         name: String,
     },
+    /// The master has not taken an input, for this reason.
+    #[error("{0}")]
+    NotSent(String),
     /// A task names too many outputs of its predecessors.
     #[error(
         "a task names more outputs of its predecessors than the limit of {}: wait for these tasks first",
@@ -126,6 +129,7 @@ impl Diagnostic for EnsembleError {
             | EnsembleError::ManyPassedFiles
             | EnsembleError::FewPredecessors { .. } => "MU0502",
             EnsembleError::Argv { .. } => "MU0503",
+            EnsembleError::NotSent(_) => "MU0308",
             EnsembleError::File { .. } => "MU0504",
             EnsembleError::Name { .. } => "MU0505",
             EnsembleError::SameName { .. } | EnsembleError::MadeTwice(_) => "MU0506",

@@ -144,15 +144,14 @@ impl Execution<'_> {
         self.fit_window().await?;
         let (sender, mut fed) = mpsc::channel(SUBMITTED_PARTS_MAX);
         let stop = watch::Sender::new(false);
+        let options = SubmitOptions {
+            has_digests: self.master_use == MasterUse::Shared,
+            takes_results: true,
+            ..SubmitOptions::default()
+        };
         let feeding = submit_windowed(
             client,
-            (
-                &ensemble,
-                SubmitOptions {
-                    has_digests: self.master_use == MasterUse::Shared,
-                    ..SubmitOptions::default()
-                },
-            ),
+            (&ensemble, options),
             stop.subscribe(),
             sender,
             self.window.subscribe(),

@@ -1,0 +1,78 @@
+//! Watches the free space of a small disk while a task runs (W4).
+//!
+//! A program such as `sort` fills the disk and deletes its temporary files at once, so the probe at
+//! its end finds room. The less space is free, the more often the disk is measured.
+
+use muster_proto::space::DiskSpace;
+use muster_proto::{Span, Time};
+
+/// The measurements of a slot's disk.
+#[derive(Debug, Default)]
+pub(super) struct SpaceWatch {
+    /// The time of the next one.
+    pub next_check: Time,
+    last: Option<DiskSpace>,
+    /// The bytes that the disk has lost before the last measurement.
+    lost_bytes: u64,
+    /// The most free bytes during this run.
+    free_bytes_max: u64,
+    /// Whether the disk has lost half of these since.
+    has_shrunk: bool,
+}
+
+impl SpaceWatch {
+    /// Forgets the run before, whose sandbox was emptied since.
+    pub fn begin_run(&mut self) {
+        *self = SpaceWatch {
+            next_check: self.next_check,
+            ..SpaceWatch::default()
+        };
+    }
+
+    /// Whether the disk would be full by the next measurement, if it went on as before the last one.
+    pub fn is_running_out(&self) -> bool {
+        self.last
+            .is_some_and(|it| it.is_short() && it.free_bytes <= 2 * self.lost_bytes)
+    }
+
+    /// Whether an error message about a full disk may mean this one.
+    pub fn has_shrunk(&self) -> bool {
+        self.has_shrunk
+    }
+
+    /// Adds a measurement. Returns whether the disk was probably full since the one before: it was
+    /// running out, and has more space now.
+    pub fn add(&mut self, now: Time, space: DiskSpace) -> bool {
+        let (before, free) = (self.last.unwrap_or(space).free_bytes, space.free_bytes);
+        let has_turned = self.is_running_out() && free > before;
+        (self.last, self.lost_bytes) = (Some(space), before.saturating_sub(free));
+        self.free_bytes_max = self.free_bytes_max.max(free);
+        self.has_shrunk |= space.is_short() || free < self.free_bytes_max / 2;
+        self.next_check = now + Span(free / WRITTEN_BYTES_PER_US).clamp(INTERVAL_MIN, INTERVAL_MAX);
+        has_turned
+    }
+}
+
+/// Faster than the tasks of a host write: 4 GB/s.
+const WRITTEN_BYTES_PER_US: u64 = 4_000;
+const INTERVAL_MIN: Span = Span::millis(1);
+const INTERVAL_MAX: Span = Span::secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_disk_that_recovers_from_running_out_counts_as_full() {
+        for (free, wanted) in [
+            ([30, 5, 90], true),
+            ([30, 5, 5], false),
+            ([9, 8, 90], false),
+            ([90, 30, 90], false),
+        ] {
+            let mut watch = SpaceWatch::default();
+            let turns = free.map(|free| watch.add(Time(0), DiskSpace::new(100, free)));
+            assert_eq!(turns, [false, false, wanted], "{free:?}");
+        }
+    }
+}
