@@ -265,6 +265,9 @@ impl<'a> SlotSupervisor<'a> {
                         if let Upkeep::Quota(quota) = &mut upkeep {
                             if finished.reason == ExitReason::NoSpace {
                                 quota.find_exceeded_limit(&self.sandbox)?;
+                                // It may have deleted its temporary files.
+                                let deleted = self.space.filled_bytes().saturating_sub(quota.peak);
+                                finished.disk_bytes = finished.disk_bytes.max(deleted);
                             }
                             finished.disk_bytes += quota.peak;
                         }

@@ -40,6 +40,15 @@ impl SpaceWatch {
         self.has_shrunk
     }
 
+    /// Returns the bytes that a run had to write to fill the disk, if it was seen to fill.
+    pub fn filled_bytes(&self) -> u64 {
+        if self.has_shrunk {
+            self.free_bytes_max
+        } else {
+            0
+        }
+    }
+
     /// Adds a measurement. Returns whether the disk was probably full since the one before: it was
     /// running out, and has more space now.
     pub fn add(&mut self, now: Time, space: DiskSpace) -> bool {

@@ -30,7 +30,7 @@ pub(crate) struct DiskPressure {
     stalled_since: Option<Time>,
     /// Leases that were too large for a child, with the bytes that they need at least.
     pub too_large: BTreeMap<TaskKey, u64>,
-    /// Whether an operator has asked to delete the idle files.
+    /// Whether the idle files are to be deleted, for an operator or after a failed write.
     pub is_clean_requested: bool,
 }
 

@@ -434,7 +434,11 @@ impl Machine for Foreman {
             Input::Fetched { link, digest, end } => self.finish_fetch(now, link, digest, end, out),
             Input::Arriving { digest } => self.start_streaming(digest),
             Input::Missed { digest } => self.replace_missing_input(digest, out),
-            Input::Store(StoreEvent::Measured(space)) => self.cache.set_space(now, space),
+            Input::Store(StoreEvent::Measured(space)) => {
+                self.cache.set_space(now, space);
+                // The write may have been that of a task on the same disk.
+                self.disk.is_clean_requested |= space.was_full;
+            }
             Input::Store(StoreEvent::CleanRequested) => self.disk.is_clean_requested = true,
             Input::Store(
                 StoreEvent::SenderGone { .. } | StoreEvent::Saved(_) | StoreEvent::Loaded(..),

@@ -195,7 +195,21 @@ impl Master {
                 self.state.lineage.is_pending(digest) || self.state.maker_of(digest).is_some();
             input.name == *name && (is_kept || may_be_made)
         };
-        let input = self.state.inputs(task).find(may_come);
+        // A made input replaces a submitted one of its name, which a step may have passed on to a site.
+        let made = self
+            .state
+            .open
+            .get(&task)?
+            .body
+            .made_inputs()
+            .iter()
+            .flat_map(|it| &it.files);
+        let mut made = made.filter(|it| it.name == *name).peekable();
+        let input = if made.peek().is_some() {
+            made.find(may_come)
+        } else {
+            self.state.inputs(task).find(may_come)
+        };
         input.map(|input| input.file)
     }
 

@@ -20,7 +20,10 @@ impl Worker {
     /// Sizes the cache by a measurement. The copies that slots keep go when the disk gets short.
     pub(crate) fn set_space(&mut self, now: Time, space: DiskSpace, out: &mut Vec<Effect>) {
         self.cache.set_space(now, space);
-        if space.is_short() || space.was_full {
+        if space.was_full {
+            // The write may have been that of another worker on the same disk.
+            self.delete_idle_files(out);
+        } else if space.is_short() {
             out.push(Output::Local(RunnerCommand::FreeSpace));
         }
     }

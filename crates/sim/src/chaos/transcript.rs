@@ -46,7 +46,8 @@ impl Transcript {
 
     fn add_line(&mut self, now: Time, line: &str) {
         if self.lines.len() == LINES_MAX {
-            self.lines.pop_front();
+            // The start stays, because an endless loop would push out its cause.
+            self.lines.remove(LINES_MAX / 2);
         }
         let mut told = String::new();
         if write!(told, "{:>12.6} {line}", now.0 as f64 / 1e6).is_ok() {

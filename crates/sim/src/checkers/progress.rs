@@ -131,7 +131,17 @@ impl ProgressChecker {
         };
         let progress = self.of(master, report.task);
         progress.has_result = true;
-        if let Some(saved) = ran.checkpoint().filter(|_| ran.is_interrupted()) {
+        // A master that has adopted a run which is further along does not take the snapshot.
+        let has_leader = progress.leader.is_some_and(|(leader, ..)| {
+            leader != report.attempt_no && !progress.cancelled.contains(&leader)
+        });
+        if !has_leader {
+            progress.leader = None;
+        }
+        if let Some(saved) = ran
+            .checkpoint()
+            .filter(|_| ran.is_interrupted() && !has_leader)
+        {
             progress
                 .reported
                 .insert(report.attempt_no, (now, saved.run_time));
