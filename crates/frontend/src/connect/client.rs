@@ -221,8 +221,8 @@ impl Client {
             count => format!(" and {count} other task(s)"),
         };
         Some(format!(
-            "the master was restored and has run {first}{others} again; the outputs differ from \
-             those that you have received, and later tasks have read the new ones"
+            "the master was restored and has run {first}{others} again, with other bytes; the \
+             outputs differ from those that you have received, and later tasks have read the new ones"
         ))
     }
 
