@@ -226,6 +226,12 @@ impl Client {
         ))
     }
 
+    /// Returns a producer of a task's inputs that a restored master has run with other bytes than
+    /// this client has received.
+    pub(crate) fn find_diverged(&self, task: TaskId, producers: &[TaskId]) -> Option<TaskId> {
+        self.outcome_digests.find_diverged(task, producers)
+    }
+
     /// The address at which the master has first answered.
     pub fn address(&self) -> SocketAddr {
         self.address

@@ -11,6 +11,7 @@ use muster_transfer::store_handle::blocking;
 
 use super::QueueState;
 use super::outcome::{DownloadedFiles, EndedTask, ReturnedOutput};
+use super::task_error::TaskError;
 use crate::describe::sandbox_path::is_pattern;
 use crate::receive::destinations::{
     Destinations, OutputDestination, find_declared, split_file_name,
@@ -80,6 +81,12 @@ impl OutcomeReceiver {
                 }
             }
             let mut task = EndedTask::with_outcome(record, outcome, files);
+            if let Some(producer) = client.find_diverged(outcome.task, &task.record.producers) {
+                task.error.get_or_insert(TaskError::InputUnreadable(format!(
+                    "after a restore, the output of {producer} has other bytes than the results \
+                     that this program has received; submit the task again"
+                )));
+            }
             let replaced = self.note_written(&task);
             let warnings = [task.warning.take(), client.take_restore_warning(), replaced];
             task.warning = warnings

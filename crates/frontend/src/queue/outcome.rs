@@ -47,6 +47,8 @@ pub struct TaskRecord {
     pub finished_ms: u64,
     /// The program's note, if an earlier process submitted the task.
     pub note: Option<String>,
+    /// The tasks whose outputs it has got from the master.
+    pub producers: Vec<muster_proto::TaskId>,
 }
 
 /// The downloaded files of a task.

@@ -198,7 +198,7 @@ impl QueueSession<'_> {
                 self.submit_part(&mut part, position).await?;
                 numbers.clear();
             }
-            if let Err(missing) = self.state.resolve_dependencies(&mut task.body) {
+            if let Err(missing) = self.state.resolve_dependencies(task.number, &mut task.body) {
                 self.state
                     .fail_task(task.number, TaskError::PredecessorNotSubmitted(missing));
                 self.release_buffers(task.buffers);

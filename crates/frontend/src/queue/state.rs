@@ -96,6 +96,7 @@ pub struct OpenTask {
     submitted_ms: u64,
     note: Option<String>,
     task: Option<TaskId>,
+    producers: Vec<TaskId>,
 }
 
 #[derive(Debug)]
@@ -273,7 +274,7 @@ impl QueueState {
                 destinations: pending.destinations.clone(),
                 submitted_ms: wall_ms(),
                 note: pending.note.clone(),
-                task: None,
+                ..OpenTask::default()
             };
             state.tasks.insert(pending.number, open_task);
             if pending.key.is_some() {
@@ -298,7 +299,7 @@ impl QueueState {
                 // It is one of this process now.
                 submitted_ms: wall_ms(),
                 task: Some(task),
-                note: None,
+                ..OpenTask::default()
             };
             state.tasks.insert(number, open_task);
             state.numbers.insert(task, number);
@@ -400,8 +401,14 @@ impl QueueState {
     }
 
     /// Puts the master's ids into what a task waits for. Returns the number of a task that has none.
-    pub(super) fn resolve_dependencies(&self, body: &mut TaskBody) -> Result<(), u64> {
-        self.lock().awaited.resolve(body)
+    pub(super) fn resolve_dependencies(&self, number: u64, body: &mut TaskBody) -> Result<(), u64> {
+        let mut state = self.lock();
+        state.awaited.resolve(body)?;
+        if let Some(open_task) = state.tasks.get_mut(&number) {
+            let outputs = body.dependencies.iter().filter(|it| it.output().is_some());
+            open_task.producers = outputs.map(|it| it.last).collect();
+        }
+        Ok(())
     }
 
     /// Returns the number of a task without an outcome here.
@@ -493,6 +500,7 @@ impl QueueState {
             submitted_ms: open_task.submitted_ms,
             finished_ms: wall_ms(),
             note: open_task.note,
+            producers: open_task.producers,
         };
         Some((record, open_task.destinations))
     }
@@ -507,6 +515,7 @@ impl QueueState {
             submitted_ms: open_task.submitted_ms,
             finished_ms: wall_ms(),
             note: open_task.note,
+            producers: open_task.producers,
         };
         drop(state);
         self.add_ended(vec![EndedTask::not_submitted(record, error)]);

@@ -19,6 +19,8 @@ struct Digests {
     /// The digest of the outputs of the latest tasks that had any.
     first: BTreeMap<TaskId, u64>,
     changed: TaskSet,
+    /// All tasks that have ever changed, and those that have read their new outputs.
+    diverged: TaskSet,
 }
 
 impl OutcomeDigests {
@@ -42,6 +44,7 @@ impl OutcomeDigests {
             .is_some_and(|first| first != digest)
         {
             known.changed.insert(outcome.task);
+            known.diverged.insert(outcome.task);
         }
         if known.first.len() > DIGESTS_MAX {
             known.first.pop_first();
@@ -53,6 +56,15 @@ impl OutcomeDigests {
         std::mem::take(&mut self.lock().changed)
     }
 
+    /// Returns one of the `producers` of a task's inputs whose outputs do not fit the received ones.
+    /// Then the outputs of that task do not fit either.
+    pub fn find_diverged(&self, task: TaskId, producers: &[TaskId]) -> Option<TaskId> {
+        let mut known = self.lock();
+        let producer = *producers.iter().find(|it| known.diverged.contains(**it))?;
+        known.diverged.insert(task);
+        Some(producer)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Digests> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -60,3 +72,20 @@ impl OutcomeDigests {
 
 /// Outcomes that are compared: about 30 MB.
 const DIGESTS_MAX: usize = 1_000_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_readers_of_a_changed_output_diverge_and_so_do_theirs() {
+        let digests = OutcomeDigests::default();
+        digests.lock().diverged.insert(TaskId(1));
+        for (task, producer, wanted) in [(3, 2, None), (4, 1, Some(1)), (5, 4, Some(4))] {
+            assert_eq!(
+                digests.find_diverged(TaskId(task), &[TaskId(producer)]),
+                wanted.map(TaskId)
+            );
+        }
+    }
+}
