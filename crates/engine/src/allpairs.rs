@@ -16,7 +16,7 @@ use muster_frontend::FileError;
 use muster_node::runtime::SystemError;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::escape::escape_control;
+use muster_proto::text::escape::escape_control;
 use muster_workflow::pairs::{PairBlock, Pairs, cells};
 
 use crate::jobs::{BlockEvent, Blocks, Calls, Job, JobEnd, JobFile};
@@ -308,7 +308,7 @@ impl Run<'_> {
         ];
         let words: Vec<String> = words
             .iter()
-            .map(|word| muster_proto::shell::quote(word))
+            .map(|word| muster_proto::text::shell::quote(word))
             .collect();
         let command = format!("./muster allpairs {}", words.join(" "));
         Job::of_block(command, inputs, "allpairs")

@@ -28,7 +28,7 @@ use std::sync::mpsc;
 
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::escape::escape_control;
+use muster_proto::text::escape::escape_control;
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{
     BATCH_OPTIONS, Collection, Graph, GraphError, Makeflow, RuleContext, Schedule, StorageError,

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 
 use muster_frontend::FileError;
-use muster_report::csv;
+use muster_proto::text::csv;
 
 /// The format of a file by its name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::escape::escape_control;
+use muster_proto::text::escape::escape_control;
 use muster_workflow::wavefront::{Wavefront, WavefrontBlock};
 
 use crate::jobs::{BlockEvent, Blocks, Calls, Job, JobEnd, JobFile};
@@ -227,7 +227,7 @@ impl Run<'_> {
         let function = self.function.program();
         let name = function.file_name().unwrap_or_default().to_string_lossy();
         let start = [0, 1].map(|axis| self.options.start[axis] + [block.x, block.y][axis] - 1);
-        let function_there = muster_proto::shell::quote(&format!("./{name}"));
+        let function_there = muster_proto::text::shell::quote(&format!("./{name}"));
         let command = format!(
             "./muster wavefront -j 1 --start {},{} {function_there} {} {} borders -",
             start[0], start[1], block.width, block.height

@@ -1,5 +1,5 @@
 //! Glob patterns in the names of outputs. [`PathPattern`] matches paths, with
-//! [`muster_proto::glob`] for each component.
+//! [`muster_proto::text::glob`] for each component.
 
 mod path_pattern;
 

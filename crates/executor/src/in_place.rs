@@ -337,7 +337,7 @@ fn has_match(dir: BorrowedFd<'_>, output: &OutputFile) -> bool {
     if let (true, Ok(parent)) = (glob::is_pattern(pattern), parent) {
         let read = remove_tree::read_entries(parent.as_fd(), &mut buffer, |entry, _| {
             let text = os_text::encode_except(entry.to_bytes(), glob::is_special);
-            is_found = muster_proto::glob::matches_file_name(pattern, &text);
+            is_found = muster_proto::text::glob::matches_file_name(pattern, &text);
             !is_found
         });
         is_found &= read.is_ok();

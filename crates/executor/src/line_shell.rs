@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-use muster_proto::shell::{BASH_OR_SH, line_start};
+use muster_proto::text::shell::{BASH_OR_SH, line_start};
 
 /// The place in which bash was looked for.
 #[derive(Clone, Copy)]

@@ -20,39 +20,18 @@
 //!
 //! Foremen may have foremen as parents, to any depth: nothing here depends on whether a parent is a master.
 
-mod activity;
-mod arrivals;
-mod children;
-mod demand;
-mod event;
-mod full_disk;
-mod inputs;
-mod leases;
-mod leases_ahead;
-mod legacy;
-mod long_runs;
-mod master_copies;
-mod offers;
-mod parent_links;
-mod parents;
-mod projects;
-mod recall;
-mod results;
-mod retention;
-mod site_data;
-mod site_rules;
-mod spool;
-mod staging;
-mod status;
-mod stragglers;
-mod task_log;
+mod attempts;
+mod durable;
+mod files;
+mod links;
+mod views;
 
-pub use event::{SpoolEvent, SpooledResult};
-pub use site_data::{DataRequest, ForemanInput};
-pub use site_rules::{ServedProjects, SiteRules, SiteState};
-pub use spool::Spool;
-pub use status::SiteCapacity;
-pub use task_log::LocalRequest;
+pub use durable::event::{SpoolEvent, SpooledResult};
+pub use durable::spool::Spool;
+pub use files::site_data::{DataRequest, ForemanInput};
+pub use links::site_rules::{ServedProjects, SiteRules, SiteState};
+pub use views::status::SiteCapacity;
+pub use views::task_log::LocalRequest;
 
 use std::collections::BTreeMap;
 
@@ -67,13 +46,13 @@ use muster_sched::{
     PoolTracker, RecallTimer, Scheduler, UserQueries, send_now,
 };
 
-use crate::arrivals::Arrivals;
-use crate::leases::LeaseMap;
-use crate::leases_ahead::Successors;
-use crate::master_copies::MasterCopies;
-use crate::offers::ChildOffers;
-use crate::parent_links::ParentLinks;
-use crate::parents::KnownMaster;
+use crate::attempts::arrivals::Arrivals;
+use crate::attempts::leases::LeaseMap;
+use crate::attempts::leases_ahead::Successors;
+use crate::links::master_copies::MasterCopies;
+use crate::links::offers::ChildOffers;
+use crate::links::parent_links::ParentLinks;
+use crate::links::parents::KnownMaster;
 
 /// A request of a foreman to its driver.
 pub type Effect = Output<SpoolEvent, LocalRequest>;
@@ -125,7 +104,7 @@ pub struct Foreman {
     may_have_stranded: bool,
     /// Whether a lease may be of a project that was replaced.
     may_have_replaced: bool,
-    data_requests: site_data::ForwardedData,
+    data_requests: files::site_data::ForwardedData,
     /// The name of its site.
     site: Option<String>,
     sched: Scheduler,
@@ -136,13 +115,13 @@ pub struct Foreman {
     arrivals: Arrivals,
 
     cache: Cache,
-    disk: full_disk::DiskPressure,
+    disk: files::full_disk::DiskPressure,
     admission: Admission<TaskKey>,
 
     outbox: Outbox,
     queries: UserQueries,
     /// `None` where no view reads it, as in simulations.
-    activity: Option<Box<activity::SiteReports>>,
+    activity: Option<Box<views::activity::SiteReports>>,
     is_draining: bool,
     /// Whether the next tick has effects to hand out.
     needs_tick: bool,
@@ -187,7 +166,7 @@ impl Foreman {
             may_have_stranded: false,
             has_refused: false,
             may_have_replaced: true,
-            data_requests: site_data::ForwardedData::default(),
+            data_requests: files::site_data::ForwardedData::default(),
             site: None,
             sched: Scheduler::new(config.seed),
             recall_timer: RecallTimer::default(),
@@ -195,7 +174,7 @@ impl Foreman {
             attempts: AttemptCounts::default(),
             arrivals: Arrivals::default(),
             cache,
-            disk: full_disk::DiskPressure::default(),
+            disk: files::full_disk::DiskPressure::default(),
             admission: Admission::default(),
             outbox: Outbox::default(),
             queries: UserQueries::default(),

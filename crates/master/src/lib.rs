@@ -19,85 +19,26 @@
 //!
 //! The choice of a child is made in `muster-sched`. Bytes, sockets, files and clocks are the driver's.
 
-mod allocation;
-mod amend;
-mod awaited_outputs;
-mod cancellation;
-mod checkpoints;
-mod children;
-mod delivery;
-mod demand;
-mod dependents;
-mod drains;
-mod event;
-mod event_log;
-mod explain;
-mod failed_tasks;
-mod file_collector;
-mod file_timers;
+mod attempts;
+mod chains;
+mod durable;
 mod files;
-mod full_disk;
-mod full_sites;
-mod history;
-mod identity;
-mod inspect;
-mod intermediate_outputs;
-mod key_table;
-mod keys;
-mod leases;
-mod leases_ahead;
-mod legacy;
-mod lineage;
-mod load_samples;
-mod made_inputs;
-mod output_cache;
-mod packed_streams;
-mod phases;
-mod predecessor_runs;
-mod progress;
-mod project;
-mod project_resources;
-mod recall;
-mod recompute;
-mod recomputed;
-mod recovery;
-mod results;
-mod retry;
-mod returned_runs;
-mod second_tries;
-mod site_data;
-mod site_outputs;
-mod snapshot;
-mod starts;
-mod state;
-mod status;
-mod stragglers;
-mod submit;
-mod submits;
-mod submitters;
-mod successor_attempts;
-mod suspects;
-mod task_list;
-mod task_states;
-mod template_classes;
-mod template_numbers;
-mod too_large;
-mod unsuccessful_tasks;
-mod variants;
+mod users;
+mod views;
 
-pub use event::{Amended, MasterEvent, Opened, Submitted};
-pub use failed_tasks::FailedTasks;
-pub use identity::{NewIncarnation, StartHistory};
-pub use inspect::LogQuestion;
-pub use key_table::KeyEntry;
-pub use lineage::{Lineage, MadeOutputs, Maker};
-pub use predecessor_runs::LeasedAhead;
-pub use recompute::RECOMPUTE_SESSION;
-pub use recomputed::Recomputed;
-pub use snapshot::{Counters, StatePart};
-pub use state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
-pub use submits::{SavedSubmit, SubmitPart};
-pub use task_list::{EndedTask, LISTED_MAX, LogEntry, LogEvent, LogReply, LogRequest};
+pub use chains::recompute::RECOMPUTE_SESSION;
+pub use durable::event::{Amended, MasterEvent, Opened, Submitted};
+pub use durable::failed_tasks::FailedTasks;
+pub use durable::identity::{NewIncarnation, StartHistory};
+pub use durable::key_table::KeyEntry;
+pub use durable::lineage::{Lineage, MadeOutputs, Maker};
+pub use durable::predecessor_runs::LeasedAhead;
+pub use durable::recomputed::Recomputed;
+pub use durable::snapshot::{Counters, StatePart};
+pub use durable::state::{DurableState, OpenTask, Session, SharedTemplate, SiteOutput};
+pub use users::submit_table::{SavedSubmit, SubmitPart};
+pub use views::inspect::LogQuestion;
+pub use views::task_list::{EndedTask, LISTED_MAX, LogEntry, LogEvent, LogReply, LogRequest};
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -114,30 +55,30 @@ use muster_sched::{
     Scheduler, SeqMap, TaskInputs, UserQueries, send_now,
 };
 
-use crate::awaited_outputs::AwaitedOutputs;
-use crate::cancellation::{Cancellations, RunningTasks};
-use crate::checkpoints::Continuations;
-use crate::delivery::Watcher;
-use crate::dependents::Dependents;
-use crate::event_log::EventLog;
-use crate::file_collector::FileCollector;
-use crate::history::TaskHistory;
-use crate::intermediate_outputs::IntermediateOutputs;
-use crate::keys::LiveKeys;
-use crate::leases::LiveTask;
-use crate::leases_ahead::LeasesAhead;
-use crate::output_cache::CacheEviction;
-use crate::recovery::Recovery;
-use crate::retry::FailedTaskTimers;
-use crate::returned_runs::RefusedAttempts;
-use crate::second_tries::SecondTries;
-use crate::site_data::DataRequests;
-use crate::starts::Start;
-use crate::submitters::Person;
-use crate::suspects::Suspects;
-use crate::template_classes::TemplateClasses;
-use crate::template_numbers::TemplateNumbers;
-use crate::variants::Variants;
+use crate::attempts::checkpoints::Continuations;
+use crate::attempts::leases::LiveTask;
+use crate::attempts::recovery::Recovery;
+use crate::attempts::returned_runs::RefusedAttempts;
+use crate::attempts::second_tries::SecondTries;
+use crate::attempts::starts::Start;
+use crate::attempts::suspects::Suspects;
+use crate::attempts::template_classes::TemplateClasses;
+use crate::attempts::template_numbers::TemplateNumbers;
+use crate::attempts::variants::Variants;
+use crate::chains::awaited_outputs::AwaitedOutputs;
+use crate::chains::dependents::Dependents;
+use crate::chains::leases_ahead::LeasesAhead;
+use crate::files::file_collector::FileCollector;
+use crate::files::intermediate_outputs::IntermediateOutputs;
+use crate::files::output_cache::CacheEviction;
+use crate::files::site_data::DataRequests;
+use crate::users::cancellation::{Cancellations, RunningTasks};
+use crate::users::delivery::Watcher;
+use crate::users::keys::LiveKeys;
+use crate::users::ownership::Person;
+use crate::users::retry::FailedTaskTimers;
+use crate::views::event_log::EventLog;
+use crate::views::history::TaskHistory;
 
 /// A request of a master to its driver.
 pub type Effect = Output<MasterEvent, LogRequest>;
@@ -184,10 +125,10 @@ pub struct Master {
     recovery: Option<Recovery>,
     fetches: ResultFetches<TaskId>,
     files: FileCollector,
-    disk: full_disk::OwnDisk,
-    full_sites: full_sites::FullSites,
-    too_large: too_large::TooLargeTasks,
-    streams: packed_streams::UnsentStreams,
+    disk: files::full_disk::OwnDisk,
+    full_sites: files::full_sites::FullSites,
+    too_large: attempts::too_large::TooLargeTasks,
+    streams: users::packed_streams::UnsentStreams,
     /// The timers after which failed tasks are dropped.
     failed_timers: FailedTaskTimers,
     live_keys: LiveKeys,
@@ -206,7 +147,7 @@ pub struct Master {
     queries: UserQueries,
     pools: PoolTracker,
     /// `None` where no view reads it, as in simulations.
-    activity: Option<Box<load_samples::ProjectActivity>>,
+    activity: Option<Box<views::load_samples::ProjectActivity>>,
     data_requests: DataRequests,
     intermediate_outputs: IntermediateOutputs,
     recall_timer: RecallTimer,
@@ -245,10 +186,10 @@ impl Master {
         Self {
             config,
             live_keys: LiveKeys::of(now, &state),
-            streams: packed_streams::UnsentStreams::of(&state),
-            disk: full_disk::OwnDisk::default(),
-            full_sites: full_sites::FullSites::default(),
-            too_large: too_large::TooLargeTasks::default(),
+            streams: users::packed_streams::UnsentStreams::of(&state),
+            disk: files::full_disk::OwnDisk::default(),
+            full_sites: files::full_sites::FullSites::default(),
+            too_large: attempts::too_large::TooLargeTasks::default(),
             state,
             journal: JournalPosition::new(lsn),
             event_log: EventLog::new(config.logged.is_some(), unlogged),

@@ -10,7 +10,7 @@ use muster_frontend::connect::find_master::{CONNECT_TIMEOUT, MasterLocation};
 use muster_frontend::{Client, ClientError};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::load_history::LoadHistory;
+use muster_proto::logs::load_history::LoadHistory;
 use muster_proto::wire::Overview;
 use muster_report::live::LiveProject;
 use muster_transport::clock::wall_ms;

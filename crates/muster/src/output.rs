@@ -19,7 +19,7 @@ pub use catalog_item::item_json;
 pub use confirm::confirm;
 pub use duration::{format_minutes, local_time};
 pub use missing_part::MissingPart;
-pub use muster_proto::shell::quote_line as shell_quote;
+pub use muster_proto::text::shell::quote_line as shell_quote;
 pub use on_done::run_on_done;
 pub use outcome_json::outcome_json;
 pub use pool_notes::print_pool_notes;

@@ -6,7 +6,6 @@
 
 mod catalog;
 mod compacting_journal;
-mod copies;
 mod discovery;
 mod event_log;
 mod foreman;
@@ -15,6 +14,7 @@ mod master_catalog;
 mod master_roles;
 mod offered_data;
 mod project_name;
+mod standby_driver;
 mod state;
 mod stopped_master;
 mod store_dir;
@@ -40,12 +40,12 @@ use muster_transport::endpoint::{EndpointError, LinkRate, Listener, listen};
 use muster_transport::identity::{Credentials, IdentityError};
 
 pub use catalog::{CatalogOptions, run_catalog};
-pub use copies::backup;
 pub use foreman::{ForemanOptions, ForemanRules, UrlPolicy, run_foreman};
 pub use master::{MasterOptions, MasterStart};
 pub use master_roles::{run_embedded_master, run_master};
 pub use muster_foreman::{SiteRules, SiteState};
 pub use muster_transfer::host_share::ShareDir;
+pub use standby_driver::backup;
 pub use state::host_name;
 pub use stopped_master::StoppedMaster;
 pub use store_dir::{OWNER_LINK, STORE_DIR, STORES_DIR, clean_stopped_foreman};

@@ -16,7 +16,7 @@ use std::time::Duration;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
 use muster_proto::Span;
-use muster_proto::quantity::parse_span;
+use muster_proto::text::quantity::parse_span;
 use muster_transport::clock::wall_ms;
 use rustix::process::{Resource, getrlimit};
 

@@ -1,6 +1,6 @@
 //! The part of a job's script that runs the user's prolog.
 
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 
 use crate::Definition;
 

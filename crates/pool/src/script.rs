@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 
 use crate::prolog::{login_lines, prolog_lines};
 use crate::{BatchSystem, Definition, Job};

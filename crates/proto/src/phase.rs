@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What happens to a task at present. It is finer than a [`TaskState`](crate::task_record::TaskState).
+/// What happens to a task at present. It is finer than a [`TaskState`](crate::logs::task_record::TaskState).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {

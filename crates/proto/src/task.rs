@@ -451,8 +451,9 @@ impl OutputFile {
     pub fn overlaps(&self, name: &RelPath) -> bool {
         let pairs = self.name.parts().zip(name.parts());
         let mut pairs = pairs.take_while(|(pattern, _)| *pattern != "**");
-        pairs
-            .all(|(pattern, part)| pattern == part || crate::glob::matches_file_name(pattern, part))
+        pairs.all(|(pattern, part)| {
+            pattern == part || crate::text::glob::matches_file_name(pattern, part)
+        })
     }
 }
 

@@ -16,11 +16,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::io::{self, BufRead};
 
-use muster_proto::load_history::LoadHistory;
-use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::load_history::LoadHistory;
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
 
 pub use buckets::{Buckets, Slots};
-pub use muster_proto::event::Event;
+pub use muster_proto::logs::event::Event;
 pub use pools::{PoolSizes, pool_label};
 pub use run_times::RunTimes;
 

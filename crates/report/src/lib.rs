@@ -13,7 +13,6 @@
 
 pub mod amounts;
 pub mod charts;
-pub mod csv;
 pub mod history;
 pub mod live;
 pub mod markup;
@@ -26,4 +25,4 @@ pub mod text_table;
 pub mod timeline;
 pub mod validation;
 
-pub use muster_proto::escape;
+pub use muster_proto::text::{csv, escape};

@@ -13,9 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use muster_proto::TaskId;
-use muster_proto::load_history::{LoadHistory, LoadSample};
+use muster_proto::logs::load_history::{LoadHistory, LoadSample};
+use muster_proto::logs::task_record::{TaskRecord, without_numbers};
 use muster_proto::phase::PhaseCounts;
-use muster_proto::task_record::{TaskRecord, without_numbers};
 use muster_proto::wire::{Overview, SiteActivity, StatusReply, SubmitProgress};
 
 use crate::amounts::{about, count, number};

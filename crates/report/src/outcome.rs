@@ -1,8 +1,8 @@
 //! Describes outcomes of tasks in words.
 
-pub use muster_proto::failure_text::describe_failure;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
-use muster_proto::task_record::TaskRecord;
+pub use muster_proto::text::failure_text::describe_failure;
 
 use crate::escape::escape_control;
 

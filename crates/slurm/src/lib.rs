@@ -38,7 +38,7 @@ use anyhow::{Result, bail};
 use clap::Parser;
 use clap::error::{ContextKind, ErrorKind};
 pub use muster_node::host::SLURM_COMMANDS as NAMES;
-use muster_proto::escape::escape_lines;
+use muster_proto::text::escape::escape_lines;
 pub use sbatch::read_directives;
 
 /// The argument behind which the program names one of these commands to itself.

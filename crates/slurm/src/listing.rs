@@ -7,8 +7,8 @@ use std::rc::Rc;
 use anyhow::{Context as _, Result};
 use muster_frontend::Client;
 use muster_proto::TaskId;
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::outcome::{Failure, Resource};
-use muster_proto::task_record::{TaskRecord, TaskState};
 
 use crate::allocation::Allocation;
 use crate::batch::ScriptEnd;

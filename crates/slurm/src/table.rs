@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use anyhow::{Context as _, Result};
 use clap::Args;
-use muster_proto::escape::escape_control;
 use muster_proto::os_text;
+use muster_proto::text::escape::escape_control;
 
 /// A field of rows of type `R`: a column that a format can ask for.
 pub struct Field<R> {

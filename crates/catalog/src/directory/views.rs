@@ -99,6 +99,6 @@ fn matches(pattern: &Pattern, name: &str) -> bool {
     match pattern {
         Pattern::All => true,
         Pattern::Prefix(prefix) => name.starts_with(prefix),
-        Pattern::Glob(glob) => muster_proto::glob::matches_wildcards(glob, name),
+        Pattern::Glob(glob) => muster_proto::text::glob::matches_wildcards(glob, name),
     }
 }

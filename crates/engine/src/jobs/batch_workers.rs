@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use muster_proto::counted::Counted;
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 
 /// Begins the names of the counted resources that tie jobs to their factories.
 pub const OPTIONS_RESOURCE: &str = "options-";

@@ -485,7 +485,7 @@ fn end_of(ended: EndedTask) -> JobEnd {
     for name in &ended.downloaded.left_out {
         let warning = format!(
             "muster: warning: {} stays at the worker: it is a socket, pipe, device or a link that leads elsewhere\n",
-            muster_proto::escape::escape_control(name)
+            muster_proto::text::escape::escape_control(name)
         );
         stderr.extend(warning.as_bytes());
     }

@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::escape::escape_control;
+use muster_proto::text::escape::escape_control;
 use muster_workflow::makeflow::up_to_date::RuleStatus;
 use muster_workflow::makeflow::{Graph, Makeflow, Schedule};
 use rustix::process::Signal;

@@ -3,7 +3,7 @@
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 use muster_proto::{Resources, Span};
 use muster_workflow::makeflow::directories::directories_above;
 use muster_workflow::makeflow::up_to_date::context_below;

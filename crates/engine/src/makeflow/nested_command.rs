@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 use muster_workflow::makeflow::log::name_hash;
 use muster_workflow::makeflow::{Action, Makeflow};
 

@@ -6,7 +6,7 @@ use muster_frontend::FileError;
 use muster_frontend::describe::sandbox_path::local_path;
 use muster_node::runtime::SystemError;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::escape::escape_control;
+use muster_proto::text::escape::escape_control;
 use muster_workflow::makeflow::directories::{directories_above, made_directory};
 use muster_workflow::makeflow::log::{RuleState, begin_line};
 use muster_workflow::makeflow::up_to_date::{RuleStatus, stamp_of_directories, stamp_of_inputs};

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::escape::escape_control;
+use muster_proto::text::escape::escape_control;
 
 use crate::jobs::{BlockEvent, Blocks, Compute, Job, JobEnd};
 use crate::{Place, Reporter};

@@ -7,9 +7,9 @@ use std::ops::ControlFlow;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
-use muster_proto::glob::matches_file_name;
 use muster_proto::limits::PATH_BYTES_MAX;
 use muster_proto::os_text;
+use muster_proto::text::glob::matches_file_name;
 use rustix::fs::{FileType, Mode, OFlags, ResolveFlags};
 use rustix::io::Errno;
 

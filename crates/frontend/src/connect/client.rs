@@ -15,8 +15,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use muster_proto::limits::BATCH_MAX;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task::FileRef;
-use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{
     CancelTasks, CancelWaiting, Delivered, Demand, DrainChange, DrainWindow, Drains, Explain,

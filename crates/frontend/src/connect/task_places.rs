@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
-use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::wire::WorkerPage;
 use muster_proto::{Span, TaskId};
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use muster_proto::limits::RANGES_MAX;
-use muster_proto::task_record::TaskState;
+use muster_proto::logs::task_record::TaskState;
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::{ExplainSubject, ReleaseKeys, TaskGroup};
 use muster_proto::{Digest, TaskId};

@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use muster_proto::escape::escape_control;
 use muster_proto::os_text;
 use muster_proto::outcome::RunResult;
-use muster_proto::shell::single_quote;
 use muster_proto::task::OutputLocation;
+use muster_proto::text::escape::escape_control;
+use muster_proto::text::shell::single_quote;
 
 use crate::StreamContents;
 use crate::describe::sandbox_path::local_path;

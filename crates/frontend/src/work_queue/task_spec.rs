@@ -179,7 +179,7 @@ fn quote(word: &str) -> Result<String, CallError> {
     if word.contains('\0') {
         return Err(CallError::invalid(format!("{word:?} contains a NUL byte")));
     }
-    Ok(muster_proto::shell::quote(word))
+    Ok(muster_proto::text::shell::quote(word))
 }
 
 fn return_when(flags: i32) -> ReturnWhen {

@@ -2,7 +2,7 @@
 
 use muster_master::LogRequest;
 use muster_proto::limits::FAILED_TASK_AGE_MAX;
-use muster_proto::task_record::TaskState;
+use muster_proto::logs::task_record::TaskState;
 use muster_proto::wire::KnownState::{Cancelled, Done, Failed, Open};
 use muster_proto::wire::{Explain, ExplainSubject, Frame, QueryStates};
 use muster_proto::{Role, TaskId};

@@ -1,6 +1,6 @@
 //! Draws the pages of `muster top`.
 
-use muster_proto::task_record::TaskRecord;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::wire::{SubmitProgress, pool_of_worker};
 use muster_report::amounts::{bytes, count, seconds, share};
 use muster_report::escape::escape_control;

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use muster_proto::task_record::TaskRecord;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::wire::{LinkStatus, WorkerInfo, WorkerKey, WorkerPage, WorkerTask};
 use muster_proto::{Span, TaskId};
 use muster_report::live::LiveProject;

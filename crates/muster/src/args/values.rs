@@ -3,7 +3,7 @@
 use clap::builder::{OsStringValueParser, TypedValueParser};
 pub use muster_frontend::describe::task_options::values::parse_name;
 use muster_proto::os_text;
-pub use muster_proto::quantity::{
+pub use muster_proto::text::quantity::{
     parse_bytes as parse_size, parse_cores, parse_memory, parse_span,
 };
 

@@ -8,7 +8,7 @@ use include_dir::{Dir, include_dir};
 use muster_frontend::records::dirs;
 use muster_frontend::{Client, FileError, TaskRange};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::wire::{ExplainSubject, StandbyState};
 use muster_proto::{Digest, TaskId};
 use muster_report::escape::escape_control;

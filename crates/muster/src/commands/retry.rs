@@ -20,7 +20,7 @@ use muster_frontend::records::remembered_submits::{RememberedSubmit, RememberedS
 use muster_frontend::records::submitted_tasks::{RunPart, SubmitRecorder, add_to_run};
 use muster_frontend::{Client, TaskRange, to_ranges};
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
-use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{OptionChanges, QueueSize};
 use muster_proto::{Span, TaskId};

@@ -11,7 +11,7 @@ use muster_frontend::records::dirs;
 use muster_node::daemon::task_log_files;
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::site_task::SiteTask;
+use muster_proto::logs::site_task::SiteTask;
 use muster_report::amounts::{count, number};
 use muster_report::escape::escape_control;
 use muster_report::table::Table;

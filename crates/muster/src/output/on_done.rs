@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use muster_proto::diagnostic::ExitCode;
-use muster_proto::shell::BASH_OR_SH;
+use muster_proto::text::shell::BASH_OR_SH;
 
 /// Runs `command` as a command line, with the exit code in `MUSTER_EXIT`, unless the user has interrupted the wait.
 pub fn run_on_done(command: Option<&str>, exit: ExitCode) {

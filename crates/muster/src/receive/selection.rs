@@ -3,7 +3,7 @@
 use muster_frontend::records::submitted_tasks::SubmitHistory;
 use muster_frontend::{Client, TaskRange};
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::task_record::TaskRecord;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
 use muster_proto::wire::{KnownState, StateRange};
 use muster_proto::{MasterId, Role, TaskId};

@@ -13,9 +13,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use muster_master::{LISTED_MAX, LogEntry, LogEvent};
-use muster_proto::event::Event;
-use muster_proto::load_history::{LoadHistory, LoadSample};
-use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::event::Event;
+use muster_proto::logs::load_history::{LoadHistory, LoadSample};
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::wire::{PoolSize, PoolSummary};
 use muster_proto::{Lsn, TaskId};
 use muster_transport::clock::wall_ms;

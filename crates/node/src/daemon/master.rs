@@ -16,12 +16,12 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::compacting_journal::{JournalHistory, OpenedState, open_state};
-use super::copies::copy_role::{CopyRole, RoleFile};
-use super::copies::primary::{PrimarySetup, PrimaryTasks};
 use super::discovery::CatalogSession;
 use super::event_log::{self, EventLog, EventLogHandle};
 use super::master_catalog::MasterCatalog;
 use super::master_roles::{MasterKind, RoleContext};
+use super::standby_driver::copy_role::{CopyRole, RoleFile};
+use super::standby_driver::primary::{PrimarySetup, PrimaryTasks};
 use super::{
     DRAIN_TIMEOUT, DaemonError, DaemonOptions, Discovery, open_acceptor, report_ready, state,
 };

@@ -9,11 +9,11 @@ use muster_proto::{Epoch, MasterId};
 use muster_standby::PrimaryConfig;
 use muster_transport::identity::Credentials;
 
-use super::copies::primary::PrimaryTasks;
 use super::discovery::{self, CatalogSession};
 use super::master::{MasterOptions, PrimaryStart};
 use super::master_roles::MasterKind;
 use super::project_name::{self, ANSWER_TIMEOUT, Registered};
+use super::standby_driver::primary::PrimaryTasks;
 use super::{DaemonError, OBSERVE_INTERVAL};
 use crate::catalog::Client;
 use crate::catalog::find_project::{find_primary, has_standby};

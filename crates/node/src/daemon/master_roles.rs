@@ -5,9 +5,9 @@ use std::pin::Pin;
 
 use tokio::sync::watch;
 
-use super::copies::copy_role::{CopyRole, RoleFile};
-use super::copies::standby::run_standby;
 use super::master::{MasterOptions, MasterStart, PrimaryEnd, PrimaryStart, run_primary};
+use super::standby_driver::copy_role::{CopyRole, RoleFile};
+use super::standby_driver::standby::run_standby;
 use super::{DaemonError, PortFile, embedded_runtime, runtime, state};
 use crate::driver::listen_for_shutdown;
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use muster_foreman::{Spool, SpoolEvent};
 use muster_proto::Digest;
-use muster_proto::failure_text::binary_bytes;
 use muster_proto::task::FileRef;
+use muster_proto::text::failure_text::binary_bytes;
 use muster_store::publish::{create_dirs, sync};
 use muster_store::{ContentError, ContentStore, Durability, FileSystemKind};
 

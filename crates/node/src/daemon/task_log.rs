@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 
-use muster_proto::site_task::SiteTask;
+use muster_proto::logs::site_task::SiteTask;
 use muster_transport::clock::wall_ms;
 
 /// Hands tasks to the thread that writes them.

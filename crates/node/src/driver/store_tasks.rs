@@ -5,10 +5,10 @@ use std::io::{self, Read};
 use std::sync::Arc;
 use std::time::Duration;
 
-use muster_proto::failure_text::binary_bytes;
 use muster_proto::machine::{StoreEvent, StoreRequest};
 use muster_proto::space::DiskSpace;
 use muster_proto::task::FileRef;
+use muster_proto::text::failure_text::binary_bytes;
 use muster_proto::{Digest, Span, Time};
 use muster_store::{ContentError, ContentStore};
 use muster_transfer::StoreHandle;

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use muster_pool::systems::{CommandLine, Input};
-use muster_proto::shell::quote_line;
+use muster_proto::text::shell::quote_line;
 
 use crate::host::real_program;
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 use tempfile::TempDir;
 
 use crate::host::{is_batch_job, real_program, variable};

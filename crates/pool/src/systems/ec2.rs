@@ -1,7 +1,7 @@
 //! Amazon EC2, through the `aws` program. A job is an instance. It shares no disk with the foreman:
 //! its user data fetch the program, and hold a one-time token for the worker's identity.
 
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 use serde_json::{Value, json};
 
 use super::{CommandLine, Submission};

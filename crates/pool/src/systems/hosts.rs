@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 
 use super::{CommandLine, Input, ListCommand, Submission};
 use crate::{BatchSystem, Definition, ENDED_MAX, Job, ListedJob, ListedState};

@@ -1,6 +1,6 @@
 //! OpenPBS and PBS Professional, after qsub(1B), qstat(1B), qselect(1B) and pbsdsh(1B).
 
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 
 use super::{CommandLine, Submission, is_number};
 use crate::{Definition, JobFiles, JobId, ListedJob, ListedState};

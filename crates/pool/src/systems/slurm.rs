@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 
 use super::{CommandLine, ListCommand, Submission, is_number};
 use crate::{Definition, Job, JobFiles, JobId, ListedJob, ListedState};

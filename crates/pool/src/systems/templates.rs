@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::shell::quote;
+use muster_proto::text::shell::quote;
 
 use super::{CommandLine, Submission};
 use crate::{Definition, Job, JobNumber, ListedJob, ListedState};

@@ -622,7 +622,7 @@ pub enum ExplainSubject {
     Task(TaskId),
     /// Contents: where they are, who needs them, how often they were moved.
     File(Digest),
-    /// The tasks from the first number to the last: a [`TaskRecord`](crate::task_record::TaskRecord) in a line of JSON for
+    /// The tasks from the first number to the last: a [`TaskRecord`](crate::logs::task_record::TaskRecord) in a line of JSON for
     /// each, in order, as many as one reply has room for. Only their master knows.
     Tasks(TaskId, TaskId),
 }

@@ -7,7 +7,7 @@ use super::bounds::{Bounded, is_line};
 use super::workers::{WorkerKey, WorkerPage};
 use crate::ids::{MasterId, TaskId};
 use crate::limits::{NAME_BYTES_MAX, RANGES_MAX, TEXT_BYTES_MAX};
-use crate::load_history::LoadSample;
+use crate::logs::load_history::LoadSample;
 use crate::phase::Phase;
 use crate::tagged_fields;
 use crate::task_set::TaskRange;
@@ -64,7 +64,7 @@ pub enum Answer {
     Overview(Box<Overview>),
     /// A page of workers.
     Workers(Box<WorkerPage>),
-    /// A [`TaskRecord`](crate::task_record::TaskRecord) in a line of JSON for each task, in order.
+    /// A [`TaskRecord`](crate::logs::task_record::TaskRecord) in a line of JSON for each task, in order.
     Tasks(Vec<String>),
     /// The size of each group, and the record of its first task.
     Failures(Vec<(u64, String)>),

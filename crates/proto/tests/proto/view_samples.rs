@@ -1,6 +1,6 @@
 //! Frames that views use.
 
-use muster_proto::load_history::LoadSample;
+use muster_proto::logs::load_history::LoadSample;
 use muster_proto::phase::{Phase, PhaseCounts};
 use muster_proto::wire::{
     ActiveTask, Activity, ActivitySummary, Answer, EventLines, Frame, FrameKind, Inspect,

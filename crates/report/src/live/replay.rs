@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::PhaseCounts;
-use muster_proto::task_record::{TaskRecord, TaskState};
 use muster_proto::wire::{ActivitySummary, LinkStatus, Load, PoolSummary, StatusReply};
 use muster_proto::{Peer, Role, TaskId};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_proto::load_history::LoadSample;
+use muster_proto::logs::load_history::LoadSample;
 use muster_proto::phase::PhaseCounts;
 
 use super::LiveProject;

@@ -1,7 +1,7 @@
 //! The tables about sites, pools and workers that pages and terminals share.
 
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
-use muster_proto::task_record::TaskRecord;
 use muster_proto::wire::{
     CacheStatus, PoolTime, SiteActivity, StatusReply, SubmitProgress, WorkerInfo, pool_of_worker,
 };

@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use muster_proto::Span;
-use muster_proto::quantity::{self, QuantityError};
+use muster_proto::text::quantity::{self, QuantityError};
 
 /// A length of time, at most a century.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

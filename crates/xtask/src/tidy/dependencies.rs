@@ -54,8 +54,9 @@ const ASYNC_ALLOWED: [&str; 12] = [
 ];
 
 /// Packages, and what each may not link, however indirectly.
-const UNLINKED: [(&str, &str); 4] = [
+const UNLINKED: [(&str, &str); 5] = [
     ("muster-engine", "clap"),
+    ("muster-engine", "muster-sim"),
     ("muster-monitor", "clap"),
     ("muster-node", "muster-frontend"),
     ("muster-slurm", "muster-report"),

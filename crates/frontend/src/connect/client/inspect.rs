@@ -5,9 +5,9 @@
 use std::sync::atomic::Ordering;
 
 use muster_proto::TaskId;
-use muster_proto::load_history::LoadSample;
+use muster_proto::logs::load_history::LoadSample;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
-use muster_proto::task_record::TaskRecord;
 use muster_proto::wire::{
     Answer, EventLines, Inspect, LogPosition, Overview, Question, WorkerPage,
 };

@@ -2,8 +2,8 @@
 
 use muster_proto::certificates::PEOPLE;
 use muster_proto::limits::RANGES_MAX;
+use muster_proto::logs::task_record::TaskState;
 use muster_proto::numbering::{IssuedRange, Numbering, TaskIdentity};
-use muster_proto::task_record::TaskState;
 use muster_proto::task_set::{TaskSet, tasks_of};
 use muster_proto::wire::{
     DescribeQueue, Explain, ExplainSubject, KnownState, QueryStates, QueueInfo, QueueSize,

@@ -6,7 +6,7 @@
 //!
 //! The exact text is part of stored data: job logs and the digests of tasks contain it.
 
-use muster_proto::shell::single_quote;
+use muster_proto::text::shell::single_quote;
 
 use super::script::Context;
 

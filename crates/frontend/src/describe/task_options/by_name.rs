@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use muster_proto::quantity::parse_cores;
+use muster_proto::text::quantity::parse_cores;
 use muster_proto::{Span, os_text};
 
 use super::values::{

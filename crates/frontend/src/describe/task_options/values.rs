@@ -5,8 +5,8 @@ use muster_proto::allocation::AllocationMode;
 use muster_proto::counted::Counted;
 use muster_proto::limits::COUNTED_MAX;
 use muster_proto::peer::is_name;
-use muster_proto::quantity::{self, BYTES_MAX, InvalidValue, SPAN_MAX};
 use muster_proto::task::Algorithm;
+use muster_proto::text::quantity::{self, BYTES_MAX, InvalidValue, SPAN_MAX};
 
 /// The multiple of `speculate` without a value.
 pub const SPECULATE_DEFAULT: &str = "2";

@@ -9,7 +9,7 @@ use muster_proto::TaskId;
 use muster_proto::certificates::person_of;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
-use muster_proto::task_record::TaskRecord;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
 use muster_report::escape::escape_control;
 use muster_transport::identity::{IdentityError, Member};

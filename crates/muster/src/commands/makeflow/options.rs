@@ -7,7 +7,7 @@ use muster_engine::Unsupported;
 use muster_engine::makeflow::{CleanWhat, Language, MakeflowOptions, default_log};
 use muster_frontend::describe::arguments::Shell;
 use muster_node::host;
-use muster_proto::shell::quote_line;
+use muster_proto::text::shell::quote_line;
 use muster_workflow::makeflow::Collection;
 
 use super::other_options::OtherOptions;

@@ -4,8 +4,8 @@ use muster_frontend::describe::ensemble::TaskDependency;
 use muster_frontend::{Client, to_ranges};
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task::{Dependency, DependencyKind};
-use muster_proto::task_record::TaskRecord;
 use muster_proto::task_set::{TaskSet, tasks_of};
 
 use super::NewNumbers;

@@ -16,7 +16,7 @@ use muster_frontend::submit::submit_ensemble::{
 };
 use muster_proto::TaskId;
 use muster_proto::diagnostic::CommandError;
-use muster_proto::task_record::TaskRecord;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::tasks_of;
 use muster_proto::wire::OptionChanges;
 use muster_report::escape::escape_control;

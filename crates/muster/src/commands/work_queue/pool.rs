@@ -17,8 +17,8 @@ use muster_node::runtime::SystemError;
 use muster_pool::{BatchSystem, Definition, Desired};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, ExitCode};
-use muster_proto::escape::escape_control;
-use muster_proto::shell::quote;
+use muster_proto::text::escape::escape_control;
+use muster_proto::text::shell::quote;
 
 use muster_transport::clock::wall_ms;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use muster_proto::TaskId;
-use muster_proto::task_record::TaskRecord;
+use muster_proto::logs::task_record::TaskRecord;
 
 /// The places of the lines of ended tasks, the times of submits, and the new numbers of tasks that run again.
 #[derive(Debug, Default)]

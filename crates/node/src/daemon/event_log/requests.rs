@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use muster_master::{LISTED_MAX, LogQuestion, LogReply, LogRequest};
 use muster_proto::TaskId;
 use muster_proto::limits::BODY_BYTES_MAX;
-use muster_proto::task_record::TaskRecord;
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::wire::{Answer, ExplainReply, Frame, InspectReply};
 
 use super::{EventLog, to_line};

@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use muster_proto::event::Event;
 use muster_proto::limits::BODY_BYTES_MAX;
-use muster_proto::load_history::{LoadHistory, LoadSample};
-use muster_proto::task_record::{TaskRecord, TaskState};
+use muster_proto::logs::event::Event;
+use muster_proto::logs::load_history::{LoadHistory, LoadSample};
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
 
 /// A fold of the log, of bounded size.
 #[derive(Debug, Default)]

@@ -1,7 +1,7 @@
 //! The page of one task.
 
+use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::phase::Phase;
-use muster_proto::task_record::TaskRecord;
 
 use super::address;
 use crate::amounts::{bytes, count, seconds};

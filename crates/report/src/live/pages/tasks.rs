@@ -1,8 +1,8 @@
 //! The list of a project's tasks.
 
 use muster_proto::TaskId;
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
 use muster_proto::phase::Phase;
-use muster_proto::task_record::{TaskRecord, TaskState};
 
 use super::{address, alert, choice, link, search_form, value_of};
 use crate::amounts::count;

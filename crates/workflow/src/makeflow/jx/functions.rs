@@ -190,7 +190,7 @@ fn of_texts(name: &str, values: &[Value], decimals: Decimals) -> Option<Result<V
             let bytes = text.len() + 3 * text.matches('\'').count();
             limits::TEXT_BYTES
                 .check(bytes)
-                .map(|()| muster_proto::shell::single_quote(text).into())
+                .map(|()| muster_proto::text::shell::single_quote(text).into())
         }
         ("len", [Value::String(text)]) => Ok(text.chars().count().into()),
         ("ceil", [Value::Number(number)]) => {

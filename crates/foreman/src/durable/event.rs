@@ -1,0 +1,103 @@
+//! The events of a foreman's journal.
+//!
+//! A record is `kind u8 | schema u8 | payload in postcard`, as in a master's journal.
+
+use std::sync::Arc;
+
+use muster_proto::machine::{InvalidRecord, Record};
+use muster_proto::outcome::RunResult;
+use muster_proto::record::{PLAIN, TAGGED, read, write};
+use muster_proto::task::FileRef;
+use muster_proto::wire::ProjectInfo;
+use muster_proto::{AttemptId, Digest, Epoch, MasterId, Peer};
+use serde::{Deserialize, Serialize};
+
+/// A fact that a restarted foreman could not learn again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SpoolEvent {
+    /// This parent brings the tasks of this master.
+    Met(MasterId, Peer),
+    /// Results that are acknowledged to children once this is durable.
+    Spooled(Vec<SpooledResult>),
+    /// Results that the parent has made durable, or does not want.
+    Released(Vec<AttemptId>),
+    /// A child may hold leases from now on.
+    Leased(Peer),
+    /// A child holds no leases any more.
+    Cleared(Peer),
+    /// Files are retained for this master.
+    Kept(MasterId, Vec<FileRef>),
+    /// Files are not retained for this master any more.
+    Freed(MasterId, Vec<Digest>),
+    /// This process of a master has been linked, in this epoch.
+    Process(MasterId, Epoch, u64),
+    /// The project of a master.
+    Project(ProjectInfo),
+}
+
+/// A result in the spool.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SpooledResult {
+    /// The attempt.
+    pub attempt: AttemptId,
+    /// The result; its files are in the store.
+    pub ran: Arc<RunResult>,
+}
+
+impl SpooledResult {
+    /// An upper bound of its bytes in a record.
+    pub(crate) fn weight(&self) -> usize {
+        self.ran.weight() + 40
+    }
+}
+
+impl Record for SpoolEvent {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        match self {
+            SpoolEvent::Met(master, parent) => write(buffer, (1, PLAIN), &(master, parent)),
+            SpoolEvent::Spooled(results) => write(buffer, (2, TAGGED), results),
+            SpoolEvent::Released(attempts) => write(buffer, (3, PLAIN), attempts),
+            SpoolEvent::Leased(peer) => write(buffer, (4, PLAIN), peer),
+            SpoolEvent::Cleared(peer) => write(buffer, (5, PLAIN), peer),
+            SpoolEvent::Kept(master, files) => write(buffer, (6, PLAIN), &(master, files)),
+            SpoolEvent::Freed(master, files) => write(buffer, (7, PLAIN), &(master, files)),
+            SpoolEvent::Project(project) => write(buffer, (9, PLAIN), project),
+            SpoolEvent::Process(master, epoch, process) => {
+                write(buffer, (8, PLAIN), &(master, epoch, process));
+            }
+        }
+    }
+
+    fn files(&self) -> Vec<Digest> {
+        if let SpoolEvent::Spooled(results) = self {
+            results
+                .iter()
+                .flat_map(|it| it.ran.files())
+                .map(|file| file.digest)
+                .collect()
+        } else if let SpoolEvent::Kept(_, files) = self {
+            files.iter().map(|file| file.digest).collect()
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, InvalidRecord> {
+        let [kind, schema, payload @ ..] = bytes else {
+            return Err(InvalidRecord::Malformed);
+        };
+        match (*kind, *schema) {
+            (1, 1) => read(payload).map(|(master, parent)| SpoolEvent::Met(master, parent)),
+            (2, TAGGED) => read(payload).map(SpoolEvent::Spooled),
+            (3, 1) => read(payload).map(SpoolEvent::Released),
+            (4, 1) => read(payload).map(SpoolEvent::Leased),
+            (5, 1) => read(payload).map(SpoolEvent::Cleared),
+            (6, 1) => read(payload).map(|(master, files)| SpoolEvent::Kept(master, files)),
+            (7, 1) => read(payload).map(|(master, files)| SpoolEvent::Freed(master, files)),
+            (8, 1) => read(payload)
+                .map(|(master, epoch, process)| SpoolEvent::Process(master, epoch, process)),
+            (9, 1) => read(payload).map(SpoolEvent::Project),
+            (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
+        }
+    }
+}

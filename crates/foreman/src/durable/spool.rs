@@ -1,0 +1,127 @@
+//! The durable state of a foreman: results that it has acknowledged, and the masters they belong to.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::sync::Arc;
+
+use muster_proto::batch::cut;
+use muster_proto::machine::RecordedState;
+use muster_proto::outcome::RunResult;
+use muster_proto::task::FileRef;
+use muster_proto::wire::ProjectInfo;
+use muster_proto::{AttemptId, Digest, Epoch, MasterId, Peer};
+
+use crate::durable::event::{SpoolEvent, SpooledResult};
+
+/// The most bytes that a retained file takes in a record.
+const FILE_REF_BYTES: usize = 48;
+
+/// The durable state of a foreman: the fold of its journal.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Spool {
+    /// Results that no parent has acknowledged.
+    pub results: BTreeMap<AttemptId, Arc<RunResult>>,
+    /// The parent that brings each master's tasks.
+    pub masters: BTreeMap<MasterId, Peer>,
+    /// The last process of each master: its epoch, and the number that it has drawn.
+    pub processes: BTreeMap<MasterId, (Epoch, u64)>,
+    /// The project of each master, if it was told.
+    pub projects: BTreeMap<MasterId, ProjectInfo>,
+    /// Children that may hold leases.
+    pub lessees: HashSet<Peer>,
+    /// Files that are retained for a master, with their lengths.
+    pub retained: BTreeMap<(MasterId, Digest), u64>,
+}
+
+impl Spool {
+    /// Returns the files of which the foreman may have the only copy.
+    pub fn files(&self) -> BTreeSet<Digest> {
+        let of_results = self
+            .results
+            .values()
+            .flat_map(|ran| ran.files())
+            .map(|file| file.digest);
+        of_results
+            .chain(self.retained.keys().map(|(_, digest)| *digest))
+            .collect()
+    }
+
+    /// Applies an event. The same events give the same spool.
+    pub fn apply(&mut self, event: &SpoolEvent) {
+        match event {
+            SpoolEvent::Met(master, parent) => {
+                self.masters.insert(*master, parent.clone());
+            }
+            SpoolEvent::Process(master, epoch, process) => {
+                self.processes.insert(*master, (*epoch, *process));
+            }
+            SpoolEvent::Project(project) => {
+                self.projects.insert(project.master, project.clone());
+            }
+            SpoolEvent::Spooled(results) => {
+                for result in results {
+                    self.results.insert(result.attempt, result.ran.clone());
+                }
+            }
+            SpoolEvent::Released(attempts) => {
+                for attempt in attempts {
+                    self.results.remove(attempt);
+                }
+            }
+            SpoolEvent::Leased(peer) => {
+                self.lessees.insert(peer.clone());
+            }
+            SpoolEvent::Cleared(peer) => {
+                self.lessees.remove(peer);
+            }
+            SpoolEvent::Kept(master, files) => {
+                let files = files
+                    .iter()
+                    .map(|file| ((*master, file.digest), file.bytes));
+                self.retained.extend(files);
+            }
+            SpoolEvent::Freed(master, files) => {
+                for digest in files {
+                    self.retained.remove(&(*master, *digest));
+                }
+            }
+        }
+    }
+}
+
+impl RecordedState for Spool {
+    type Record = SpoolEvent;
+
+    fn to_records(&self) -> Vec<SpoolEvent> {
+        let masters = self.masters.iter();
+        let met = masters.map(|(master, parent)| SpoolEvent::Met(*master, parent.clone()));
+        let results = self.results.iter().map(|(attempt, ran)| SpooledResult {
+            attempt: *attempt,
+            ran: Arc::clone(ran),
+        });
+        let results = cut(results, SpooledResult::weight).into_iter();
+        let lessees: BTreeSet<&Peer> = self.lessees.iter().collect();
+        let mut retained: BTreeMap<MasterId, Vec<FileRef>> = BTreeMap::new();
+        for ((master, digest), bytes) in &self.retained {
+            let (digest, bytes) = (*digest, *bytes);
+            let files = retained.entry(*master).or_default();
+            files.push(FileRef { digest, bytes });
+        }
+        let kept = retained.into_iter().flat_map(|(master, files)| {
+            let batches = cut(files, |_| FILE_REF_BYTES).into_iter();
+            batches.map(move |files| SpoolEvent::Kept(master, files))
+        });
+        let processes = self.processes.iter();
+        let processes = processes
+            .map(|(master, (epoch, process))| SpoolEvent::Process(*master, *epoch, *process));
+        met.chain(processes)
+            .chain(self.projects.values().cloned().map(SpoolEvent::Project))
+            .chain(results.map(SpoolEvent::Spooled))
+            .chain(lessees.into_iter().cloned().map(SpoolEvent::Leased))
+            .chain(kept)
+            .collect()
+    }
+
+    fn apply(&mut self, event: &SpoolEvent) {
+        Spool::apply(self, event);
+    }
+}

@@ -1,0 +1,313 @@
+//! Continues interrupted tasks from their checkpoints (M13).
+//!
+//! A program ends with [`GO_ON`] to be started again, or is stopped: by its worker, its site, a fast
+//! abort or its interval. Its worker reports a snapshot, which replaces the task's previous one. The
+//! task keeps its slot while the files arrive, and runs again without being charged.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use muster_proto::limits::BODY_BYTES_MAX;
+use muster_proto::machine::Deadline;
+use muster_proto::outcome::{CapturedStream, Failure, Loss, OutcomeKind, ReturnedFile, RunResult};
+use muster_proto::task::{
+    Checkpoint, GO_ON, InputFile, InputKind, OutputFile, OutputLocation, ReturnWhen, Template,
+};
+use muster_proto::{AttemptId, AttemptNo, RelPath, Span, TaskId, Time};
+
+use crate::attempts::leases::TaskStage;
+use crate::views::history::TaskEvent;
+use crate::views::task_list::LogEvent;
+use crate::{DurableState, Effect, Master, MasterEvent, OpenTask};
+
+/// The live state of interrupted tasks.
+#[derive(Debug, Default)]
+pub(crate) struct Continuations {
+    /// Tasks that keep their slot while their snapshot arrives.
+    pub holding: BTreeSet<TaskId>,
+    /// Tasks that have asked to be continued without progress, by the end of their back-off.
+    delayed: BTreeSet<(Time, TaskId)>,
+}
+
+impl Continuations {
+    /// Returns the end of the first back-off.
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.delayed.first().map(|(at, _)| Deadline {
+            at: *at,
+            why: "a task without a new checkpoint runs again",
+        })
+    }
+
+    /// Whether a task waits for the end of its back-off.
+    pub fn is_delayed(&self, task: TaskId) -> bool {
+        self.delayed.iter().any(|(_, delayed)| *delayed == task)
+    }
+}
+
+impl Master {
+    /// Whether the result of an attempt only interrupts its task.
+    pub(crate) fn is_interruption(&self, task: TaskId, ran: &RunResult) -> bool {
+        ran.is_interrupted()
+            && self
+                .state
+                .described(task)
+                .is_some_and(|(template, _)| template.checkpoint)
+    }
+
+    /// Records what an interrupted attempt has saved, and lets its task run again.
+    ///
+    /// # Errors
+    /// The task cannot be continued.
+    pub(crate) fn continue_task(
+        &mut self,
+        now: Time,
+        attempt: AttemptId,
+        ran: &RunResult,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), Failure> {
+        let task = attempt.key.task;
+        let Some((template, open)) = self.state.described(task) else {
+            return Ok(());
+        };
+        let named = named_files(template, open)
+            .next()
+            .map(|file| file.name.clone());
+        let (next, has_saved) = next_checkpoint(template, open, ran);
+        self.record_checkpoint(task, next, out)?;
+        let live = self.live_tasks.or_default(task);
+        live.stage = TaskStage::Ready;
+        let mut delay = None;
+        if has_saved {
+            // A task that runs for months may lose any number of workers.
+            (live.stalls, live.losses, live.worker_ends) = Default::default();
+        } else if let (Some(named), Err(Failure::Exit(GO_ON))) = (named, &ran.result) {
+            if live.stalls >= STALLS_MAX {
+                return Err(Failure::NoCheckpoint(named));
+            }
+            delay = Some(Span(FIRST_BACK_OFF.0 << live.stalls));
+            live.stalls += 1;
+        }
+        let event = if has_saved {
+            TaskEvent::Interrupted
+        } else {
+            TaskEvent::SavedNothing
+        };
+        self.history.add(now, task, event(attempt.attempt_no));
+        let cause = "interrupted";
+        self.log(LogEvent::Repeated { task, cause }, out);
+        match delay {
+            Some(delay) => drop(self.continuations.delayed.insert((now + delay, task))),
+            None => self.requeue(task, None),
+        }
+        Ok(())
+    }
+
+    /// Records the checkpoint of an attempt that has failed, for the next attempt or a retry.
+    pub(crate) fn keep_for_retry(&mut self, task: TaskId, ran: &RunResult, out: &mut Vec<Effect>) {
+        let Some((_, open)) = self.state.described(task) else {
+            return;
+        };
+        // The next attempt has the whole time limit.
+        let next = newer_checkpoint(open, ran).or(open.body.checkpoint());
+        if let Some(next) = next.map(|it| Checkpoint {
+            charged_time: Span::ZERO,
+            ..it.clone()
+        }) {
+            // If it is too large, the previous one stays.
+            self.record_checkpoint(task, next, out).ok();
+        }
+    }
+
+    /// Marks the snapshot of a task that ends without success, so that it is kept for
+    /// `retry --continue`. Returns whether the task has one.
+    pub(crate) fn finalize_checkpoint(&mut self, task: TaskId, out: &mut Vec<Effect>) -> bool {
+        let described = self.state.described(task);
+        let saved = described.filter(|(template, _)| template.batch_job.is_none());
+        let saved = saved.and_then(|(_, open)| open.body.checkpoint());
+        let Some(saved) = saved.filter(|it| it.layout.is_some()) else {
+            return false;
+        };
+        let saved = Checkpoint {
+            is_final: true,
+            ..saved.clone()
+        };
+        self.record(MasterEvent::Checkpointed(task, Box::new(saved)), out);
+        true
+    }
+
+    /// Returns the outcome of a task that is cancelled between two attempts, if it has a snapshot.
+    pub(crate) fn saved_work(&self, task: TaskId, attempts: u32) -> Option<OutcomeKind> {
+        let saved = self.state.open.get(&task)?.body.checkpoint()?;
+        let ran = saved.layout.is_some().then(|| cancelled_run(saved))?;
+        let attempt_no = AttemptNo {
+            epoch: self.state.epoch,
+            n: attempts,
+        };
+        Some(OutcomeKind::Ran {
+            attempt_no,
+            ran: Arc::new(ran),
+        })
+    }
+
+    /// Frees the slot that an interrupted attempt has kept.
+    pub(crate) fn release_slot(&mut self, attempt: AttemptId, ran: &RunResult) {
+        if self.sched.is_aborted(attempt.key) {
+            self.attempts.add_loss(Loss::FastAbort);
+        }
+        self.sched.interrupt(attempt.key, ran.measured.wall);
+    }
+
+    /// Puts the tasks whose back-off is over into their queues.
+    pub(crate) fn release_delayed(&mut self, now: Time) {
+        while let Some(&(_, task)) = self
+            .continuations
+            .delayed
+            .first()
+            .filter(|(at, _)| *at <= now)
+        {
+            self.continuations.delayed.pop_first();
+            self.requeue(task, None);
+        }
+    }
+
+    fn record_checkpoint(
+        &mut self,
+        task: TaskId,
+        next: Checkpoint,
+        out: &mut Vec<Effect>,
+    ) -> Result<(), Failure> {
+        let Some((template, open)) = self.state.described(task) else {
+            return Ok(());
+        };
+        let previous = open.body.checkpoint();
+        let others =
+            template.weight() + open.body.weight() - previous.map_or(0, Checkpoint::weight);
+        if others + next.weight() > BODY_BYTES_MAX - PROGRESS_BYTES {
+            return Err(Failure::TooMuchOutput);
+        }
+        if next != previous.cloned().unwrap_or_default() {
+            self.record_before_assignments(MasterEvent::Checkpointed(task, Box::new(next)), out);
+        }
+        Ok(())
+    }
+}
+
+impl DurableState {
+    /// Returns an open task with its template.
+    pub(crate) fn described(&self, task: TaskId) -> Option<(&Template, &OpenTask)> {
+        let open = self.open.get(&task)?;
+        Some((&self.templates.get(&open.template)?.template, open))
+    }
+}
+
+/// Returns the result that the attempt which made a snapshot would have had if it was cancelled.
+fn cancelled_run(saved: &Checkpoint) -> RunResult {
+    let stream = |part: &Option<InputFile>| CapturedStream {
+        bytes: part.as_ref().map_or(0, |it| it.file.bytes),
+        tail: Vec::new(),
+        file: part.as_ref().map(|it| it.file.digest),
+    };
+    let returned = saved.files.len().saturating_sub(saved.withheld as usize);
+    let mut ran = RunResult::without_run(SAVED_BY.to_owned(), Err(Failure::Cancelled));
+    ran.measured.wall = saved.run_time;
+    (ran.stdout, ran.stderr) = (stream(&saved.stdout), stream(&saved.stderr));
+    ran.outputs = saved.files[..returned].iter().map(returned_file).collect();
+    ran
+}
+
+fn returned_file(saved: &InputFile) -> ReturnedFile {
+    let (name, executable, location) = match saved.kind {
+        InputKind::Archive => (
+            RelPath::new("outputs.tar").ok(),
+            false,
+            OutputLocation::Packed,
+        ),
+        InputKind::File(it) => (None, it.is_executable(), OutputLocation::Attributed(it)),
+        InputKind::Data | InputKind::Program => (
+            None,
+            saved.kind == InputKind::Program,
+            OutputLocation::Master,
+        ),
+    };
+    let name = name.unwrap_or_else(|| saved.name.clone());
+    ReturnedFile {
+        name,
+        file: saved.file,
+        executable,
+        location,
+    }
+}
+
+/// Returns the checkpoint of a task after an interruption, and whether the attempt has saved.
+fn next_checkpoint(template: &Template, open: &OpenTask, ran: &RunResult) -> (Checkpoint, bool) {
+    let previous = open.body.checkpoint().cloned().unwrap_or_default();
+    let wall = ran.measured.wall;
+    if ran.interruption.is_none() {
+        // The worker or a foreman has wire version 8. In place, it returns no files.
+        let mut next = previous.clone();
+        next.merge(&Vec::from_iter(
+            ran.outputs.iter().filter_map(ReturnedFile::to_input),
+        ));
+        let is_new = next.files.iter().any(|file| {
+            !previous
+                .files
+                .iter()
+                .any(|old| (&old.name, old.file) == (&file.name, file.file))
+        });
+        next.run_time = previous.run_time + wall;
+        return if is_new {
+            (next, true)
+        } else {
+            (previous, template.in_place.is_some())
+        };
+    }
+    let interval = template
+        .checkpoint_interval
+        .map(|it| previous.next_interval(it));
+    let is_periodic =
+        ran.result == Err(Failure::Cancelled) && interval.is_some_and(|it| wall >= it);
+    let next = match newer_checkpoint(open, ran) {
+        Some(new) => Checkpoint {
+            charged_time: previous.charged_time + if is_periodic { wall } else { Span::ZERO },
+            empty_stops: 0,
+            ..new.clone()
+        },
+        // With longer and longer runs, a program that never saves comes to its end too.
+        None => Checkpoint {
+            empty_stops: previous.empty_stops.saturating_add(is_periodic.into()),
+            ..previous
+        },
+    };
+    (next, ran.checkpoint().is_some())
+}
+
+/// Returns the snapshot of an attempt, unless the task has it or a later one. A report may be
+/// repeated after a restart.
+fn newer_checkpoint<'a>(open: &OpenTask, ran: &'a RunResult) -> Option<&'a Checkpoint> {
+    ran.checkpoint()
+        .filter(|new| new.run_time > open.body.saved_time())
+}
+
+/// Returns the declarations of a task's state. Wire version 8 has them as outputs of failures.
+fn named_files<'a>(
+    template: &'a Template,
+    open: &'a OpenTask,
+) -> impl Iterator<Item = &'a OutputFile> {
+    let of = move |when| {
+        template
+            .outputs
+            .iter()
+            .chain(&open.body.outputs)
+            .filter(move |it| it.when == when)
+    };
+    of(ReturnWhen::Checkpoint).chain(of(ReturnWhen::Failure))
+}
+
+/// Stands for the worker in a result that is made from a snapshot.
+const SAVED_BY: &str = "checkpoint";
+/// The pause after the first exit with [`GO_ON`] that saved nothing. It doubles with each.
+const FIRST_BACK_OFF: Span = Span::millis(160);
+/// The number of these pauses: 4.96 s in all.
+const STALLS_MAX: u8 = 5;
+/// Room in a task's body for the rest of its progress.
+pub(crate) const PROGRESS_BYTES: usize = 256;

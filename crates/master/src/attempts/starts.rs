@@ -1,0 +1,169 @@
+//! The start of a master: chooses its epoch and its first numbers, and announces it to children.
+//!
+//! `docs/decisions/0013-identifiers.md` lists all identifiers, and why none gets a second meaning.
+
+use muster_proto::limits::{TAKE_OVER_EPOCHS, TASK_NUMBER_MAX};
+use muster_proto::machine::Output;
+use muster_proto::rng::Rng;
+use muster_proto::wire::{CloseCode, CopyStarted, MasterProcess, RaiseEpoch};
+use muster_proto::{Epoch, Incarnation, LinkId, MasterId, Role, Time};
+use muster_sched::send_after;
+
+use crate::attempts::template_numbers::TemplateNumbers;
+use crate::durable::identity::NewIncarnation;
+use crate::{DurableState, Effect, Master, MasterConfig, MasterEvent, Opened};
+
+/// The start of this process.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Start {
+    pub opened: Opened,
+    pub incarnation: NewIncarnation,
+    /// Whether the two records above were given to the journal.
+    pub is_recorded: bool,
+    /// A number that this process has drawn.
+    process: u64,
+    /// The time of the start, if it is a take-over.
+    took_over_at: Option<Time>,
+}
+
+impl Start {
+    /// Chooses the numbers of a start on `state`.
+    pub fn new(now: Time, config: &MasterConfig, state: &DurableState) -> Start {
+        let is_new = state.epoch == Epoch(0);
+        let master = if is_new { config.new_id } else { state.master };
+        let epoch = match config.take_over {
+            Some(replaced) => take_over_epoch(state.epoch.max(replaced), config.wall.ms),
+            None => Epoch(state.epoch.0.saturating_add(1)),
+        };
+        let has_moved = !config.is_promoted
+            && state
+                .starts
+                .location
+                .is_some_and(|at| at != config.location);
+        let mut rng = Rng::new(config.seed).fork(epoch.0.into());
+        let (skipped_tasks, skipped_templates) = if is_new {
+            (0, 0)
+        } else if has_moved || config.take_over.is_some() {
+            let templates = rng.between(1 << 24, 1 << 31);
+            (
+                draw_skipped_tasks(state.numbering.last_used.0, &mut rng),
+                templates,
+            )
+        } else {
+            // A file system that was rolled back looks like a restart.
+            (0, rng.below(1 << 16))
+        };
+        let mut templates = TemplateNumbers(state.template_count);
+        templates.skip(skipped_templates);
+        Start {
+            opened: Opened { master, epoch },
+            incarnation: NewIncarnation {
+                incarnation: Incarnation(rng.next()),
+                location: config.location,
+                skipped_tasks,
+                template_count: templates.0,
+            },
+            is_recorded: false,
+            process: config.seed,
+            took_over_at: config.take_over.map(|_| now),
+        }
+    }
+}
+
+impl Master {
+    /// Returns the id, also before the start is recorded.
+    pub fn id(&self) -> MasterId {
+        self.start.opened.master
+    }
+
+    /// Returns the epoch of the last start on a copy, which may be this one.
+    pub fn copy_epoch(&self) -> Epoch {
+        if self.skipped_tasks() > 0 {
+            self.start.opened.epoch
+        } else {
+            self.state.starts.copy_epoch
+        }
+    }
+
+    /// Returns the epoch, also before the start is recorded.
+    pub fn epoch(&self) -> Epoch {
+        self.state.epoch.max(self.start.opened.epoch)
+    }
+
+    /// Returns how many task numbers this start skips, because the state may be a copy.
+    pub fn skipped_tasks(&self) -> u64 {
+        self.start.incarnation.skipped_tasks
+    }
+
+    /// Tells a new child which process of the master this is.
+    pub(crate) fn announce_process(
+        &self,
+        now: Time,
+        link: LinkId,
+        role: Role,
+        out: &mut Vec<Effect>,
+    ) {
+        let (master, epoch, process) = (self.state.master, self.state.epoch, self.start.process);
+        if self.skipped_tasks() > 0 {
+            let take_over_age = self.start.took_over_at.map(|at| now.since(at));
+            let copy = CopyStarted {
+                master,
+                epoch,
+                take_over_age,
+            };
+            out.push(send_after(self.journal.last(), link, copy));
+        }
+        if role == Role::Foreman {
+            out.push(send_after(
+                self.journal.last(),
+                link,
+                MasterProcess {
+                    master,
+                    epoch,
+                    process,
+                },
+            ));
+        }
+    }
+
+    /// Takes the epoch that outranks an earlier take-over. The children connect again, so that they
+    /// learn it and the leases that they have ignored are reconciled.
+    pub(crate) fn raise_epoch(&mut self, link: LinkId, raise: RaiseEpoch, out: &mut Vec<Effect>) {
+        let epoch = raise.epoch;
+        if self.start.took_over_at.is_none() || epoch > EPOCH_MAX {
+            let code = CloseCode::Protocol;
+            return out.push(Output::Close { link, code });
+        }
+        let mut links = vec![link];
+        if epoch > self.state.epoch {
+            self.record_before_assignments(MasterEvent::EpochRaised(epoch), out);
+            links = self.children.connected().map(|(_, link, _)| link).collect();
+        }
+        let code = CloseCode::Done;
+        out.extend(links.into_iter().map(|link| Output::Close { link, code }));
+    }
+}
+
+/// Returns the epoch of a take-over: the seconds since 2020, so that a later one from the same copy
+/// has a greater epoch. A clock that is behind `replaced` is not used.
+fn take_over_epoch(replaced: Epoch, wall_ms: u64) -> Epoch {
+    let seconds = (wall_ms / 1_000).saturating_sub(YEAR_2020_S);
+    let by_clock = u32::try_from(seconds).ok().map(Epoch);
+    let by_clock = by_clock.filter(|epoch| replaced < *epoch && *epoch <= EPOCH_MAX);
+    by_clock.unwrap_or(Epoch(replaced.0.saturating_add(TAKE_OVER_EPOCHS)))
+}
+
+/// Draws how many numbers a start on a copy skips: one to five million, and fewer as the numbers
+/// run out. The next number ends in 001.
+fn draw_skipped_tasks(last_used: u64, rng: &mut Rng) -> u64 {
+    let left = TASK_NUMBER_MAX.saturating_sub(last_used);
+    let skipped = SKIPPED_TASKS_MIN + rng.between(0, left / 512);
+    (last_used + skipped).next_multiple_of(1_000) - last_used
+}
+
+/// The least task numbers that a start on a copy skips.
+const SKIPPED_TASKS_MIN: u64 = 1_000_000;
+/// The beginning of 2020 in seconds since 1970.
+const YEAR_2020_S: u64 = 1_577_836_800;
+/// The greatest epoch that a clock or a child can bring about. The others are left for restarts.
+const EPOCH_MAX: Epoch = Epoch(1 << 31);

@@ -1,0 +1,77 @@
+//! Maps templates to the classes of the scheduler.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::TemplateId;
+use muster_proto::allocation::AllocationMode;
+use muster_proto::task::Algorithm;
+use muster_sched::{ClassId, ClassSpec, LimitGroup, Scheduler};
+
+use crate::Master;
+use crate::attempts::project_resources::for_children;
+
+/// The classes that the master holds in its scheduler.
+#[derive(Debug, Default)]
+pub(crate) struct TemplateClasses {
+    by_template: BTreeMap<TemplateId, ClassId>,
+    /// Templates whose tasks need site outputs, and are placed where these are.
+    near_outputs: BTreeSet<TemplateId>,
+}
+
+impl TemplateClasses {
+    /// Returns the class of a template, if it has one yet.
+    pub fn get(&self, template: TemplateId) -> Option<ClassId> {
+        self.by_template.get(&template).copied()
+    }
+
+    /// Makes a template's future classes prefer the sites that have their inputs.
+    pub fn place_near_outputs(&mut self, template: TemplateId) {
+        self.near_outputs.insert(template);
+    }
+
+    /// Releases the class of a template that has no more tasks.
+    pub fn release(&mut self, template: TemplateId, sched: &mut Scheduler) {
+        self.near_outputs.remove(&template);
+        if let Some(class) = self.by_template.remove(&template) {
+            sched.release_class(class);
+        }
+    }
+}
+
+impl Master {
+    /// The scheduler's class of first attempts at a submitted template's tasks, or of those of a variant.
+    pub(crate) fn class_of(&mut self, template: TemplateId) -> Option<ClassId> {
+        let template = self.variants.first(template);
+        if let Some(class) = self.classes.get(template) {
+            return Some(class);
+        }
+        let shared = self.state.templates.get(&template);
+        let contents = shared.map(|shared| &shared.template);
+        let contents = contents.or_else(|| self.variants.get(template))?;
+        let of_project = self.sched.project_resources();
+        let mut spec = ClassSpec::of(self.state.master, &for_children(contents, of_project));
+        (spec.of_project, _) = contents.counted.split_by(of_project);
+        let origin = self.variants.origin(template);
+        if self.classes.near_outputs.contains(&origin)
+            && spec.policy.algorithm == Algorithm::FirstCome
+        {
+            spec.policy.algorithm = Algorithm::CachedFiles;
+        }
+        if std::mem::take(&mut spec.needs_permits) {
+            (spec.leased_max, spec.start_interval) =
+                (contents.running_max, contents.start_interval);
+            spec.group = Some(
+                contents
+                    .submit
+                    .map_or(LimitGroup::Template(origin), LimitGroup::Submit),
+            );
+        }
+        if origin != template || contents.allocation != AllocationMode::Fixed {
+            // A new allocation moves all waiting tasks of the class to a variant of this template.
+            spec.template = Some(template);
+        }
+        let class = self.sched.acquire_class(spec);
+        self.classes.by_template.insert(template, class);
+        Some(class)
+    }
+}

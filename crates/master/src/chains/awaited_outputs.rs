@@ -1,0 +1,70 @@
+//! Tasks that wait for site outputs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::machine::Deadline;
+use muster_proto::{Digest, Peer, TaskId, Time};
+
+use crate::files::file_timers::FileTimers;
+
+/// The outputs for which tasks wait, until their site is connected or they are computed again.
+#[derive(Debug, Default)]
+pub(crate) struct AwaitedOutputs {
+    tasks: BTreeMap<Digest, BTreeSet<TaskId>>,
+    /// Outputs of disconnected sites, by the time at which they are computed again.
+    timeouts: FileTimers,
+    /// The time since which each disconnected foreman is known to be away.
+    absent: BTreeMap<Peer, Time>,
+}
+
+impl AwaitedOutputs {
+    /// Makes a task wait for an output.
+    pub fn add(&mut self, digest: Digest, task: TaskId) {
+        self.tasks.entry(digest).or_default().insert(task);
+    }
+
+    /// Ends the wait for an output, and returns the tasks that have waited.
+    pub fn take_tasks(&mut self, digest: Digest) -> BTreeSet<TaskId> {
+        self.tasks.remove(&digest).unwrap_or_default()
+    }
+
+    /// Returns whether a task waits for an output.
+    pub fn is_waiting(&self, digest: Digest, task: TaskId) -> bool {
+        self.tasks
+            .get(&digest)
+            .is_some_and(|tasks| tasks.contains(&task))
+    }
+
+    /// Returns all outputs for which a task waits.
+    pub fn digests(&self) -> Vec<Digest> {
+        self.tasks.keys().copied().collect()
+    }
+
+    /// Returns since when a disconnected foreman is away; `now` unless an earlier call has said so.
+    pub fn absent_since(&mut self, foreman: Peer, now: Time) -> Time {
+        *self.absent.entry(foreman).or_insert(now)
+    }
+
+    /// Notes that a foreman is connected.
+    pub fn note_return(&mut self, foreman: &Peer) {
+        self.absent.remove(foreman);
+    }
+
+    /// Limits the wait for the site of an output, unless there is a limit already.
+    pub fn start_timeout(&mut self, due: Time, digest: Digest) {
+        if !self.timeouts.contains(digest) {
+            self.timeouts.set(due, digest);
+        }
+    }
+
+    /// Takes the next output whose timeout is over, and for which a task still waits.
+    pub fn pop_timed_out(&mut self, now: Time) -> Option<Digest> {
+        std::iter::from_fn(|| self.timeouts.pop_due(now))
+            .find(|digest| self.tasks.contains_key(digest))
+    }
+
+    /// Returns the end of the first timeout.
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.timeouts.deadline()
+    }
+}

@@ -1,0 +1,22 @@
+//! The durable state: the fold of the journal, and the formats of its records.
+//!
+//! It owns all that survives a restart. It reads no live state and no clock, and emits no effect,
+//! so a replay gives the same state. Other folders change it only by `Master::record`.
+//!
+//! A task enters `state` by the `event` `Submitted`. `progress` adds its checkpoints and the inputs
+//! that other tasks have made. `Accounted` replaces the task by its outcome, and `Delivered` drops
+//! that. Afterwards `failed_tasks`, `key_table` and `lineage` keep what a retry, a key or a
+//! recomputation needs. `snapshot` writes the whole state for a compaction.
+
+pub(crate) mod event;
+pub(crate) mod failed_tasks;
+pub(crate) mod identity;
+pub(crate) mod key_table;
+pub(crate) mod legacy;
+pub(crate) mod lineage;
+pub(crate) mod predecessor_runs;
+pub(crate) mod progress;
+pub(crate) mod recomputed;
+pub(crate) mod snapshot;
+pub(crate) mod state;
+pub(crate) mod unsuccessful_tasks;

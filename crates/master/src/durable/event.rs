@@ -1,0 +1,282 @@
+//! The events of a master's journal.
+//!
+//! A record is `kind u8 | schema u8 | payload in postcard`. Kinds and schemas are numbers written by hand. Records with
+//! tasks or results gain tagged fields, and `legacy` reads their earlier forms. Golden bytes of each are in the tests.
+
+use muster_proto::machine::{InvalidRecord, Record};
+use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::record::{PLAIN, TAGGED, read, write};
+use muster_proto::task::{Checkpoint, FileRef, InputFile, MadeInput, TaskBody, Template};
+use muster_proto::wire::{DrainWindow, WorkKey};
+use muster_proto::{
+    AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId, tagged_fields,
+};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::durable::identity::NewIncarnation;
+use crate::durable::predecessor_runs::LeasedAhead;
+use crate::durable::snapshot::StatePart;
+use crate::users::submit_table::SubmitPart;
+
+/// A fact that a restarted master could not learn again, or only at great cost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum MasterEvent {
+    /// The master started.
+    Opened(Opened),
+    /// The numbers of a start.
+    NewIncarnation(NewIncarnation),
+    /// The master has taken this epoch, to outrank an earlier take-over.
+    EpochRaised(Epoch),
+    /// The template numbers up to this one are used.
+    TemplatesNumbered(u32),
+    /// These sessions have no link, and keep their templates no longer.
+    SessionsEnded(Vec<u64>),
+    /// A user's tasks were accepted.
+    Submitted(Submitted),
+    /// Tasks have their outcomes.
+    Accounted(Vec<Outcome>),
+    /// A user has the outcomes of these tasks.
+    Delivered(Vec<TaskId>),
+    /// A child may hold leases from now on.
+    Leased(Peer),
+    /// A child holds no leases any more.
+    Cleared(Peer),
+    /// A child keeps these outputs at its site.
+    Kept(Peer, Vec<FileRef>),
+    /// No site keeps these outputs any more.
+    Freed(Vec<Digest>),
+    /// Failed tasks run again under these numbers. One that follows the last task is new.
+    Retried(Vec<(TaskId, TaskId)>),
+    /// Failed tasks are not kept any longer.
+    Dropped(Vec<TaskId>),
+    /// A task has saved these files, or others have made them for it. Only earlier releases write it.
+    Continued(TaskId, Vec<InputFile>),
+    /// Tasks wait for others no longer. Earlier releases list the inputs that they have got.
+    Ready(Vec<(TaskId, Vec<InputFile>)>),
+    /// A task gets these outputs of others.
+    Received(TaskId, Vec<MadeInput>),
+    /// An attempt is leased while predecessors of its task are open.
+    LeasedAhead(LeasedAhead),
+    /// A task continues from this snapshot.
+    Checkpointed(TaskId, Box<Checkpoint>),
+    /// An attempt has failed, and another follows.
+    AttemptFailed(TaskId, AttemptNo),
+    /// The attempts at a task up to this one had other inputs than it has now, and do not count.
+    Outdated(TaskId, AttemptNo),
+    /// Failed tasks have other files for their retry.
+    Amended(Amended),
+    /// The delivered outputs of these tasks are not kept any longer.
+    OutputsDropped(Vec<TaskId>),
+    /// The delivered outcomes of these tasks are undelivered again, because their keys were submitted.
+    KeysReclaimed(Vec<TaskId>),
+    /// These tasks have keys no longer.
+    KeysReleased(Vec<TaskId>),
+    /// The streams of these outcomes are in this file, and not in memory.
+    StreamsPacked(Digest, Vec<TaskId>),
+    /// A site has read these contents from this path of its data directories.
+    DataRead(Digest, RelPath),
+    /// An invited person submits the next tasks, from the first to the last.
+    SubmittedBy(TaskId, TaskId, String),
+    /// Hosts that the tasks are kept away from: all of them.
+    Drained(Vec<DrainWindow>),
+    /// A part of the state, which a compaction has written in the place of all records before it.
+    Restored(StatePart),
+}
+
+/// A start of the master on its journal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Opened {
+    /// The master's id, drawn when the journal was new.
+    pub master: MasterId,
+    /// Greater than all before: by one at a restart.
+    pub epoch: Epoch,
+}
+
+/// Accepted tasks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Submitted {
+    /// The session: one submitting command.
+    pub session: u64,
+    /// The sequence number of the submit in its session.
+    pub sequence: u64,
+    /// The template of all the tasks.
+    pub template: TemplateId,
+    /// Its contents, if this is its first use.
+    pub contents: Option<Arc<Template>>,
+    /// The number of the first task; the others follow.
+    pub first: TaskId,
+    /// The tasks.
+    pub tasks: Vec<TaskBody>,
+    /// What they add to the submit that their template names.
+    pub part: Option<SubmitPart>,
+    /// The key of each task, or none.
+    pub keys: Vec<WorkKey>,
+}
+
+tagged_fields!(Submitted {
+    fixed: [session, sequence, template, contents, first, tasks],
+    required: [keys],
+    ignorable: [part],
+});
+
+/// Failed tasks of one template, with other files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amended {
+    /// Their template from now on.
+    pub template: TemplateId,
+    /// Its contents, if this is its first use.
+    pub contents: Option<Arc<Template>>,
+    /// The tasks.
+    pub tasks: Vec<(TaskId, TaskBody)>,
+}
+
+impl Record for MasterEvent {
+    fn encode(&self, buffer: &mut Vec<u8>) {
+        match self {
+            MasterEvent::Opened(opened) => write(buffer, (1, PLAIN), opened),
+            MasterEvent::Submitted(submitted) => write(buffer, (2, TAGGED), submitted),
+            MasterEvent::Accounted(outcomes) => write(buffer, (3, TAGGED), outcomes),
+            MasterEvent::Delivered(tasks) => write(buffer, (4, PLAIN), tasks),
+            MasterEvent::Leased(peer) => write(buffer, (5, PLAIN), peer),
+            MasterEvent::Cleared(peer) => write(buffer, (6, PLAIN), peer),
+            MasterEvent::Kept(peer, files) => write(buffer, (7, PLAIN), &(peer, files)),
+            MasterEvent::Freed(files) => write(buffer, (8, PLAIN), files),
+            MasterEvent::Retried(tasks) => write(buffer, (9, PLAIN), tasks),
+            MasterEvent::Dropped(tasks) => write(buffer, (10, PLAIN), tasks),
+            MasterEvent::Drained(windows) => write(buffer, (12, PLAIN), windows),
+            MasterEvent::Continued(task, saved) => {
+                write(buffer, (13, TAGGED), &(task, saved));
+            }
+            MasterEvent::Ready(tasks) => write(buffer, (14, TAGGED), tasks),
+            MasterEvent::SubmittedBy(first, last, name) => {
+                write(buffer, (15, PLAIN), &(first, last, name));
+            }
+            MasterEvent::NewIncarnation(new) => write(buffer, (16, PLAIN), new),
+            MasterEvent::TemplatesNumbered(count) => write(buffer, (17, PLAIN), count),
+            MasterEvent::SessionsEnded(sessions) => write(buffer, (18, PLAIN), sessions),
+            MasterEvent::EpochRaised(epoch) => write(buffer, (19, PLAIN), epoch),
+            MasterEvent::Received(task, made) => write(buffer, (20, TAGGED), &(task, made)),
+            MasterEvent::Checkpointed(task, saved) => write(buffer, (21, TAGGED), &(task, saved)),
+            MasterEvent::AttemptFailed(task, number) => write(buffer, (22, PLAIN), &(task, number)),
+            MasterEvent::Amended(amended) => write(buffer, (23, TAGGED), amended),
+            MasterEvent::OutputsDropped(tasks) => write(buffer, (24, PLAIN), tasks),
+            MasterEvent::DataRead(digest, path) => write(buffer, (25, PLAIN), &(digest, path)),
+            MasterEvent::Outdated(task, number) => write(buffer, (26, PLAIN), &(task, number)),
+            MasterEvent::LeasedAhead(leased) => write(buffer, (27, PLAIN), leased),
+            MasterEvent::KeysReclaimed(tasks) => write(buffer, (28, PLAIN), tasks),
+            MasterEvent::KeysReleased(tasks) => write(buffer, (29, PLAIN), tasks),
+            MasterEvent::StreamsPacked(digest, tasks) => {
+                write(buffer, (30, PLAIN), &(digest, tasks))
+            }
+            MasterEvent::Restored(part) => write(buffer, (11, TAGGED), part),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, InvalidRecord> {
+        let [kind, schema, payload @ ..] = bytes else {
+            return Err(InvalidRecord::Malformed);
+        };
+        match (*kind, *schema) {
+            (1, 1) => read(payload).map(MasterEvent::Opened),
+            (2, TAGGED) => read(payload).map(MasterEvent::Submitted),
+            (3, TAGGED) => read(payload).map(MasterEvent::Accounted),
+            (4, 1) => read(payload).map(MasterEvent::Delivered),
+            (5, 1) => read(payload).map(MasterEvent::Leased),
+            (6, 1) => read(payload).map(MasterEvent::Cleared),
+            (7, 1) => read(payload).map(|(peer, files)| MasterEvent::Kept(peer, files)),
+            (8, 1) => read(payload).map(MasterEvent::Freed),
+            (9, 1) => read(payload).map(MasterEvent::Retried),
+            (10, 1) => read(payload).map(MasterEvent::Dropped),
+            (12, 1) => read(payload).map(MasterEvent::Drained),
+            (13, TAGGED) => read(payload).map(|(task, saved)| MasterEvent::Continued(task, saved)),
+            (14, TAGGED) => read(payload).map(MasterEvent::Ready),
+            (15, 1) => {
+                read(payload).map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name))
+            }
+            (16, 1) => read(payload).map(MasterEvent::NewIncarnation),
+            (17, 1) => read(payload).map(MasterEvent::TemplatesNumbered),
+            (18, 1) => read(payload).map(MasterEvent::SessionsEnded),
+            (19, 1) => read(payload).map(MasterEvent::EpochRaised),
+            (20, TAGGED) => read(payload).map(|(task, made)| MasterEvent::Received(task, made)),
+            (21, TAGGED) => read(payload).map(|(task, it)| MasterEvent::Checkpointed(task, it)),
+            (22, 1) => read(payload).map(|(task, number)| MasterEvent::AttemptFailed(task, number)),
+            (23, TAGGED) => read(payload).map(MasterEvent::Amended),
+            (24, 1) => read(payload).map(MasterEvent::OutputsDropped),
+            (25, 1) => read(payload).map(|(digest, path)| MasterEvent::DataRead(digest, path)),
+            (26, 1) => read(payload).map(|(task, number)| MasterEvent::Outdated(task, number)),
+            (27, 1) => read(payload).map(MasterEvent::LeasedAhead),
+            (28, 1) => read(payload).map(MasterEvent::KeysReclaimed),
+            (29, 1) => read(payload).map(MasterEvent::KeysReleased),
+            (30, 1) => {
+                read(payload).map(|(digest, tasks)| MasterEvent::StreamsPacked(digest, tasks))
+            }
+            (11, TAGGED) => read(payload).map(MasterEvent::Restored),
+            (kind, schema) => crate::durable::legacy::decode(kind, schema, payload),
+        }
+    }
+
+    fn files(&self) -> Vec<Digest> {
+        match self {
+            MasterEvent::Submitted(Submitted {
+                contents, tasks, ..
+            }) => task_files(contents.as_deref(), tasks.iter()),
+            MasterEvent::Amended(Amended {
+                contents, tasks, ..
+            }) => task_files(contents.as_deref(), tasks.iter().map(|(_, body)| body)),
+            MasterEvent::Accounted(outcomes) => outcomes.iter().flat_map(outcome_files).collect(),
+            MasterEvent::Kept(_, files) => files.iter().map(|file| file.digest).collect(),
+            MasterEvent::StreamsPacked(digest, _) => vec![*digest],
+            MasterEvent::Continued(_, inputs) => digests(inputs),
+            MasterEvent::Ready(tasks) => digests(tasks.iter().flat_map(|(_, inputs)| inputs)),
+            MasterEvent::Received(_, made) => digests(made.iter().flat_map(MadeInput::all_files)),
+            MasterEvent::Checkpointed(_, checkpoint) => digests(checkpoint.all_files()),
+            // Only a compaction writes `Restored`, and a snapshot comes with the whole store.
+            MasterEvent::Restored(_)
+            | MasterEvent::Opened(_)
+            | MasterEvent::NewIncarnation(_)
+            | MasterEvent::EpochRaised(_)
+            | MasterEvent::TemplatesNumbered(_)
+            | MasterEvent::SessionsEnded(_)
+            | MasterEvent::Delivered(_)
+            | MasterEvent::Leased(_)
+            | MasterEvent::Cleared(_)
+            | MasterEvent::Freed(_)
+            | MasterEvent::Retried(_)
+            | MasterEvent::Dropped(_)
+            | MasterEvent::LeasedAhead(_)
+            | MasterEvent::AttemptFailed(..)
+            | MasterEvent::Outdated(..)
+            | MasterEvent::OutputsDropped(_)
+            | MasterEvent::KeysReclaimed(_)
+            | MasterEvent::KeysReleased(_)
+            | MasterEvent::DataRead(..)
+            | MasterEvent::SubmittedBy(..)
+            | MasterEvent::Drained(_) => Vec::new(),
+        }
+    }
+}
+
+fn digests<'a>(inputs: impl IntoIterator<Item = &'a InputFile>) -> Vec<Digest> {
+    inputs.into_iter().map(|input| input.file.digest).collect()
+}
+
+fn task_files<'a>(
+    template: Option<&'a Template>,
+    bodies: impl Iterator<Item = &'a TaskBody>,
+) -> Vec<Digest> {
+    digests(
+        template
+            .into_iter()
+            .flat_map(Template::files)
+            .chain(bodies.flat_map(TaskBody::files)),
+    )
+}
+
+fn outcome_files(outcome: &Outcome) -> Vec<Digest> {
+    let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+        return Vec::new();
+    };
+    ran.files().map(|file| file.digest).collect()
+}

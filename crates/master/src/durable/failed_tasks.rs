@@ -1,0 +1,199 @@
+//! Failed tasks, kept with their files so that they can run again. So is a cancelled task that has
+//! a checkpoint.
+//!
+//! They are a part of the durable state: the same events give the same tasks.
+
+use std::collections::BTreeMap;
+
+use muster_proto::TaskId;
+use muster_proto::limits::{FAILED_BYTES_MAX, FAILED_TASKS_MIN, UNSUCCESSFUL_RANGES_MAX};
+use muster_proto::wire::QueueSize;
+
+use crate::durable::state::OpenTask;
+
+/// Failed tasks that can run again, and the new numbers of those that did.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct FailedTasks {
+    tasks: BTreeMap<TaskId, OpenTask>,
+    /// The weight of their bodies.
+    weight: u64,
+    /// For each task whose output some of them have not received, the number of these.
+    awaited: BTreeMap<TaskId, u32>,
+    /// Consecutive tasks that run again under consecutive numbers, by the first of them.
+    retried: BTreeMap<u64, RetriedRun>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct RetriedRun {
+    new: u64,
+    count: u64,
+}
+
+impl FailedTasks {
+    /// Returns the number of tasks that can run again.
+    pub fn len(&self) -> usize {
+        self.tasks.len()
+    }
+
+    /// Whether none can run again.
+    pub fn is_empty(&self) -> bool {
+        self.tasks.is_empty()
+    }
+
+    /// The numbers of those that can run again, in order.
+    pub fn iter(&self) -> impl Iterator<Item = (TaskId, &OpenTask)> {
+        self.tasks.iter().map(|(task, open)| (*task, open))
+    }
+
+    /// Whether a task can run again.
+    pub fn contains(&self, task: TaskId) -> bool {
+        self.tasks.contains_key(&task)
+    }
+
+    /// Returns a task that can run again.
+    pub(crate) fn get(&self, task: TaskId) -> Option<&OpenTask> {
+        self.tasks.get(&task)
+    }
+
+    /// Those from `first` to `last` that can run again.
+    pub(crate) fn kept_in(&self, first: TaskId, last: TaskId) -> impl Iterator<Item = TaskId> {
+        self.tasks.range(first..=last).map(|(task, _)| *task)
+    }
+
+    /// The tasks whose outputs a retry will need.
+    pub(crate) fn awaited(&self) -> impl Iterator<Item = TaskId> {
+        self.awaited.keys().copied()
+    }
+
+    /// The tasks that were submitted again, with their new numbers.
+    pub(crate) fn retried(&self) -> impl Iterator<Item = (TaskId, TaskId)> {
+        self.retried.iter().flat_map(|(first, run)| {
+            (0..run.count).map(move |n| (TaskId(first + n), TaskId(run.new + n)))
+        })
+    }
+
+    /// Those from `first` to `last` that were submitted again.
+    pub(crate) fn retried_in(&self, first: TaskId, last: TaskId) -> impl Iterator<Item = TaskId> {
+        let from = self.run_of(first.0).map_or(first.0, |(from, _)| from);
+        let runs = self.retried.range(from..);
+        let tasks = runs.flat_map(move |(from, run)| first.0.max(*from)..from + run.count);
+        tasks.map(TaskId).take_while(move |task| *task <= last)
+    }
+
+    /// The new number of a task that was submitted again.
+    pub fn retried_as(&self, task: TaskId) -> Option<TaskId> {
+        let (first, run) = self.run_of(task.0)?;
+        Some(TaskId(run.new + (task.0 - first)))
+    }
+
+    /// Adds a failed task. Beyond a limit, the oldest one is returned, which cannot run again any more.
+    #[must_use]
+    pub(crate) fn add(&mut self, task: TaskId, failed: OpenTask) -> Option<OpenTask> {
+        self.weight += failed.body.weight() as u64;
+        for producer in producers(&failed) {
+            *self.awaited.entry(producer).or_default() += 1;
+        }
+        self.tasks.insert(task, failed);
+        let size = QueueSize::of(self.tasks.len() as u64, self.weight);
+        let is_full = self.tasks.len() > FAILED_TASKS_MIN && size.bytes > FAILED_BYTES_MAX;
+        let oldest = self.tasks.keys().next().filter(|_| is_full)?;
+        self.take(*oldest, None)
+    }
+
+    /// Removes a task that runs again as `new`, or that is not kept any more.
+    pub(crate) fn take(&mut self, task: TaskId, new: Option<TaskId>) -> Option<OpenTask> {
+        if let Some(new) = new {
+            self.link(task.0, new.0);
+        }
+        let failed = self.tasks.remove(&task)?;
+        self.weight -= failed.body.weight() as u64;
+        for producer in producers(&failed) {
+            self.awaited.entry(producer).and_modify(|count| *count -= 1);
+            if self.awaited.get(&producer) == Some(&0) {
+                self.awaited.remove(&producer);
+            }
+        }
+        Some(failed)
+    }
+
+    fn run_of(&self, task: u64) -> Option<(u64, RetriedRun)> {
+        let (first, run) = self.retried.range(..=task).next_back()?;
+        (task - first < run.count).then_some((*first, *run))
+    }
+
+    /// Sets the new number of a task. Runs that continue each other are joined.
+    fn link(&mut self, task: u64, new: u64) {
+        if let Some((first, run)) = self.run_of(task) {
+            let before = task - first;
+            let after = RetriedRun {
+                new: run.new + before + 1,
+                count: run.count - before - 1,
+            };
+            self.retried.insert(
+                first,
+                RetriedRun {
+                    count: before,
+                    ..run
+                },
+            );
+            self.retried
+                .extend((after.count > 0).then_some((task + 1, after)));
+        }
+        self.retried.insert(task, RetriedRun { new, count: 1 });
+        self.join_at(task.saturating_add(1));
+        self.join_at(task);
+        if self.retried.len() > UNSUCCESSFUL_RANGES_MAX {
+            self.retried.pop_first();
+        }
+    }
+
+    /// Appends the run that begins at `task` to the one before, if it continues that.
+    fn join_at(&mut self, task: u64) {
+        let next = self.retried.get(&task).copied();
+        if let Some((next, (first, run))) = next.zip(self.retried.range_mut(..task).next_back())
+            && (first + run.count, run.new + run.count) == (task, next.new)
+        {
+            run.count += next.count;
+            self.retried.remove(&task);
+        }
+    }
+}
+
+fn producers(task: &OpenTask) -> impl Iterator<Item = TaskId> {
+    let dependencies = task.body.dependencies.iter();
+    dependencies.filter_map(|it| it.output().map(|_| it.last))
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_proto::rng::Rng;
+
+    use super::*;
+
+    #[test]
+    fn runs_of_new_numbers_answer_as_a_map_of_single_tasks_does() {
+        for seed in 0..200 {
+            let (mut rng, mut failed) = (Rng::new(seed), FailedTasks::default());
+            let mut model = BTreeMap::new();
+            for _ in 0..60 {
+                let task = 1 + rng.below(30);
+                let (task, new) = (TaskId(task), TaskId(task + 100 + rng.below(2)));
+                failed.take(task, Some(new));
+                model.insert(task, new);
+            }
+            assert_eq!(BTreeMap::from_iter(failed.retried()), model);
+            let (first, last) = (TaskId(rng.below(15)), TaskId(15 + rng.below(20)));
+            assert!(
+                failed
+                    .retried_in(first, last)
+                    .eq(model.range(first..=last).map(|it| *it.0))
+            );
+            assert_eq!(failed.retried_as(last), model.get(&last).copied());
+            let mut in_order = FailedTasks::default();
+            model
+                .iter()
+                .for_each(|(task, new)| drop(in_order.take(*task, Some(*new))));
+            assert_eq!(in_order, failed, "a compaction gives the same runs");
+        }
+    }
+}

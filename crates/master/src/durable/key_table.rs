@@ -1,0 +1,177 @@
+//! The table of keys: which task a person's key names (U3). A part of the durable state.
+//!
+//! A key outlasts the delivery of its task. The table then holds a successful outcome with its
+//! files, so that a program that has crashed gets the result again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
+use muster_proto::outcome::Outcome;
+use muster_proto::task::{InputFile, MadeInput, TaskBody, Template};
+use muster_proto::wire::{KnownState, WorkKey};
+use muster_proto::{TaskId, tagged};
+use serde::{Deserialize, Serialize};
+
+use crate::DurableState;
+use crate::durable::state::for_each_file;
+
+/// The key of a task. A part of the journal's format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyEntry {
+    /// The person, unless it is the owner.
+    pub person: Option<String>,
+    /// The key.
+    pub key: WorkKey,
+    /// The digest of the inputs with which the task has succeeded.
+    pub inputs: Option<u64>,
+    /// Its outcome, if that is a success and was delivered.
+    pub held: Option<Outcome>,
+}
+
+/// The tasks that have keys.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyTable {
+    entries: BTreeMap<TaskId, KeyEntry>,
+    by_name: BTreeMap<([u8; 16], Option<String>), TaskId>,
+}
+
+impl KeyTable {
+    /// Returns the task that a person's key names.
+    pub fn find(&self, person: Option<&str>, key: &WorkKey) -> Option<(TaskId, &KeyEntry)> {
+        let task = *self.by_name.get(&(key.name, person.map(str::to_owned)))?;
+        Some((task, &self.entries[&task]))
+    }
+
+    /// Returns the key of a task.
+    pub fn get(&self, task: TaskId) -> Option<&KeyEntry> {
+        self.entries.get(&task)
+    }
+
+    /// Iterates over the tasks with their keys.
+    pub fn iter(&self) -> impl Iterator<Item = (TaskId, &KeyEntry)> {
+        self.entries.iter().map(|(task, entry)| (*task, entry))
+    }
+}
+
+impl DurableState {
+    /// Gives a task its key, and takes that from an earlier task.
+    pub(crate) fn bind_key(&mut self, task: TaskId, entry: KeyEntry) {
+        if let Some((earlier, _)) = self.keys.find(entry.person.as_deref(), &entry.key) {
+            self.release_key(earlier);
+        }
+        if let Some(outcome) = &entry.held {
+            for_each_file(outcome, |digest| self.add_reference(digest));
+        }
+        let name = (entry.key.name, entry.person.clone());
+        self.keys.by_name.insert(name, task);
+        self.keys.entries.insert(task, entry);
+    }
+
+    /// Removes the key of a task, with the outcome that it holds.
+    pub(crate) fn release_key(&mut self, task: TaskId) -> Option<KeyEntry> {
+        let mut entry = self.keys.entries.remove(&task)?;
+        self.keys
+            .by_name
+            .remove(&(entry.key.name, entry.person.clone()));
+        if let Some(outcome) = entry.held.take() {
+            for_each_file(&outcome, |digest| self.remove_reference(digest));
+        }
+        self.release_pack(task);
+        Some(entry)
+    }
+
+    /// Notes the inputs of an open task that has succeeded, if it has a key.
+    pub(crate) fn note_key_inputs(&mut self, task: TaskId) {
+        if self.keys.get(task).is_none() {
+            return;
+        }
+        let described = self.described(task);
+        let inputs = described.map(|(template, open)| self.inputs_digest(template, &open.body));
+        self.keys
+            .entries
+            .entry(task)
+            .and_modify(|it| it.inputs = inputs);
+    }
+
+    /// Keeps a delivered outcome, if it is the success of a task with a key.
+    pub(crate) fn hold_for_key(&mut self, outcome: &Outcome) {
+        if let Some(entry) = self.keys.entries.get_mut(&outcome.task)
+            && outcome.is_done()
+        {
+            entry.held = Some(outcome.clone());
+            for_each_file(outcome, |digest| self.add_reference(digest));
+        }
+    }
+
+    /// Makes the outcome that a key holds an undelivered one again.
+    pub(crate) fn reclaim_key(&mut self, task: TaskId) {
+        let entry = self.keys.entries.get_mut(&task);
+        if let Some(outcome) = entry.and_then(|entry| entry.held.take()) {
+            self.delivered -= 1;
+            self.keep_outcome(outcome.clone());
+            self.drop_outputs(task);
+            for_each_file(&outcome, |digest| self.remove_reference(digest));
+        }
+    }
+
+    /// Whether a task is neither open nor undelivered.
+    pub(crate) fn is_delivered(&self, task: TaskId) -> bool {
+        !self.open.contains_key(&task) && !self.undelivered.contains_key(&task)
+    }
+
+    /// Whether the task `earlier` of a key stands for a wanted task, and gives its result.
+    pub(crate) fn continues_key(
+        &self,
+        earlier: TaskId,
+        key: &WorkKey,
+        template: &Template,
+        body: &TaskBody,
+    ) -> bool {
+        let Some(entry) = self.keys.get(earlier) else {
+            return false;
+        };
+        let inputs = match self.described(earlier) {
+            Some((its_template, open)) => (entry.key.options == key.options)
+                .then(|| self.inputs_digest(its_template, &open.body)),
+            None => entry.inputs,
+        };
+        // Task numbers only grow, so a predecessor with a greater one has been submitted again.
+        let mut awaited = body.dependencies.iter().filter(|it| it.output().is_none());
+        let is_current = awaited.all(|it| it.last < earlier)
+            && inputs == Some(self.inputs_digest(template, body));
+        let state = match (self.open.contains_key(&earlier), is_current) {
+            _ if entry.key.identity != key.identity => EarlierTask::Absent,
+            (true, true) => EarlierTask::Open,
+            (true, false) => EarlierTask::OpenOutdated,
+            (false, true) => EarlierTask::Succeeded,
+            (false, false) if inputs.is_some() => EarlierTask::OlderInput,
+            (false, false) => EarlierTask::Failed,
+        };
+        !runs_again(state, Resumed::Unchanged)
+    }
+
+    /// Returns a digest of the names and contents of a task's inputs. An output of another task
+    /// counts by its contents if these are known, and otherwise by that task.
+    fn inputs_digest(&self, template: &Template, body: &TaskBody) -> u64 {
+        let (mut made, mut awaited) = (body.made_inputs().to_vec(), BTreeSet::new());
+        for dependency in &body.dependencies {
+            let Some((output, name)) = dependency.output().zip(dependency.input_name()) else {
+                continue;
+            };
+            let producer = self.newest(dependency.last);
+            let is_done =
+                !self.open.contains_key(&producer) && self.end_state(producer) == KnownState::Done;
+            match self.made_input(producer, output, name) {
+                Ok(parts) if is_done => made.extend(parts),
+                Ok(_) | Err(_) => drop(awaited.insert((producer, output, name))),
+            }
+        }
+        let files = template.inputs.iter().chain(&body.inputs);
+        let files = files.chain(made.iter().flat_map(MadeInput::all_files));
+        let files = BTreeSet::from_iter(files.map(|it: &InputFile| (&it.name, it.file.digest)));
+        let (mut bytes, mut digest) = (Vec::new(), [0; 8]);
+        tagged::append(&(files, awaited), &mut bytes);
+        digest.copy_from_slice(&blake3::hash(&bytes).as_bytes()[..8]);
+        u64::from_le_bytes(digest)
+    }
+}

@@ -1,0 +1,422 @@
+//! The lineage of site outputs: the tasks that made them, so that lost outputs can be computed again.
+//!
+//! It is a part of the durable state: the same events give the same lineage.
+//!
+//! Several tasks may have the same contents as an output, because a step may pass its input on
+//! unchanged. Each task keeps its own entry. Only the source of the contents can make them without
+//! having them, so it is the one that runs again. A step that has passed them on runs again when
+//! its own input has come back with other bytes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use muster_proto::batch::cut;
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind, ReturnedFile};
+use muster_proto::task::{TaskBody, Template};
+use muster_proto::{Digest, Span, TaskId};
+use serde::{Deserialize, Serialize};
+
+use crate::durable::recomputed::Recomputed;
+use crate::durable::snapshot::{ITEM_BYTES, StatePart};
+
+/// Tasks whose outputs stay at a site, and the tasks that the master submits itself to recompute lost ones.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Lineage {
+    makers: BTreeMap<TaskId, Maker>,
+    /// The source of each output: a task that does not depend on these contents.
+    made: BTreeMap<Digest, TaskId>,
+    /// Each output with the tasks that have it as an input too.
+    passed_on: BTreeSet<(Digest, TaskId)>,
+    /// Tasks that recompute outputs, with these outputs.
+    recomputing: BTreeMap<TaskId, Vec<Digest>>,
+    /// All outputs that are being recomputed.
+    pending: BTreeSet<Digest>,
+    /// The number of makers that have each file as an input.
+    needed: BTreeMap<Digest, u32>,
+    /// Files that no maker has needed since these were last taken.
+    unneeded: Vec<Digest>,
+    /// Outputs that no site keeps any more. They can be made again for the makers that need them.
+    gone: BTreeSet<Digest>,
+    /// The first task that has read each output.
+    pub(crate) readers: BTreeMap<Digest, TaskId>,
+}
+
+/// A task whose outputs stay at a site, as it was submitted.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Maker {
+    /// The template that it shared with other tasks.
+    pub template: Arc<Template>,
+    /// Its own part.
+    pub body: TaskBody,
+    /// Its run time, without waiting and transfers.
+    pub wall: Span,
+    /// Its outputs that are still kept.
+    outputs: Vec<Digest>,
+}
+
+/// The part of a [`Maker`] that a compaction writes beside its template.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MadeOutputs {
+    /// The task's own part.
+    pub body: TaskBody,
+    /// Its run time.
+    pub wall: Span,
+    /// Its outputs that are still kept.
+    pub outputs: Vec<Digest>,
+}
+
+impl MadeOutputs {
+    fn weight(&self) -> usize {
+        self.body.weight() + weight_of(&self.outputs)
+    }
+}
+
+/// The most bytes that a task's number and digests take.
+fn weight_of(digests: &[Digest]) -> usize {
+    ITEM_BYTES + size_of_val(digests)
+}
+
+impl Lineage {
+    /// The task that made `digest`.
+    pub fn maker(&self, digest: Digest) -> Option<(TaskId, &Maker)> {
+        let task = *self.made.get(&digest)?;
+        Some((task, self.makers.get(&task)?))
+    }
+
+    /// The tasks that have passed these contents on unchanged.
+    pub(crate) fn passers(&self, digest: Digest) -> impl Iterator<Item = (TaskId, &Maker)> {
+        let entries = self
+            .passed_on
+            .range((digest, TaskId(0))..=(digest, TaskId(u64::MAX)));
+        entries.filter_map(|(_, task)| Some((*task, self.makers.get(task)?)))
+    }
+
+    /// Whether a site output has no source, so that only the master's own copy can replace it.
+    pub fn is_only_passed_on(&self, digest: Digest) -> bool {
+        !self.made.contains_key(&digest) && self.passers(digest).next().is_some()
+    }
+
+    /// Whether an output is being recomputed.
+    pub fn is_pending(&self, digest: Digest) -> bool {
+        self.pending.contains(&digest)
+    }
+
+    /// The outputs that `task` recomputes; none if a user submitted it.
+    pub fn recomputed_by(&self, task: TaskId) -> &[Digest] {
+        self.recomputing.get(&task).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the number of tasks that are recomputing outputs.
+    pub fn recomputing_count(&self) -> usize {
+        self.recomputing.len()
+    }
+
+    /// Whether a file is an input of a task that may run again, and cannot be made again itself.
+    pub fn needs(&self, digest: Digest) -> bool {
+        self.needed.contains_key(&digest) && !self.made.contains_key(&digest)
+    }
+
+    /// Notes that `task` recomputes the outputs of the task `of`.
+    pub(crate) fn begin(&mut self, task: TaskId, of: TaskId, bodies: &[TaskBody]) {
+        let maker = self.makers.get(&of);
+        let mut outputs = maker.map_or_else(Vec::new, |maker| maker.outputs.clone());
+        // It must not wait for itself.
+        let shared = maker.into_iter().flat_map(|it| it.template.files());
+        let inputs: BTreeSet<Digest> = shared
+            .chain(bodies.iter().flat_map(TaskBody::files))
+            .map(|it| it.file.digest)
+            .collect();
+        outputs.retain(|it| {
+            !inputs.contains(it) && self.made.get(it).is_none_or(|source| *source == of)
+        });
+        self.pending.extend(&outputs);
+        self.recomputing.insert(task, outputs);
+    }
+
+    /// Notes the outcome of a task; `is_kept` says which of its outputs a site keeps. If the task
+    /// recomputed outputs, returns those that it did not give again, and what it gave.
+    pub(crate) fn end(
+        &mut self,
+        outcome: &Outcome,
+        (template, body): (&Arc<Template>, TaskBody),
+        is_kept: impl Fn(&Digest) -> bool,
+    ) -> Option<Recomputed> {
+        let wanted = self.recomputing.remove(&outcome.task);
+        let OutcomeKind::Ran { ran, .. } = &outcome.kind else {
+            for digest in wanted.iter().flatten() {
+                self.pending.remove(digest);
+                if self.gone.contains(digest) || !self.made.contains_key(digest) {
+                    self.forget(*digest);
+                }
+            }
+            return wanted.map(|_| Recomputed::default());
+        };
+        let has_read = wanted.is_none()
+            && !(self.makers.is_empty() && self.pending.is_empty())
+            && !matches!(ran.result, Err(Failure::InputMissing(_)));
+        if has_read {
+            for digest in template
+                .files()
+                .chain(body.files())
+                .map(|it| it.file.digest)
+            {
+                if self.made.contains_key(&digest)
+                    || self.pending.contains(&digest)
+                    || self.is_only_passed_on(digest)
+                {
+                    self.readers.entry(digest).or_insert(outcome.task);
+                }
+            }
+        }
+        // Outputs that have gone home stay those of the first run, as do links and empty directories.
+        let has_gone_home = |it: &ReturnedFile| {
+            it.location.is_pack()
+                || it.location.is_kept() && !it.location.is_at_site() && !it.location.is_unchanged()
+        };
+        let origin = body.progress.as_ref().and_then(|it| it.recomputes);
+        let first_run = origin.filter(|_| ran.outputs.iter().any(has_gone_home));
+        let outputs: Vec<Digest> = ran
+            .staying()
+            .map(|file| file.digest)
+            .filter(is_kept)
+            .collect();
+        if !outputs.is_empty() && ran.result.is_ok() {
+            let maker = Maker {
+                template: Arc::clone(template),
+                body,
+                wall: ran.measured.wall,
+                outputs,
+            };
+            self.add_maker(outcome.task, maker, wanted.as_deref().unwrap_or_default());
+        }
+        let mut changed = Recomputed::default();
+        for digest in wanted? {
+            self.pending.remove(&digest);
+            if self.made.get(&digest) != Some(&outcome.task) {
+                changed.reader = changed.reader.or(self.readers.get(&digest).copied());
+                // After a failure, the site may still return with it.
+                changed.lost.extend(ran.result.is_ok().then_some(digest));
+                match origin.filter(|_| ran.result.is_ok()) {
+                    Some(origin) => self.forget_of(digest, origin),
+                    None => self.forget(digest),
+                }
+            }
+        }
+        if !changed.lost.is_empty() {
+            changed.reader = changed.reader.or(first_run);
+        }
+        changed.outputs.extend(
+            ran.outputs
+                .iter()
+                .filter(|it| it.location.is_at_site())
+                .cloned(),
+        );
+        Some(changed)
+    }
+
+    /// Notes that a task made the outputs that are kept. It has recomputed those of `wanted`.
+    fn add_maker(&mut self, task: TaskId, mut maker: Maker, wanted: &[Digest]) {
+        let inputs: BTreeSet<Digest> = maker.inputs().collect();
+        for digest in &maker.outputs {
+            self.gone.remove(digest);
+        }
+        // Contents that another maker reads may be an ancestor of this task, as in `gzip` and `gunzip`.
+        maker.outputs.retain(|it| {
+            inputs.contains(it) || !self.needed.contains_key(it) || wanted.contains(it)
+        });
+        if maker.outputs.is_empty() {
+            return;
+        }
+        let own = maker.outputs.iter().filter(|it| !inputs.contains(it));
+        let replaced = Vec::from_iter(own.filter_map(|it| Some((*it, *self.made.get(it)?))));
+        // First, because an earlier source may be the last that needs an input.
+        self.insert_maker(task, maker);
+        self.remove_entries(replaced);
+    }
+
+    /// Notes that no site keeps an output any more. It is forgotten when no other output is made of
+    /// it, and not while it is recomputed: that may need the makers of its inputs.
+    pub(crate) fn free(&mut self, digest: Digest) {
+        let is_needed = self.needed.contains_key(&digest) || self.pending.contains(&digest);
+        if is_needed && self.made.contains_key(&digest) {
+            self.gone.insert(digest);
+        } else {
+            self.forget(digest);
+        }
+    }
+
+    /// Forgets how an output was made, and those outputs that were only kept in mind for it.
+    pub(crate) fn forget(&mut self, digest: Digest) {
+        self.remove_entries(self.entries_of(digest));
+        self.drop_reader(digest);
+    }
+
+    /// Forgets contents that the task `origin` did not give again. Later steps still have them as outputs.
+    fn forget_of(&mut self, digest: Digest, origin: TaskId) {
+        let is_own = |(_, task): &(Digest, TaskId)| {
+            let progress = self
+                .makers
+                .get(task)
+                .and_then(|it| it.body.progress.as_ref());
+            self.made.get(&digest) == Some(task)
+                || progress.and_then(|it| it.recomputes).unwrap_or(*task) == origin
+        };
+        self.remove_entries(self.entries_of(digest).into_iter().filter(is_own).collect());
+        self.drop_reader(digest);
+    }
+
+    fn entries_of(&self, digest: Digest) -> Vec<(Digest, TaskId)> {
+        let tasks = self
+            .passers(digest)
+            .map(|(task, _)| task)
+            .chain(self.made.get(&digest).copied());
+        tasks.map(|task| (digest, task)).collect()
+    }
+
+    /// Forgets the reader of contents that cannot come back with other bytes any more.
+    fn drop_reader(&mut self, digest: Digest) {
+        if !self.pending.contains(&digest)
+            && !self.made.contains_key(&digest)
+            && self.passers(digest).next().is_none()
+        {
+            self.readers.remove(&digest);
+        }
+    }
+
+    /// Removes outputs from their makers, and then the outputs that only these have needed.
+    fn remove_entries(&mut self, mut entries: Vec<(Digest, TaskId)>) {
+        while let Some((digest, task)) = entries.pop() {
+            if self.passed_on.remove(&(digest, task)) {
+                self.unneeded.push(digest);
+            } else if self.made.get(&digest) == Some(&task) {
+                self.made.remove(&digest);
+                self.gone.remove(&digest);
+            }
+            self.drop_reader(digest);
+            let Some(mut maker) = self.makers.remove(&task) else {
+                continue;
+            };
+            let before = maker.needed_inputs();
+            maker.outputs.retain(|output| *output != digest);
+            for input in maker.needed_inputs() {
+                *self.needed.entry(input).or_default() += 1;
+            }
+            if !maker.outputs.is_empty() {
+                self.makers.insert(task, maker);
+            }
+            for input in before {
+                let count = self.needed.entry(input).or_insert(1);
+                *count -= 1;
+                if *count == 0 {
+                    self.needed.remove(&input);
+                    self.unneeded.push(input);
+                    if self.gone.contains(&input) && !self.pending.contains(&input) {
+                        entries.extend(self.entries_of(input));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Appends what a compaction writes of the lineage.
+    pub(crate) fn add_parts(&self, parts: &mut Vec<StatePart>) {
+        let made = |(task, maker): &(&TaskId, &Maker)| {
+            let made = MadeOutputs {
+                body: maker.body.clone(),
+                wall: maker.wall,
+                outputs: maker.outputs.clone(),
+            };
+            (**task, made)
+        };
+        let makers: Vec<(&TaskId, &Maker)> = self.makers.iter().collect();
+        for alike in makers.chunk_by(|(_, one), (_, next)| one.template == next.template) {
+            let Some((_, first)) = alike.first() else {
+                continue;
+            };
+            let batches = cut(alike.iter().map(made), |(_, made)| made.weight());
+            let template = || Arc::clone(&first.template);
+            let batches = batches.into_iter();
+            parts.extend(batches.map(|makers| StatePart::Makers(template(), makers)));
+        }
+        let recomputing = self.recomputing.iter();
+        let recomputing = recomputing.map(|(task, outputs)| (*task, outputs.clone()));
+        let batches = cut(recomputing, |(_, outputs)| weight_of(outputs)).into_iter();
+        parts.extend(batches.map(StatePart::Recomputing));
+        let readers = self.readers.iter().map(|(digest, task)| (*digest, *task));
+        parts.extend(
+            cut(readers, |_| ITEM_BYTES)
+                .into_iter()
+                .map(StatePart::Readers),
+        );
+    }
+
+    /// Adds a maker that a compaction has written.
+    pub(crate) fn restore_maker(
+        &mut self,
+        task: TaskId,
+        template: &Arc<Template>,
+        made: &MadeOutputs,
+    ) {
+        let maker = Maker {
+            template: Arc::clone(template),
+            body: made.body.clone(),
+            wall: made.wall,
+            outputs: made.outputs.clone(),
+        };
+        self.insert_maker(task, maker);
+    }
+
+    /// Notes that no site keeps an output of a maker that a compaction has written.
+    pub(crate) fn restore_gone(&mut self, digest: Digest) {
+        self.gone
+            .extend(self.made.contains_key(&digest).then_some(digest));
+    }
+
+    /// Adds a task that recomputes outputs, as a compaction has written it.
+    pub(crate) fn restore_recomputing(&mut self, task: TaskId, outputs: &[Digest]) {
+        self.pending.extend(outputs);
+        self.recomputing.insert(task, outputs.to_vec());
+    }
+
+    fn insert_maker(&mut self, task: TaskId, maker: Maker) {
+        let inputs: BTreeSet<Digest> = maker.inputs().collect();
+        for digest in &maker.outputs {
+            if inputs.contains(digest) {
+                self.passed_on.insert((*digest, task));
+            } else {
+                self.made.insert(*digest, task);
+            }
+        }
+        for input in maker.needed_inputs() {
+            *self.needed.entry(input).or_default() += 1;
+        }
+        self.makers.insert(task, maker);
+    }
+
+    /// Takes the files that no maker needs any more; each is returned once.
+    pub fn take_unneeded(&mut self) -> Vec<Digest> {
+        let mut unneeded = std::mem::take(&mut self.unneeded);
+        unneeded.retain(|digest| !self.needed.contains_key(digest));
+        unneeded
+    }
+}
+
+impl Maker {
+    /// Returns the inputs that must stay, or stay computable, for its outputs. If it only passes
+    /// inputs on, these do not count: they would keep themselves for ever.
+    fn needed_inputs(&self) -> BTreeSet<Digest> {
+        let mut inputs: BTreeSet<Digest> =
+            self.inputs().filter(|_| !self.outputs.is_empty()).collect();
+        if self.outputs.iter().all(|it| inputs.contains(it)) {
+            for output in &self.outputs {
+                inputs.remove(output);
+            }
+        }
+        inputs
+    }
+
+    fn inputs(&self) -> impl Iterator<Item = Digest> {
+        let inputs = self.template.files().chain(self.body.files());
+        inputs.map(|input| input.file.digest)
+    }
+}

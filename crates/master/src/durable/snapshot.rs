@@ -1,0 +1,275 @@
+//! The durable state as few records, by which a compaction replaces the journal.
+//!
+//! What can be computed from the rest, such as references to files, is not written.
+
+use std::sync::Arc;
+
+use muster_proto::batch::cut;
+use muster_proto::machine::RecordedState;
+use muster_proto::numbering::Numbering;
+use muster_proto::outcome::{Outcome, ReturnedFile};
+use muster_proto::task::Template;
+use muster_proto::task_set::TaskRange;
+use muster_proto::wire::KnownState;
+use muster_proto::{Digest, Epoch, MasterId, Peer, TaskId, TemplateId};
+use serde::{Deserialize, Serialize};
+
+use crate::durable::key_table::KeyEntry;
+use crate::durable::lineage::MadeOutputs;
+use crate::users::submit_table::SavedSubmit;
+use crate::{DurableState, MasterEvent, OpenTask, Recomputed, Session, SiteOutput, StartHistory};
+
+/// A part of a durable state. The parts of one state are applied to an empty one, in order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StatePart {
+    /// The first part: who the master is, and how many tasks it has had.
+    Counters(Counters),
+    /// Templates, which the parts behind refer to.
+    Templates(Vec<(TemplateId, Arc<Template>)>),
+    /// Tasks without an outcome.
+    Open(Vec<(TaskId, OpenTask)>),
+    /// Outcomes that have not been delivered.
+    Undelivered(Vec<Outcome>),
+    /// Failed tasks that can run again.
+    Failed(Vec<(TaskId, OpenTask)>),
+    /// The new numbers of failed tasks that were submitted again.
+    Retried(Vec<(TaskId, TaskId)>),
+    /// The last submits of recent sessions.
+    Sessions(Vec<(u64, Session)>),
+    /// Outputs that stay at their site.
+    SiteOutputs(Vec<(Digest, SiteOutput)>),
+    /// Copies that their holder is to drop.
+    SurplusCopies(Vec<(Peer, Digest)>),
+    /// Tasks of one template that made site outputs.
+    Makers(Arc<Template>, Vec<(TaskId, MadeOutputs)>),
+    /// Tasks that recompute outputs, with these.
+    Recomputing(Vec<(TaskId, Vec<Digest>)>),
+    /// Tasks that did not succeed. It is read, and [`StatePart::Ends`] is written.
+    Unsuccessful(Vec<TaskId>),
+    /// The task numbers and the earlier starts. Without it, the numbers are consecutive.
+    Identity(Numbering, StartHistory),
+    /// Tasks that waited for others when the master started on a copy.
+    DependentInCopy(Vec<TaskRange>),
+    /// Ended tasks that are not known to have succeeded.
+    Ends(Vec<(TaskRange, KnownState)>),
+    /// A submit, or further tasks of it.
+    Submit(SavedSubmit),
+    /// The outputs of delivered tasks.
+    CachedOutputs(Vec<(TaskId, Vec<ReturnedFile>)>),
+    /// The first readers of site outputs.
+    Readers(Vec<(Digest, TaskId)>),
+    /// Outputs that were computed again with other bytes.
+    Recomputed(TaskId, Recomputed),
+    /// Tasks with keys.
+    Keys(Vec<(TaskId, KeyEntry)>),
+}
+
+/// The counters of a durable state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counters {
+    /// The master's id.
+    pub master: MasterId,
+    /// The number of its starts.
+    pub epoch: Epoch,
+    /// Tasks accepted.
+    pub submitted: u64,
+    /// Outcomes that users have.
+    pub delivered: u64,
+    /// Templates numbered.
+    pub template_count: u32,
+}
+
+impl RecordedState for DurableState {
+    type Record = MasterEvent;
+
+    fn apply(&mut self, event: &MasterEvent) {
+        DurableState::apply(self, event);
+    }
+
+    fn to_records(&self) -> Vec<MasterEvent> {
+        let mut parts = vec![StatePart::Counters(Counters {
+            master: self.master,
+            epoch: self.epoch,
+            submitted: self.submitted,
+            delivered: self.delivered,
+            template_count: self.template_count,
+        })];
+        parts.push(StatePart::Identity(
+            self.numbering.clone(),
+            self.starts.clone(),
+        ));
+        let batches = cut(self.dependent_in_copy.ranges(), |_| ITEM_BYTES).into_iter();
+        parts.extend(batches.map(StatePart::DependentInCopy));
+        let ends = self.unsuccessful.parts_of((TaskId(1), TaskId(u64::MAX)));
+        parts.extend(cut(ends, |_| ITEM_BYTES).into_iter().map(StatePart::Ends));
+        let templates = self.templates.iter();
+        let templates = templates.map(|(id, shared)| (*id, Arc::clone(&shared.template)));
+        let batches = cut(templates, |(_, template)| template.weight() + ITEM_BYTES);
+        parts.extend(batches.into_iter().map(StatePart::Templates));
+        let task_weight = |(_, task): &(TaskId, OpenTask)| task.body.weight() + ITEM_BYTES;
+        let open = self.open.iter().map(|(task, open)| (task, open.clone()));
+        let batches = cut(open, task_weight).into_iter();
+        parts.extend(batches.map(StatePart::Open));
+        let failed = self.failed.iter().map(|(task, open)| (task, open.clone()));
+        let batches = cut(failed, task_weight).into_iter();
+        parts.extend(batches.map(StatePart::Failed));
+        let batches = cut(self.undelivered.values().cloned(), Outcome::weight).into_iter();
+        parts.extend(batches.map(StatePart::Undelivered));
+        let batches = cut(self.failed.retried(), |_| ITEM_BYTES).into_iter();
+        parts.extend(batches.map(StatePart::Retried));
+        let sessions = self.sessions.iter().map(|(id, session)| (*id, *session));
+        let batches = cut(sessions, |_| ITEM_BYTES).into_iter();
+        parts.extend(batches.map(StatePart::Sessions));
+        let outputs = self.site_outputs.iter();
+        let outputs = outputs.map(|(digest, output)| (*digest, output.clone()));
+        let batches = cut(outputs, |_| OUTPUT_BYTES).into_iter();
+        parts.extend(batches.map(StatePart::SiteOutputs));
+        let batches = cut(self.surplus_copies.iter().cloned(), |_| OUTPUT_BYTES).into_iter();
+        parts.extend(batches.map(StatePart::SurplusCopies));
+        self.lineage.add_parts(&mut parts);
+        parts.extend(self.submits.save().map(StatePart::Submit));
+        self.add_output_parts(&mut parts);
+        let data = self
+            .data_paths
+            .iter()
+            .map(|(digest, path)| MasterEvent::DataRead(*digest, path.clone()));
+        let submitters = { self.submitters.iter() }
+            .map(|(first, last, name)| MasterEvent::SubmittedBy(first, last, name));
+        let drained = (!self.drains.is_empty()).then(|| MasterEvent::Drained(self.drains.clone()));
+        let ended = cut(self.ended_sessions.iter().copied(), |_| ITEM_BYTES).into_iter();
+        let lessees = self.lessees.iter().cloned().map(MasterEvent::Leased);
+        let parts = parts.into_iter().map(MasterEvent::Restored);
+        parts
+            .chain(submitters)
+            .chain(ended.map(MasterEvent::SessionsEnded))
+            .chain(data.chain(self.pack_records()))
+            .chain(
+                self.outdated
+                    .iter()
+                    .map(|(task, last)| MasterEvent::Outdated(*task, *last)),
+            )
+            .chain(drained)
+            .chain(lessees)
+            .collect()
+    }
+}
+
+impl DurableState {
+    /// Adds a part of the state that a compaction has written.
+    pub(crate) fn restore(&mut self, part: &StatePart) {
+        match part {
+            StatePart::Counters(counters) => self.restore_counters(*counters),
+            StatePart::Identity(numbering, starts) => {
+                (self.numbering, self.starts) = (numbering.clone(), starts.clone());
+            }
+            StatePart::CachedOutputs(tasks) => tasks
+                .iter()
+                .for_each(|(task, outputs)| self.cache_outputs(*task, outputs)),
+            StatePart::Readers(readers) => self.lineage.readers.extend(readers.iter().copied()),
+            StatePart::Recomputed(task, changed) => self.recomputed.add(*task, changed.clone()),
+            StatePart::Keys(keys) => keys
+                .iter()
+                .for_each(|(task, it)| self.bind_key(*task, it.clone())),
+            StatePart::Submit(saved) => self.submits.restore(saved),
+            StatePart::DependentInCopy(tasks) => self.dependent_in_copy.extend(tasks.clone()),
+            StatePart::Ends(ends) => {
+                for (range, state) in ends {
+                    self.unsuccessful.add(*range, *state);
+                }
+            }
+            StatePart::Templates(templates) => {
+                for (id, template) in templates {
+                    self.add_template(*id, template);
+                }
+            }
+            StatePart::Open(tasks) => {
+                for (task, open) in tasks {
+                    self.add_users(open.template, 1);
+                    self.add_task(*task, open.clone());
+                }
+            }
+            StatePart::Failed(tasks) => {
+                for (task, failed) in tasks {
+                    self.keep_failed(*task, failed.clone());
+                }
+            }
+            StatePart::Undelivered(outcomes) => {
+                outcomes
+                    .iter()
+                    .for_each(|outcome| self.keep_outcome(outcome.clone()));
+            }
+            StatePart::Retried(tasks) => {
+                for (task, new) in tasks {
+                    self.failed.take(*task, Some(*new));
+                }
+            }
+            StatePart::Sessions(sessions) => {
+                for (id, session) in sessions {
+                    self.add_users(session.template, 1);
+                    self.sessions.insert(*id, *session);
+                }
+            }
+            StatePart::SiteOutputs(outputs) => self.site_outputs.extend(outputs.iter().cloned()),
+            StatePart::SurplusCopies(copies) => self.surplus_copies.extend(copies.iter().cloned()),
+            StatePart::Makers(template, makers) => self.restore_makers(template, makers),
+            StatePart::Unsuccessful(tasks) => {
+                for task in tasks {
+                    self.unsuccessful.add((*task, *task), KnownState::Failed);
+                }
+            }
+            StatePart::Recomputing(tasks) => {
+                for (task, outputs) in tasks {
+                    self.lineage.restore_recomputing(*task, outputs);
+                }
+            }
+        }
+    }
+
+    /// Appends what a compaction writes of delivered outputs, keys and recomputed outputs.
+    fn add_output_parts(&self, parts: &mut Vec<StatePart>) {
+        let cached = self
+            .output_cache
+            .iter()
+            .map(|(task, outputs)| (task, outputs.to_vec()));
+        let batches = cut(cached, |(_, outputs)| {
+            outputs
+                .iter()
+                .map(|it| it.name.as_str().len() + 2 * ITEM_BYTES)
+                .sum()
+        });
+        parts.extend(batches.into_iter().map(StatePart::CachedOutputs));
+        let keys = self.keys.iter().map(|(task, entry)| (task, entry.clone()));
+        let weight = |(_, it): &(TaskId, KeyEntry)| {
+            it.held.as_ref().map_or(0, Outcome::weight) + OUTPUT_BYTES
+        };
+        parts.extend(cut(keys, weight).into_iter().map(StatePart::Keys));
+        parts.extend(
+            self.recomputed
+                .0
+                .iter()
+                .map(|(task, it)| StatePart::Recomputed(*task, it.clone())),
+        );
+    }
+
+    fn restore_makers(&mut self, template: &Arc<Template>, makers: &[(TaskId, MadeOutputs)]) {
+        for (task, made) in makers {
+            self.lineage.restore_maker(*task, template, made);
+            let is_kept = |digest: &&Digest| self.site_outputs.contains_key(digest);
+            for digest in made.outputs.iter().filter(|digest| !is_kept(digest)) {
+                self.lineage.restore_gone(*digest);
+            }
+        }
+    }
+
+    fn restore_counters(&mut self, counters: Counters) {
+        (self.master, self.epoch) = (counters.master, counters.epoch);
+        (self.submitted, self.delivered) = (counters.submitted, counters.delivered);
+        self.template_count = counters.template_count;
+        self.numbering = Numbering::consecutive(counters.master, counters.submitted);
+    }
+}
+
+/// The most bytes that a number and what belongs to it take.
+pub(crate) const ITEM_BYTES: usize = 64;
+/// The most bytes that an output and its holder take.
+const OUTPUT_BYTES: usize = 256;

@@ -1,0 +1,612 @@
+//! The durable state of a master: the fold of its journal.
+//!
+//! [`DurableState::apply`] is the only way to change it. It depends on nothing but the state and the event, so the state
+//! after a crash equals the state before it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use muster_proto::limits::SESSIONS_MAX;
+use muster_proto::numbering::Numbering;
+use muster_proto::outcome::{Outcome, OutcomeKind};
+use muster_proto::task::{FileRef, InputFile, TaskBody, Template};
+use muster_proto::task_set::TaskSet;
+use muster_proto::wire::{DrainWindow, KnownState, QueueSize};
+use muster_proto::{AttemptNo, Digest, Epoch, MasterId, Peer, RelPath, TaskId, TemplateId};
+use muster_sched::SeqMap;
+use serde::{Deserialize, Serialize};
+
+use crate::chains::recompute::RECOMPUTE_SESSION;
+use crate::durable::event::{MasterEvent, Submitted};
+use crate::durable::failed_tasks::FailedTasks;
+use crate::durable::identity::StartHistory;
+use crate::durable::key_table::{KeyEntry, KeyTable};
+use crate::durable::lineage::Lineage;
+use crate::durable::progress::without_attempts;
+use crate::durable::recomputed::RecomputedOutputs;
+use crate::durable::unsuccessful_tasks::UnsuccessfulTasks;
+use crate::files::output_cache::OutputCache;
+use crate::users::ownership::Submitters;
+use crate::users::submit_table::Submits;
+use crate::views::task_states::state_of;
+
+/// The durable state of a master.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct DurableState {
+    /// The master's id, drawn when the journal was new.
+    pub master: MasterId,
+    /// The epoch of the last start.
+    pub epoch: Epoch,
+    /// The task numbers that were issued.
+    pub numbering: Numbering,
+    pub(crate) starts: StartHistory,
+    /// Tasks whose inputs were not final when the master started on a copy.
+    pub(crate) dependent_in_copy: TaskSet,
+    pub(crate) unsuccessful: UnsuccessfulTasks,
+    /// Tasks without an outcome.
+    pub open: SeqMap<TaskId, OpenTask>,
+    /// Outcomes that have not been delivered to their user.
+    pub undelivered: SeqMap<TaskId, Outcome>,
+    /// Templates of open tasks, and those of connected sessions.
+    pub templates: BTreeMap<TemplateId, SharedTemplate>,
+    /// The last submit of each recent session, to answer a repeated one.
+    pub sessions: BTreeMap<u64, Session>,
+    /// Those of the sessions that have no link, and do not keep their templates.
+    pub(crate) ended_sessions: BTreeSet<u64>,
+    /// Children that may hold leases.
+    pub lessees: BTreeSet<Peer>,
+    /// Outputs that stay at their site.
+    pub site_outputs: BTreeMap<Digest, SiteOutput>,
+    /// Copies of site outputs that another site keeps as well: their holder is told to drop them when it connects.
+    pub surplus_copies: BTreeSet<(Peer, Digest)>,
+    /// The tasks that made the site outputs.
+    pub lineage: Lineage,
+    pub(crate) recomputed: RecomputedOutputs,
+    /// For open tasks that have got recomputed inputs, the last attempt with the lost ones.
+    pub(crate) outdated: BTreeMap<TaskId, AttemptNo>,
+    /// Each open task with one that was leased ahead of it.
+    pub(crate) successors: BTreeSet<(TaskId, TaskId)>,
+    /// The paths of those site outputs that sites have read from their data directories.
+    pub(crate) data_paths: BTreeMap<Digest, RelPath>,
+    pub(crate) output_cache: OutputCache,
+    /// Failed tasks, which can run again.
+    pub failed: FailedTasks,
+    /// Tasks of invited people.
+    pub submitters: Submitters,
+    /// Which tasks were submitted together.
+    pub(crate) submits: Submits,
+    pub(crate) keys: KeyTable,
+    /// The files that hold the streams of undelivered outcomes, and of those that keys hold.
+    pub(crate) packed_streams: BTreeMap<TaskId, Digest>,
+    /// Times in which tasks are kept away from hosts.
+    pub drains: Vec<DrainWindow>,
+    /// Tasks accepted since the journal began.
+    pub submitted: u64,
+    /// Outcomes that users have.
+    pub delivered: u64,
+    /// The last template number that was used or skipped.
+    pub template_count: u32,
+    /// The weight of the open tasks and the templates.
+    pub(crate) open_weight: usize,
+    /// The number of references to each file by open tasks, templates and undelivered outcomes.
+    references: BTreeMap<Digest, u32>,
+    /// Files that lost their last reference since these were last taken.
+    unreferenced: Vec<Digest>,
+    /// Templates that lost their last user since these were last taken.
+    unused_templates: Vec<TemplateId>,
+}
+
+/// A task without an outcome. A part of the journal's format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenTask {
+    /// The template that it shares with other tasks.
+    pub template: TemplateId,
+    /// Its own part.
+    pub body: TaskBody,
+}
+
+/// A template, and how many tasks and sessions use it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SharedTemplate {
+    /// The template.
+    pub template: Arc<Template>,
+    users: u64,
+}
+
+/// An output that stays at its site. A part of the journal's format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SiteOutput {
+    /// The foreman that keeps it; or, if it is kept at the master, the worker that made it or the master.
+    pub holder: Peer,
+    /// Its length.
+    pub bytes: u64,
+}
+
+/// The last submit of a session, which is one submitting command. A part of the journal's format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Session {
+    /// Its sequence number.
+    pub sequence: u64,
+    /// The number of its first task.
+    pub first: TaskId,
+    /// The number of tasks that it had.
+    pub count: u32,
+    /// Its template, which is kept for the next submit until the session has ended.
+    pub template: TemplateId,
+    /// The number of submitted tasks at its last use.
+    pub last_used: u64,
+}
+
+/// Ranges of tasks of invited people beyond which those that are gone are forgotten.
+const SUBMITTERS_MAX: usize = 1_024;
+
+impl DurableState {
+    /// Returns the fold of events.
+    pub fn of(events: &[MasterEvent]) -> DurableState {
+        let mut state = DurableState::default();
+        events.iter().for_each(|event| state.apply(event));
+        state
+    }
+
+    /// Applies an event. The same events give the same state.
+    pub fn apply(&mut self, event: &MasterEvent) {
+        match event {
+            MasterEvent::Opened(opened) => self.begin_epoch(*opened),
+            MasterEvent::NewIncarnation(new) => self.begin_incarnation(*new),
+            MasterEvent::EpochRaised(epoch) => self.advance_epoch(*epoch, 0),
+            MasterEvent::TemplatesNumbered(count) => self.template_count = *count,
+            MasterEvent::SessionsEnded(ended) => ended.iter().for_each(|id| self.end_session(*id)),
+            MasterEvent::Submitted(submitted) => self.submit(submitted),
+            MasterEvent::Accounted(outcomes) => {
+                outcomes.iter().for_each(|outcome| self.account(outcome));
+            }
+            MasterEvent::Delivered(tasks) => tasks.iter().for_each(|task| self.deliver(*task)),
+            MasterEvent::Leased(peer) => {
+                self.lessees.insert(peer.clone());
+            }
+            MasterEvent::Cleared(peer) => {
+                self.lessees.remove(peer);
+            }
+            MasterEvent::Kept(peer, files) => self.keep_at_site(peer, files),
+            MasterEvent::Freed(files) => files.iter().for_each(|digest| {
+                self.site_outputs.remove(digest);
+                self.data_paths.remove(digest);
+                self.lineage.free(*digest);
+            }),
+            MasterEvent::Restored(part) => self.restore(part),
+            MasterEvent::SubmittedBy(first, last, name) => self.add_submitter(*first, *last, name),
+            MasterEvent::StreamsPacked(digest, tasks) => self.strip_streams(*digest, tasks),
+            MasterEvent::Drained(windows) => self.drains.clone_from(windows),
+            MasterEvent::Continued(task, saved) => self.merge_inputs(*task, saved),
+            MasterEvent::Received(task, made) => self.receive_inputs(*task, made),
+            MasterEvent::LeasedAhead(leased) => self.lease_ahead(leased),
+            MasterEvent::Checkpointed(task, checkpoint) => self.set_checkpoint(*task, checkpoint),
+            MasterEvent::AttemptFailed(task, attempt_no) => self.count_failure(*task, *attempt_no),
+            MasterEvent::Outdated(task, last) => drop(self.outdated.insert(*task, *last)),
+            MasterEvent::Amended(amended) => self.amend(amended),
+            MasterEvent::OutputsDropped(tasks) => {
+                tasks.iter().for_each(|task| self.drop_outputs(*task))
+            }
+            MasterEvent::KeysReclaimed(tasks) => tasks.iter().for_each(|it| self.reclaim_key(*it)),
+            MasterEvent::KeysReleased(tasks) => {
+                tasks.iter().for_each(|it| drop(self.release_key(*it)))
+            }
+            MasterEvent::DataRead(digest, path) => {
+                drop(self.data_paths.insert(*digest, path.clone()))
+            }
+            MasterEvent::Ready(tasks) => {
+                for (task, inputs) in tasks {
+                    self.make_ready(*task, inputs);
+                }
+            }
+            MasterEvent::Retried(tasks) => {
+                tasks.iter().for_each(|(task, new)| self.retry(*task, *new));
+            }
+            MasterEvent::Dropped(tasks) => {
+                for task in tasks {
+                    let dropped = self.failed.take(*task, None);
+                    dropped.iter().for_each(|task| self.release(task));
+                }
+            }
+        }
+    }
+
+    /// Returns the number of tasks that have an outcome.
+    pub fn accounted(&self) -> u64 {
+        self.delivered + self.undelivered.len() as u64
+    }
+
+    /// Returns the size of the open tasks.
+    pub fn open_size(&self) -> QueueSize {
+        QueueSize::of(self.open.len() as u64, self.open_weight as u64)
+    }
+
+    /// The inputs of an open task: those of its template and its own.
+    pub fn inputs(&self, task: TaskId) -> impl Iterator<Item = &InputFile> {
+        let open = self.open.get(&task);
+        let shared = open.and_then(|open| self.templates.get(&open.template));
+        let shared = shared
+            .into_iter()
+            .flat_map(|shared| shared.template.files());
+        shared.chain(open.into_iter().flat_map(|open| open.body.files()))
+    }
+
+    /// Whether an open or failed task, a template, an undelivered outcome or a task that may run again refers to a file.
+    pub fn is_referenced(&self, digest: Digest) -> bool {
+        self.references.contains_key(&digest) || self.lineage.needs(digest)
+    }
+
+    /// Returns the number of references to a file by open tasks, templates and undelivered outcomes.
+    pub fn reference_count(&self, digest: Digest) -> u32 {
+        self.references.get(&digest).copied().unwrap_or_default()
+    }
+
+    /// Takes the files that have lost their last reference; each is returned once.
+    pub fn take_unreferenced(&mut self) -> Vec<Digest> {
+        let references = &self.references;
+        let mut unreferenced = std::mem::take(&mut self.unreferenced);
+        unreferenced.retain(|digest| !references.contains_key(digest));
+        unreferenced
+    }
+
+    /// Takes the templates that have lost their last user; each is returned once.
+    pub fn take_unused_templates(&mut self) -> Vec<TemplateId> {
+        std::mem::take(&mut self.unused_templates)
+    }
+
+    /// Checks the invariants.
+    ///
+    /// # Panics
+    /// If one is broken.
+    pub fn check(&self) {
+        let accounted = self.accounted();
+        assert_eq!(
+            self.submitted,
+            self.open.len() as u64 + accounted,
+            "submitted = open + accounted"
+        );
+        for task in self.open.values() {
+            assert!(
+                self.templates.contains_key(&task.template),
+                "an open task's template is kept"
+            );
+        }
+        assert!(
+            self.open
+                .keys()
+                .all(|task| !self.undelivered.contains_key(&task)),
+            "an open task has no outcome"
+        );
+    }
+
+    fn submit(&mut self, submitted: &Submitted) {
+        let Submitted {
+            session,
+            sequence,
+            template,
+            contents,
+            first,
+            tasks,
+            part,
+            keys,
+        } = submitted;
+        if let Some(contents) = contents {
+            self.template_count = template.0;
+            self.add_template(*template, contents);
+        }
+        for (task, body) in (first.0..).map(TaskId).zip(tasks) {
+            let (template, body) = (*template, body.clone());
+            self.add_task(task, OpenTask { template, body });
+        }
+        self.count_new_tasks(tasks.len() as u64);
+        if let Some(part) = part {
+            self.add_to_submit(*template, (*first, tasks.len() as u64), part);
+        }
+        for (task, key) in (first.0..).map(TaskId).zip(keys) {
+            let entry = KeyEntry {
+                person: self.submitters.of(task).map(str::to_owned),
+                key: *key,
+                inputs: None,
+                held: None,
+            };
+            self.bind_key(task, entry);
+        }
+        if *session == RECOMPUTE_SESSION {
+            self.add_users(*template, tasks.len() as u64);
+            return self.lineage.begin(*first, TaskId(*sequence), tasks);
+        }
+        self.add_users(*template, tasks.len() as u64 + 1);
+        // Each group of a submit has a record of its own.
+        let before = self
+            .sessions
+            .get(session)
+            .filter(|it| it.sequence == *sequence);
+        let count = u32::try_from(tasks.len()).unwrap_or(u32::MAX);
+        let last_submit = Session {
+            sequence: *sequence,
+            first: before.map_or(*first, |it| it.first),
+            count: before.map_or(count, |it| it.count.saturating_add(count)),
+            template: *template,
+            last_used: self.submitted,
+        };
+        self.remove_session(*session);
+        self.sessions.insert(*session, last_submit);
+        if self.sessions.len() > SESSIONS_MAX {
+            self.drop_oldest_session();
+        }
+    }
+
+    fn add_submitter(&mut self, first: TaskId, last: TaskId, name: &str) {
+        if self.submitters.len() >= SUBMITTERS_MAX {
+            let open = self.open.keys().next();
+            let failed = self.failed.iter().next().map(|(task, _)| task);
+            let oldest = [open, self.undelivered.keys().next(), failed];
+            let oldest = oldest.into_iter().flatten().min();
+            self.submitters.forget_before(oldest.unwrap_or(first));
+        }
+        self.submitters.add(first, last, name);
+    }
+
+    fn keep_at_site(&mut self, peer: &Peer, files: &[FileRef]) {
+        for file in files {
+            let output = SiteOutput {
+                holder: peer.clone(),
+                bytes: file.bytes,
+            };
+            let before = self.site_outputs.insert(file.digest, output);
+            // The site of an output that has moved home is connected, and is told at once.
+            let before = before.filter(|_| peer.role != muster_proto::peer::Role::Master);
+            let before = before.map(|output| (output.holder, file.digest));
+            self.surplus_copies.extend(before);
+            self.surplus_copies.remove(&(peer.clone(), file.digest));
+        }
+    }
+
+    fn count_new_tasks(&mut self, count: u64) {
+        self.submitted += count;
+        let last = TaskId(self.numbering.last_used.0 + count);
+        self.numbering.issue_up_to(last, self.epoch);
+    }
+
+    /// Releases the template of a session, unless that is done.
+    fn end_session(&mut self, id: u64) {
+        if let Some(session) = self.sessions.get(&id)
+            && self.ended_sessions.insert(id)
+        {
+            self.remove_user(session.template);
+        }
+    }
+
+    fn remove_session(&mut self, id: u64) {
+        self.end_session(id);
+        self.ended_sessions.remove(&id);
+        self.sessions.remove(&id);
+    }
+
+    /// Adds a template without users.
+    pub(crate) fn add_template(&mut self, id: TemplateId, template: &Arc<Template>) {
+        self.add_references(template.files());
+        self.open_weight += template.weight();
+        let template = Arc::clone(template);
+        self.templates
+            .insert(id, SharedTemplate { template, users: 0 });
+    }
+
+    /// Adds an open task. Its template has one more user.
+    pub(crate) fn add_task(&mut self, task: TaskId, open: OpenTask) {
+        self.add_references(open.body.files());
+        self.open_weight += open.body.weight();
+        if let Some(lease) = open.body.lease_ahead() {
+            self.successors
+                .extend(lease.awaited.iter().map(|it| (*it, task)));
+        }
+        self.open.insert(task, open);
+    }
+
+    fn drop_oldest_session(&mut self) {
+        let oldest = self
+            .sessions
+            .iter()
+            .min_by_key(|(_, session)| session.last_used)
+            .map(|(id, _)| *id);
+        if let Some(oldest) = oldest {
+            self.remove_session(oldest);
+        }
+    }
+
+    fn account(&mut self, outcome: &Outcome) {
+        if outcome.is_done() {
+            self.note_key_inputs(outcome.task);
+        }
+        let Some(task) = self.open.remove(&outcome.task) else {
+            return;
+        };
+        self.open_weight -= task.body.weight();
+        self.outdated.remove(&outcome.task);
+        if !self.successors.is_empty() {
+            self.forget_predecessors(outcome.task, task.body.lease_ahead());
+            self.follow_outcome(outcome);
+        }
+        let is_failed = !outcome.is_done() && !outcome.is_cancelled();
+        let saved = task
+            .body
+            .checkpoint()
+            .filter(|it| it.is_final && !outcome.is_done());
+        let kept = (is_failed || saved.is_some()).then(|| {
+            let mut body = without_attempts(task.body.clone());
+            if let Some(progress) = &mut body.progress {
+                progress.checkpoint = saved.cloned();
+            }
+            OpenTask {
+                template: task.template,
+                body,
+            }
+        });
+        self.remove_references(task.body.files());
+        let shared = &self.templates[&task.template];
+        let output_dir = task
+            .body
+            .output_dir
+            .as_ref()
+            .or(shared.template.output_dir.as_ref())
+            .cloned();
+        if let Some(mixed) = &outcome.mixed_input {
+            self.recomputed.add_reader(**mixed);
+        }
+        let producer = task.body.progress.as_ref().and_then(|it| it.recomputes);
+        let is_batch_job = shared.template.batch_job.is_some();
+        let made_by = (&shared.template, without_attempts(task.body));
+        let is_kept = |digest: &Digest| self.site_outputs.contains_key(digest);
+        if let Some(changed) = self.lineage.end(outcome, made_by, is_kept) {
+            self.replace_outputs(producer, changed);
+            // The master submitted this task itself: there is no user to deliver the outcome to.
+            self.delivered += 1;
+        } else {
+            self.keep_outcome(Outcome {
+                output_dir,
+                ..outcome.clone()
+            });
+            if let Some(kept) = kept {
+                self.keep_failed(outcome.task, kept);
+            }
+            // No user waits for it, and a crash may lose the record of its delivery.
+            if is_batch_job {
+                self.deliver(outcome.task);
+            }
+        }
+        self.remove_user(task.template);
+    }
+
+    /// Gives up lost outputs that a recomputation did not give again. A site that returns with
+    /// them drops them.
+    fn replace_outputs(&mut self, producer: Option<TaskId>, changed: crate::Recomputed) {
+        for digest in &changed.lost {
+            let copy = self
+                .site_outputs
+                .remove(digest)
+                .map(|output| (output.holder, *digest));
+            self.surplus_copies.extend(copy);
+        }
+        if let Some(producer) = producer.filter(|_| !changed.lost.is_empty()) {
+            self.recomputed.add(producer, changed);
+        }
+    }
+
+    /// Keeps an outcome and its files until it is delivered.
+    pub(crate) fn keep_outcome(&mut self, outcome: Outcome) {
+        for_each_file(&outcome, |digest| self.add_reference(digest));
+        self.unsuccessful
+            .add((outcome.task, outcome.task), state_of(&outcome));
+        self.undelivered.insert(outcome.task, outcome);
+    }
+
+    /// Keeps a failed task and its inputs, so that it can run again.
+    pub(crate) fn keep_failed(&mut self, task: TaskId, failed: OpenTask) {
+        self.add_references(failed.body.files());
+        self.add_users(failed.template, 1);
+        if self.end_state(task) != KnownState::Cancelled {
+            self.unsuccessful.add((task, task), KnownState::Failed);
+        }
+        let dropped = self.failed.add(task, failed);
+        dropped.iter().for_each(|task| self.release(task));
+    }
+
+    /// Runs a failed task again as `new`, unless a user has submitted `new` for it.
+    fn retry(&mut self, task: TaskId, new: TaskId) {
+        match self.failed.take(task, Some(new)) {
+            Some(failed) if new > self.numbering.last_used => {
+                if let Some(name) = self.submitters.of(task).map(str::to_owned) {
+                    self.submitters.add(new, new, &name);
+                }
+                self.count_new_tasks(1);
+                self.submits.add_retry(task, new);
+                self.open_weight += failed.body.weight();
+                self.open.insert(new, failed);
+                self.drop_checkpoint(new);
+                if let Some(entry) = self.release_key(task) {
+                    self.bind_key(new, entry);
+                }
+                self.wait_for_retries(task, new);
+            }
+            Some(failed) => self.release(&failed),
+            None => {}
+        }
+    }
+
+    /// Releases the template and the inputs of a task that was kept.
+    pub(crate) fn release(&mut self, task: &OpenTask) {
+        self.remove_references(task.body.files());
+        self.remove_user(task.template);
+    }
+
+    fn deliver(&mut self, task: TaskId) {
+        if let Some(outcome) = self.undelivered.remove(&task) {
+            self.delivered += 1;
+            if let OutcomeKind::Ran { ran, .. } = &outcome.kind
+                && !ran.outputs.is_empty()
+                && (ran.result.is_ok() || self.has_returned_input(task, &ran.outputs))
+            {
+                self.cache_outputs(task, &ran.outputs);
+            }
+            self.hold_for_key(&outcome);
+            self.release_pack(task);
+            for_each_file(&outcome, |digest| self.remove_reference(digest));
+        }
+    }
+
+    pub(crate) fn add_users(&mut self, template: TemplateId, users: u64) {
+        if let Some(shared) = self.templates.get_mut(&template) {
+            shared.users += users;
+        }
+    }
+
+    fn remove_user(&mut self, template: TemplateId) {
+        let Some(shared) = self.templates.get_mut(&template) else {
+            return;
+        };
+        shared.users -= 1;
+        if shared.users == 0
+            && let Some(shared) = self.templates.remove(&template)
+        {
+            self.remove_references(shared.template.files());
+            self.open_weight -= shared.template.weight();
+            self.unused_templates.push(template);
+        }
+    }
+
+    pub(crate) fn add_references<'a>(&mut self, inputs: impl IntoIterator<Item = &'a InputFile>) {
+        for input in inputs {
+            self.add_reference(input.file.digest);
+        }
+    }
+
+    pub(crate) fn remove_references<'a>(
+        &mut self,
+        inputs: impl IntoIterator<Item = &'a InputFile>,
+    ) {
+        for input in inputs {
+            self.remove_reference(input.file.digest);
+        }
+    }
+
+    pub(crate) fn add_reference(&mut self, digest: Digest) {
+        *self.references.entry(digest).or_default() += 1;
+    }
+
+    pub(crate) fn remove_reference(&mut self, digest: Digest) {
+        if let Some(count) = self.references.get_mut(&digest) {
+            *count -= 1;
+            if *count == 0 {
+                self.references.remove(&digest);
+                self.unreferenced.push(digest);
+            }
+        }
+    }
+}
+
+/// Visits the files of an outcome.
+pub(crate) fn for_each_file(outcome: &Outcome, visit: impl FnMut(Digest)) {
+    if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
+        ran.files().map(|file| file.digest).for_each(visit);
+    }
+}

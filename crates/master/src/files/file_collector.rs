@@ -1,0 +1,197 @@
+//! Tracks the files that may be deleted, and the uses of files that the journal does not know.
+
+use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+
+use muster_proto::Span;
+use muster_proto::limits::{ANNOUNCED_GRACE, UNNEEDED_GRACE};
+use muster_proto::machine::Deadline;
+use muster_proto::outcome::RunResult;
+use muster_proto::{Digest, Time};
+
+use crate::files::file_timers::FileTimers;
+
+/// The live state of the garbage collection of files.
+#[derive(Debug, Default)]
+pub(crate) struct FileCollector {
+    /// The number of results whose files are being fetched.
+    arriving_count: u64,
+    /// The number of those results that have each file.
+    arriving: BTreeMap<Digest, u32>,
+    /// Files for submits that have not come, by the time until which they are kept.
+    announced: FileTimers,
+    /// Those files, each with the open connections that have announced it.
+    senders: BTreeSet<(Digest, u64)>,
+    /// Those files whose last connection has broken.
+    orphaned: BTreeSet<Digest>,
+    /// The part of their grace period that files do not get, because the disk is short of space.
+    grace_cut: Span,
+    /// Files whose references are counted again at the end of the turn.
+    candidates: Vec<Digest>,
+    /// Unreferenced files, by the time at which they are deleted here.
+    due_here: FileTimers,
+    /// Unreferenced site outputs, by the time at which their site may delete them.
+    due_at_sites: FileTimers,
+}
+
+impl FileCollector {
+    /// Creates a collector for which all `stored` files are candidates.
+    pub fn new(stored: Vec<Digest>) -> FileCollector {
+        FileCollector {
+            candidates: stored,
+            ..FileCollector::default()
+        }
+    }
+
+    /// Keeps the files of a result until [`FileCollector::end_arrival`].
+    pub fn begin_arrival(&mut self, ran: &RunResult) {
+        self.arriving_count += 1;
+        for file in ran.files() {
+            *self.arriving.entry(file.digest).or_default() += 1;
+        }
+    }
+
+    /// Releases the files of a result that has arrived, or is not wanted.
+    pub fn end_arrival(&mut self, ran: &RunResult) {
+        self.arriving_count -= 1;
+        for file in ran.files() {
+            self.candidates.push(file.digest);
+            if let Some(results) = self.arriving.get_mut(&file.digest) {
+                *results -= 1;
+                if *results == 0 {
+                    self.arriving.remove(&file.digest);
+                }
+            }
+        }
+    }
+
+    /// Returns the number of results whose files are being fetched.
+    pub fn arriving_count(&self) -> u64 {
+        self.arriving_count
+    }
+
+    /// Keeps a file until a submit names it: its user relies on the answer that it is here.
+    pub fn keep_for_submit(&mut self, now: Time, digest: Digest, sender: u64) {
+        self.announced.set(now + ANNOUNCED_GRACE, digest);
+        self.senders.insert((digest, sender));
+        self.orphaned.remove(&digest);
+    }
+
+    /// Releases the files that a connection has announced. If it broke, they stay until the disk is
+    /// full, because the user may send the rest over the next one.
+    pub fn end_sender(&mut self, sender: u64, may_return: bool) {
+        let own = Vec::from_iter(self.senders.iter().filter(|(_, it)| *it == sender).copied());
+        for (digest, sender) in own {
+            self.senders.remove(&(digest, sender));
+            if self.first_sender(digest).is_some() {
+                continue;
+            }
+            if may_return {
+                self.orphaned.insert(digest);
+            } else {
+                self.end_announcement(digest);
+            }
+        }
+    }
+
+    /// Releases the files of broken connections.
+    pub fn release_orphaned(&mut self) {
+        for digest in std::mem::take(&mut self.orphaned) {
+            self.end_announcement(digest);
+        }
+    }
+
+    /// Sets the grace period of files in the master's store, also of those whose period runs.
+    pub fn set_grace(&mut self, grace: Span) {
+        self.grace_cut = Span(UNNEEDED_GRACE.0 - grace.0);
+    }
+
+    /// Whether one arriving result is all that the live state keeps a file for.
+    pub fn is_only_arriving(&self, digest: Digest) -> bool {
+        self.arriving.get(&digest) == Some(&1) && !self.announced.contains(digest)
+    }
+
+    fn end_announcement(&mut self, digest: Digest) {
+        while let Some(entry) = self.first_sender(digest) {
+            self.senders.remove(&entry);
+        }
+        self.orphaned.remove(&digest);
+        self.announced.remove(digest);
+        self.candidates.push(digest);
+    }
+
+    fn first_sender(&self, digest: Digest) -> Option<(Digest, u64)> {
+        self.senders
+            .range((digest, 0)..=(digest, u64::MAX))
+            .next()
+            .copied()
+    }
+
+    /// Notes that a submit has named a file. The next submit may have announced it already.
+    pub fn mark_submitted(&mut self, now: Time, digest: Digest) {
+        if self.announced.contains(digest) {
+            self.announced.set(now + NEXT_SUBMIT_GRACE, digest);
+        }
+    }
+
+    /// Notes files that may have no reference.
+    pub fn add_candidates(&mut self, digests: impl IntoIterator<Item = Digest>) {
+        self.candidates.extend(digests);
+    }
+
+    /// Returns each candidate once, with the files whose submit has not come in time.
+    pub fn take_candidates(&mut self, now: Time) -> Vec<Digest> {
+        while let Some(digest) = self.announced.pop_due(now) {
+            self.end_announcement(digest);
+        }
+        let mut candidates = std::mem::take(&mut self.candidates);
+        candidates.sort_unstable();
+        candidates.dedup();
+        candidates
+    }
+
+    /// Starts the grace period of a file in the master's store anew.
+    pub fn schedule_here(&mut self, now: Time, digest: Digest) {
+        self.due_here.set(now + UNNEEDED_GRACE, digest);
+    }
+
+    /// Sets the time from which the site of an output may delete it.
+    pub fn schedule_at_site(&mut self, due: Time, digest: Digest) {
+        self.due_at_sites.set(due, digest);
+    }
+
+    /// Returns whether the grace period of a site output runs.
+    pub fn is_scheduled_at_site(&self, digest: Digest) -> bool {
+        self.due_at_sites.contains(digest)
+    }
+
+    /// Takes the next file whose grace period is over, and that is neither arriving nor announced.
+    pub fn pop_due_here(&mut self, now: Time) -> Option<Digest> {
+        std::iter::from_fn(|| self.due_here.pop_due(now + self.grace_cut))
+            .find(|digest| !self.arriving.contains_key(digest) && !self.announced.contains(*digest))
+    }
+
+    /// Takes the next site output whose grace period is over.
+    pub fn pop_due_at_site(&mut self, now: Time) -> Option<Digest> {
+        self.due_at_sites.pop_due(now)
+    }
+
+    /// Returns the time at which the first timer ends.
+    pub fn deadline(&self) -> Option<Deadline> {
+        let here = self.due_here.deadline().map(|it| Deadline {
+            at: Time(it.at.0 - self.grace_cut.0),
+            ..it
+        });
+        [
+            here,
+            self.announced.deadline(),
+            self.due_at_sites.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+}
+
+/// The time in which a submit follows whose files were sent together with those of the one before.
+const NEXT_SUBMIT_GRACE: Span = Span::secs(5);

@@ -1,0 +1,201 @@
+//! Gives failed tasks corrected files or options for their retry. All else stays as it was recorded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use muster_proto::batch::cut;
+use muster_proto::limits::{BODY_BYTES_MAX, SEPARATE_FILES_MAX};
+use muster_proto::outcome::ReturnedFile;
+use muster_proto::task::{InputFile, OutputFile, TaskBody, Template};
+use muster_proto::wire::OptionChanges;
+use muster_proto::{Capabilities, RelPath, TaskId, TemplateId};
+
+use crate::durable::snapshot::ITEM_BYTES;
+use crate::{Amended, DurableState, Effect, Master, MasterEvent};
+
+impl Master {
+    /// Replaces the inputs of the failed tasks of `person` by those of `files` and `tasks`.
+    pub(crate) fn amend_tasks(
+        &mut self,
+        person: Option<&str>,
+        files: &Template,
+        tasks: impl Iterator<Item = (TaskId, TaskBody)>,
+        out: &mut Vec<Effect>,
+    ) {
+        let mut by_template: BTreeMap<TemplateId, BTreeMap<TaskId, TaskBody>> = BTreeMap::new();
+        // The common inputs that one of the tasks has returned.
+        let mut returned = BTreeSet::new();
+        for (task, new) in tasks.filter(|(task, _)| self.state.submitters.of(*task) == person) {
+            if let Some(failed) = self.state.failed.get(task) {
+                let template = &self.state.templates[&failed.template].template;
+                let outputs = self.state.outputs_of(task).unwrap_or_default();
+                returned.extend(returned_inputs(
+                    template,
+                    &failed.body,
+                    outputs,
+                    &files.inputs,
+                ));
+                let body = amended_body(template, &failed.body, outputs, new);
+                if body.weight() + files.weight() + template.weight() <= BODY_BYTES_MAX {
+                    by_template
+                        .entry(failed.template)
+                        .or_default()
+                        .insert(task, body);
+                }
+            }
+        }
+        for (template, tasks) in by_template {
+            let recorded = &self.state.templates[&template].template;
+            let needs: Capabilities = tasks.values().map(TaskBody::needs).collect();
+            // The record of the first task stands for all: they have the same options.
+            let first = tasks.values().next();
+            let is_kept = |name: &RelPath| {
+                returned.contains(name)
+                    || first.is_some_and(|body| is_written(recorded, body, name))
+            };
+            let amended = Template {
+                inputs: replaced(&recorded.inputs, &files.inputs, is_kept),
+                software: files.software.clone(),
+                body_needs: recorded.body_needs | needs.without(Capabilities::OF_MASTERS),
+                ..Template::clone(recorded)
+            };
+            self.record_amended(template, amended, tasks, out);
+        }
+    }
+
+    /// Replaces options of failed tasks.
+    pub(crate) fn change_options(
+        &mut self,
+        tasks: &[TaskId],
+        changes: &OptionChanges,
+        out: &mut Vec<Effect>,
+    ) {
+        let mut by_template: BTreeMap<TemplateId, BTreeMap<TaskId, TaskBody>> = BTreeMap::new();
+        for task in tasks {
+            if let Some(failed) = self.state.failed.get(*task) {
+                let bodies = by_template.entry(failed.template).or_default();
+                bodies.insert(*task, failed.body.clone());
+            }
+        }
+        for (template, tasks) in by_template {
+            let mut changed = Template::clone(&self.state.templates[&template].template);
+            changes.apply(&mut changed);
+            self.record_amended(template, changed, tasks, out);
+        }
+    }
+
+    /// Records that failed tasks of `template` have these bodies, and the template `amended`.
+    fn record_amended(
+        &mut self,
+        mut template: TemplateId,
+        amended: Template,
+        tasks: BTreeMap<TaskId, TaskBody>,
+        out: &mut Vec<Effect>,
+    ) {
+        let is_new = amended != *self.state.templates[&template].template;
+        let mut contents = is_new.then(|| Arc::new(amended));
+        if is_new {
+            template = self.number_template();
+        }
+        for tasks in cut(tasks, |(_, body)| body.weight() + ITEM_BYTES) {
+            let contents = contents.take();
+            let amended = Amended {
+                template,
+                contents,
+                tasks,
+            };
+            self.record(MasterEvent::Amended(amended), out);
+        }
+    }
+}
+
+impl DurableState {
+    /// Whether a failed task has returned a file with the name of one of its inputs. Its retry
+    /// must recognise that file.
+    pub(crate) fn has_returned_input(&self, task: TaskId, outputs: &[ReturnedFile]) -> bool {
+        let names: BTreeSet<&RelPath> = outputs.iter().map(|output| &output.name).collect();
+        self.failed.get(task).is_some_and(|failed| {
+            let common = &self.templates[&failed.template].template.inputs;
+            common
+                .iter()
+                .chain(&failed.body.inputs)
+                .any(|input| names.contains(&input.name))
+        })
+    }
+}
+
+fn amended_body(
+    template: &Template,
+    recorded: &TaskBody,
+    outputs: &[ReturnedFile],
+    new: TaskBody,
+) -> TaskBody {
+    let returned = returned_inputs(template, recorded, outputs, &new.inputs);
+    // Journals of wire version 8 have the outputs of other tasks among the inputs.
+    let is_made = |name: &RelPath| {
+        new.dependencies
+            .iter()
+            .any(|it| it.input_name() == Some(name))
+    };
+    let is_kept = |name: &RelPath| {
+        is_made(name) || returned.contains(name) || is_written(template, recorded, name)
+    };
+    TaskBody {
+        inputs: replaced(&recorded.inputs, &new.inputs, is_kept).into(),
+        software: new.software,
+        ..recorded.clone()
+    }
+}
+
+/// Whether the user's file of this name may be one that the failed task has returned. A retry that
+/// read it would repeat a part of the work, or with a checkpoint skip the steps before it. An input
+/// that only lies in an output directory, or matches a pattern, may be the corrected script.
+fn is_written(template: &Template, body: &TaskBody, name: &RelPath) -> bool {
+    let was_input = || {
+        template
+            .inputs
+            .iter()
+            .chain(&body.inputs)
+            .any(|it| it.name == *name)
+    };
+    let mut outputs = template.outputs.iter().chain(&body.outputs);
+    let is_declared = |output: &OutputFile| output.name == *name;
+    outputs.any(|it| it.overlaps(name) && (template.checkpoint || is_declared(it) || !was_input()))
+}
+
+/// Returns the names of those `inputs` that are the `outputs` of a failed task. Of packed outputs
+/// only the declarations are known.
+fn returned_inputs(
+    template: &Template,
+    body: &TaskBody,
+    outputs: &[ReturnedFile],
+    inputs: &[InputFile],
+) -> BTreeSet<RelPath> {
+    let by_name: BTreeMap<&RelPath, _> = outputs.iter().map(|it| (&it.name, it.file)).collect();
+    let are_many = outputs.len() > SEPARATE_FILES_MAX;
+    let is_returned = |input: &&InputFile| {
+        by_name.get(&input.name) == Some(&input.file)
+            || are_many
+                && template
+                    .outputs
+                    .iter()
+                    .chain(&body.outputs)
+                    .any(|it| it.overlaps(&input.name))
+    };
+    inputs
+        .iter()
+        .filter(is_returned)
+        .map(|input| input.name.clone())
+        .collect()
+}
+
+fn replaced(
+    recorded: &[InputFile],
+    new: &[InputFile],
+    is_kept: impl Fn(&RelPath) -> bool,
+) -> Vec<InputFile> {
+    let new = new.iter().filter(|input| !is_kept(&input.name));
+    new.chain(recorded.iter().filter(|input| is_kept(&input.name)))
+        .cloned()
+        .collect()
+}

@@ -1,0 +1,201 @@
+//! Who has submitted which tasks, where that was a person who was invited. All others are the owner's.
+
+use std::collections::BTreeMap;
+
+use muster_proto::certificates::PEOPLE;
+use muster_proto::task_set::TaskRange;
+use muster_proto::wire::Frame;
+use muster_proto::{LinkId, Peer, Role, TaskId, Time};
+
+use crate::Master;
+use crate::views::history::TaskEvent;
+
+/// People and their tasks, in ranges without overlaps.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Submitters {
+    /// By the first task of each range: the last one, and the person.
+    ranges: BTreeMap<TaskId, (TaskId, String)>,
+}
+
+impl Submitters {
+    /// Adds tasks of a person; they follow all others.
+    pub(crate) fn add(&mut self, first: TaskId, last: TaskId, name: &str) {
+        if let Some(mut before) = self.ranges.last_entry()
+            && before.get().0.0 + 1 == first.0
+            && before.get().1 == name
+        {
+            before.get_mut().0 = last;
+            return;
+        }
+        self.ranges.insert(first, (last, name.to_owned()));
+    }
+
+    /// Forgets tasks before `first`, which are gone.
+    pub(crate) fn forget_before(&mut self, first: TaskId) {
+        while let Some(range) = self.ranges.first_entry()
+            && range.get().0 < first
+        {
+            range.remove();
+        }
+    }
+
+    /// Forgets the numbers after `last_used`. A crash may have lost the record of their tasks.
+    pub(crate) fn forget_after(&mut self, last_used: TaskId) {
+        self.ranges.retain(|first, (last, _)| {
+            *last = last_used.min(*last);
+            *first <= last_used
+        });
+    }
+
+    /// The person who submitted a task.
+    pub fn of(&self, task: TaskId) -> Option<&str> {
+        let (_, (last, name)) = self.ranges.range(..=task).next_back()?;
+        (*last >= task).then_some(name.as_str())
+    }
+
+    /// Returns who submitted the first task of a range, and the task up to which that holds.
+    pub(crate) fn of_range(&self, (first, last): TaskRange) -> (Option<&str>, TaskId) {
+        if let Some((_, (end, name))) = self.ranges.range(..=first).next_back()
+            && *end >= first
+        {
+            return (Some(name), last.min(*end));
+        }
+        let next = self.ranges.range(first..).next();
+        (
+            None,
+            next.map_or(last, |(next, _)| last.min(TaskId(next.0 - 1))),
+        )
+    }
+
+    /// Returns the parts of `ranges` that a person has submitted; without a name, the owner.
+    pub(crate) fn own(&self, ranges: &[TaskRange], name: Option<&str>) -> Vec<TaskRange> {
+        let mut own = Vec::new();
+        for (first, last) in ranges {
+            let mut next = Some(*first);
+            while let Some(first) = next.filter(|first| first <= last) {
+                let (submitter, end) = self.of_range((first, *last));
+                own.extend((submitter == name).then_some((first, end)));
+                next = end.0.checked_add(1).map(TaskId);
+            }
+        }
+        own
+    }
+
+    /// The number of ranges.
+    pub(crate) fn len(&self) -> usize {
+        self.ranges.len()
+    }
+
+    /// Each range with its person.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (TaskId, TaskId, String)> {
+        { self.ranges.iter() }.map(|(first, (last, name))| (*first, *last, name.clone()))
+    }
+}
+
+/// A person who uses a master.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Person {
+    /// The name; none for commands of the federation's own home.
+    pub name: Option<String>,
+    /// Whether only tasks of this name may be touched.
+    pub is_limited: bool,
+}
+
+impl Person {
+    /// Returns who a peer is that uses the master.
+    pub(crate) fn of(peer: &Peer) -> Person {
+        Person {
+            name: (peer.site == PEOPLE || peer.role != Role::User).then(|| peer.name.clone()),
+            is_limited: peer.role != Role::User,
+        }
+    }
+}
+
+impl Master {
+    /// Returns a frame of a user without the tasks of other people, if the user may touch only their own.
+    pub(crate) fn limit_to_own(&mut self, now: Time, link: LinkId, mut frame: Frame) -> Frame {
+        let person = self.watchers.get(&link).map(|watcher| &watcher.person);
+        let Some(Person {
+            name: Some(name),
+            is_limited: true,
+        }) = person
+        else {
+            return frame;
+        };
+        let submitters = &self.state.submitters;
+        let is_own = |task: TaskId| submitters.of(task) == Some(name);
+        let cancelled = if let Frame::CancelTasks(tasks) = &mut frame {
+            Some(&mut tasks.ranges)
+        } else if let Frame::StopTasks(tasks) = &mut frame {
+            Some(&mut tasks.ranges)
+        } else if let Frame::CancelWaiting(tasks) = &mut frame {
+            Some(&mut tasks.ranges)
+        } else {
+            None
+        };
+        if let Some(ranges) = cancelled {
+            let named = ranges
+                .iter()
+                .flat_map(|(first, last)| self.state.open.range(*first..=*last));
+            let others = named.map(|(task, _)| task).filter(|task| !is_own(*task));
+            for task in others.take(REFUSALS_NOTED_MAX) {
+                let event = TaskEvent::CancelRefused(name.as_str().into());
+                self.history.add(now, task, event);
+            }
+            *ranges = submitters.own(ranges, Some(name));
+        } else if let Frame::Delivered(delivered) = &mut frame {
+            delivered.tasks.retain(|task| is_own(*task));
+        } else if let Frame::RetryTasks(retry) = &mut frame {
+            retry.tasks.retain(|(task, _)| is_own(*task));
+        } else if let Frame::RetryChanged(retry) = &mut frame {
+            retry.tasks.retain(|(task, _)| is_own(*task));
+            retry.changed.retain(|task| is_own(*task));
+        }
+        frame
+    }
+}
+
+/// Tasks of others whose history says that somebody wanted to cancel them, for each request.
+const REFUSALS_NOTED_MAX: usize = 100;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_are_cut_to_the_tasks_of_one_person() {
+        let mut submitters = Submitters::default();
+        let ids = |ranges: &[(u64, u64)]| {
+            let ids = ranges
+                .iter()
+                .map(|(first, last)| (TaskId(*first), TaskId(*last)));
+            ids.collect::<Vec<_>>()
+        };
+        for (first, last, name) in [
+            (3, 5, "carol"),
+            (6, 9, "carol"),
+            (10, 10, "dave"),
+            (20, 29, "carol"),
+        ] {
+            submitters.add(TaskId(first), TaskId(last), name);
+        }
+        assert_eq!(submitters.len(), 3);
+        let own = |ranges: &[(u64, u64)], name| submitters.own(&ids(ranges), Some(name));
+        assert_eq!(
+            submitters.own(&ids(&[(1, 31), (9, 2)]), None),
+            ids(&[(1, 2), (11, 19), (30, 31)])
+        );
+        assert_eq!(own(&[(1, 100)], "carol"), ids(&[(3, 9), (20, 29)]));
+        assert_eq!(own(&[(4, 8), (25, 25)], "carol"), ids(&[(4, 8), (25, 25)]));
+        assert_eq!(own(&[(9, 20)], "dave"), ids(&[(10, 10)]));
+        assert_eq!(own(&[(1, 2), (11, 19)], "carol"), []);
+        let of = |task| submitters.of(TaskId(task));
+        assert_eq!(
+            [of(2), of(3), of(9), of(10), of(11)],
+            [None, Some("carol"), Some("carol"), Some("dave"), None]
+        );
+        submitters.forget_before(TaskId(10));
+        assert_eq!(submitters.of(TaskId(9)), None);
+        assert_eq!(submitters.of(TaskId(10)), Some("dave"));
+    }
+}

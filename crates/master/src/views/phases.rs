@@ -1,0 +1,148 @@
+//! Counts and selects tasks by phase.
+
+use muster_proto::TaskId;
+use muster_proto::phase::{Phase, PhaseCounts};
+use muster_proto::task_set::{TaskRange, tasks_of};
+use muster_proto::wire::{ActivitySummary, KnownState, Load, SiteActivity};
+
+use crate::attempts::leases::TaskStage;
+use crate::{DurableState, Master};
+
+impl Master {
+    /// Returns the number of tasks that run, as their workers report it. Costs O(children).
+    pub fn running_count(&self) -> u64 {
+        let running = Load::of_sites(&self.site_activities()).running;
+        running.min(self.state.open.len() as u64)
+    }
+
+    /// Returns the tasks by phase, and the sites; none if the activity of children is not kept.
+    pub(crate) fn activity_summary(&self) -> Option<Box<ActivitySummary>> {
+        self.activity.as_ref()?;
+        let sites = self.site_activities();
+        let phases = self.count_phases(&sites);
+        Some(Box::new(ActivitySummary { phases, sites }))
+    }
+
+    /// Returns the sites with this master's loads.
+    pub(crate) fn site_activities(&self) -> Vec<SiteActivity> {
+        let Some(activity) = &self.activity else {
+            return Vec::new();
+        };
+        let mut sites = activity.table.sites(&self.children, &self.sched);
+        for site in &mut sites {
+            site.loads
+                .retain(|(master, _)| *master == self.state.master);
+        }
+        let has_arriving = self.files.arriving_count() > 0;
+        for live in self.live_tasks.values().take_while(|_| has_arriving) {
+            if let TaskStage::Arriving { result, .. } = &live.stage
+                && let Some(peer) = self.children.peer_of(result.child)
+                && let Some(site) = sites.iter_mut().find(|site| site.site == peer.site)
+            {
+                let load = site.load_mut(self.state.master);
+                load.staging = load.staging.saturating_add(1);
+            }
+        }
+        sites
+    }
+
+    pub(crate) fn count_phases(&self, sites: &[SiteActivity]) -> PhaseCounts {
+        // Two runs of one task, or a report of a moment ago, take no task from the master's queues.
+        let given =
+            self.sched.counts().leased + self.files.arriving_count() + self.ahead.len() as u64;
+        let active = Load::of_sites(sites).to_phases(given, 0);
+        let load = Load {
+            running: active.running,
+            staging: active.staging,
+            unreachable: active.unreachable,
+            ..Load::default()
+        };
+        let open = load.to_phases(self.state.open.len() as u64, self.dependents.count());
+        let ended = self.state.count_unsuccessful((TaskId(1), TaskId(u64::MAX)));
+        PhaseCounts {
+            done: self.state.accounted().saturating_sub(ended.ended()),
+            failed: ended.failed,
+            cancelled: ended.cancelled,
+            forgotten: ended.forgotten,
+            ..open
+        }
+    }
+
+    /// Returns the phase of an open task as far as the master knows it. A leased task counts as
+    /// queued until its worker says more.
+    pub(crate) fn open_phase(&self, task: TaskId) -> Phase {
+        match self.live_tasks.get(&task).map(|live| &live.stage) {
+            Some(TaskStage::Arriving { .. }) => Phase::Staging,
+            Some(TaskStage::Leased { child, .. }) => {
+                let activity = self.activity.as_ref();
+                match self.children.link_of(*child) {
+                    None => Phase::Unreachable,
+                    Some(link) if activity.is_some_and(|it| it.table.is_reporting(link)) => {
+                        Phase::Queued
+                    }
+                    Some(_) => Phase::Running,
+                }
+            }
+            Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => {
+                if self.dependents.contains(task) {
+                    Phase::Waiting
+                } else {
+                    Phase::Queued
+                }
+            }
+        }
+    }
+
+    /// Returns the open tasks of a range that are in a phase, or may be by their workers' reports.
+    pub(crate) fn open_candidates(
+        &self,
+        (first, last): TaskRange,
+        phase: Phase,
+    ) -> impl Iterator<Item = TaskId> {
+        let is_of_children = [Phase::Staging, Phase::Running, Phase::Unreachable].contains(&phase);
+        let open = self.state.open.range(first..=last).map(|(task, _)| task);
+        open.filter(move |task| {
+            if is_of_children {
+                self.live_tasks
+                    .get(task)
+                    .is_some_and(|live| live.stage.attempt().is_some())
+            } else {
+                self.open_phase(*task) == phase
+            }
+        })
+    }
+}
+
+impl DurableState {
+    /// Counts the failed, the cancelled and the forgotten tasks of a range.
+    pub(crate) fn count_unsuccessful(&self, range: TaskRange) -> PhaseCounts {
+        let length = |(first, last): TaskRange| last.0 - first.0 + 1;
+        let mut counts = PhaseCounts::default();
+        for (part, state) in self.unsuccessful.parts_of(range) {
+            match state {
+                KnownState::Failed => counts.failed += length(part),
+                KnownState::Cancelled => counts.cancelled += length(part),
+                KnownState::Forgotten => {
+                    let issued = self.numbering.issued_in(part);
+                    let issued: u64 = issued.map(|issued| length(issued.range())).sum();
+                    let open = self.open.count(part.0..=part.1) as u64;
+                    counts.forgotten += issued.saturating_sub(open);
+                }
+                KnownState::Open | KnownState::Done => {}
+            }
+        }
+        counts
+    }
+
+    /// Returns the tasks of a range that have failed, or that were cancelled.
+    pub(crate) fn unsuccessful_in(
+        &self,
+        range: TaskRange,
+        state: KnownState,
+    ) -> impl Iterator<Item = TaskId> {
+        let parts = self.unsuccessful.parts_of(range);
+        parts
+            .filter(move |(_, found)| *found == state)
+            .flat_map(|(part, _)| tasks_of(part))
+    }
+}

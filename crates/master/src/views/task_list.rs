@@ -1,0 +1,327 @@
+//! Lists tasks for users, and tells the event log what happens to them.
+//!
+//! The state holds tasks without an outcome. The others are in the event log, which the driver keeps.
+//! Of unsuccessful and undelivered tasks that the log has dropped, the state gives what it knows.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use muster_proto::logs::load_history::LoadSample;
+use muster_proto::logs::task_record::{TaskRecord, TaskState};
+use muster_proto::machine::Output;
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
+use muster_proto::task::{Argv, InputFile, Template};
+use muster_proto::task_set::tasks_of;
+use muster_proto::wire::{Frame, KnownState, PoolSummary};
+use muster_proto::{LinkId, Lsn, Peer, TaskId};
+
+use crate::attempts::leases::{LiveTask, TaskStage};
+use crate::durable::state::OpenTask;
+use crate::{DurableState, Effect, LogQuestion, Master, MasterEvent};
+
+/// A request of a master to its event log.
+#[derive(Debug)]
+pub enum LogRequest {
+    /// Add an event.
+    Add(LogEntry),
+    /// Find the ended tasks from `first` to `last`, and return them together with the open ones.
+    List {
+        /// The user who asks.
+        link: LinkId,
+        /// The first task.
+        first: TaskId,
+        /// The last task.
+        last: TaskId,
+        /// Tasks without an outcome in that range, as many as are listed at once.
+        open: Vec<TaskRecord>,
+        /// Unsuccessful and undelivered tasks in that range, for the case that the log lacks them.
+        ended: Vec<TaskRecord>,
+    },
+    /// Answer the question of a view.
+    Answer {
+        /// The user who asks.
+        link: LinkId,
+        /// The number of the question.
+        ask: u64,
+        /// The question.
+        question: LogQuestion,
+    },
+}
+
+/// An event for the event log.
+#[derive(Clone, Debug)]
+pub struct LogEntry {
+    /// The record of the journal that it belongs to.
+    pub lsn: Lsn,
+    /// The event.
+    pub event: LogEvent,
+    /// Whether it happened before this process started.
+    pub is_replayed: bool,
+}
+
+/// An event in the history of tasks.
+#[derive(Clone, Debug)]
+pub enum LogEvent {
+    /// Tasks were submitted.
+    Submitted {
+        /// The first of them; the others follow.
+        first: TaskId,
+        /// Their number.
+        count: u64,
+    },
+    /// Tasks were handed to a worker or foreman.
+    Started {
+        /// The worker or foreman.
+        peer: Peer,
+        /// The tasks.
+        tasks: Vec<TaskId>,
+    },
+    /// The pools may have changed; these are all of them.
+    Pools(Vec<PoolSummary>),
+    /// A span of the project's load has ended.
+    Sampled(LoadSample),
+    /// Tasks have their outcomes.
+    Ended(Vec<EndedTask>),
+    /// Failed tasks run again under these numbers.
+    Retried(Vec<(TaskId, TaskId)>),
+    /// A worker, or the workers of a foreman, can run so many one-core tasks now; none if it has left.
+    Slots {
+        /// The worker or foreman.
+        peer: Peer,
+        /// The number.
+        slots: u32,
+    },
+    /// An attempt has ended and is followed by another, for this reason in a word.
+    Repeated {
+        /// The task.
+        task: TaskId,
+        /// The reason.
+        cause: &'static str,
+    },
+}
+
+/// The reply of the event log to a user.
+#[derive(Debug)]
+pub struct LogReply {
+    /// The user who asked.
+    pub link: LinkId,
+    /// The frame to send.
+    pub frame: Frame,
+}
+
+/// A task with its outcome.
+#[derive(Clone, Debug)]
+pub struct EndedTask {
+    /// The outcome.
+    pub outcome: Outcome,
+    /// The command line.
+    pub argv: Argv,
+    /// Its template.
+    pub template: Arc<Template>,
+    /// The inputs of its own, if it failed.
+    pub inputs: Box<[InputFile]>,
+    /// The bytes of the inputs of its own.
+    pub input_bytes: u64,
+}
+
+impl EndedTask {
+    fn new(state: &DurableState, outcome: &Outcome) -> Option<EndedTask> {
+        let open = state.open.get(&outcome.task)?;
+        let inputs = match outcome.is_done() {
+            true => Box::default(),
+            false => open.body.submitted_files().cloned().collect(),
+        };
+        Some(EndedTask {
+            outcome: outcome.clone(),
+            argv: state.argv(open),
+            template: Arc::clone(&state.templates.get(&open.template)?.template),
+            inputs,
+            input_bytes: bytes_of(open.body.files()),
+        })
+    }
+
+    /// Returns its record.
+    pub fn record(&self, ended_ms: Option<u64>) -> TaskRecord {
+        let mut record = TaskRecord::ended(&self.outcome, &self.argv, ended_ms);
+        record.category.clone_from(&self.template.category);
+        record.batch_job.clone_from(&self.template.batch_job);
+        record.cores_milli = self.template.resources.cores_milli;
+        record.fast_abort_percent = self.template.policy.fast_abort_percent;
+        if let OutcomeKind::Ran { ran, .. } = &self.outcome.kind {
+            record.input_bytes = bytes_of(self.template.files()).saturating_add(self.input_bytes);
+            record.output_bytes = ran
+                .files()
+                .map(|file| file.bytes)
+                .fold(0, u64::saturating_add);
+        }
+        if record.state == TaskState::Failed {
+            let inputs = self.template.files().chain(&self.inputs);
+            let names = inputs.map(|input| input.name.to_string());
+            record.inputs = names.take(INPUTS_NAMED_MAX).collect();
+        }
+        record
+    }
+}
+
+impl LogEntry {
+    /// Returns the log entry for `event`, the record `lsn`, which has not been applied to `state` yet.
+    pub(crate) fn of(state: &DurableState, lsn: Lsn, event: &MasterEvent) -> Option<LogEntry> {
+        let event = match event {
+            MasterEvent::Submitted(submitted) => LogEvent::Submitted {
+                first: submitted.first,
+                count: submitted.tasks.len() as u64,
+            },
+            MasterEvent::Accounted(outcomes) => {
+                let tasks = outcomes.iter();
+                let tasks = tasks.filter_map(|outcome| EndedTask::new(state, outcome));
+                LogEvent::Ended(tasks.collect())
+            }
+            MasterEvent::Retried(tasks) => LogEvent::Retried(tasks.clone()),
+            MasterEvent::Opened(_)
+            | MasterEvent::NewIncarnation(_)
+            | MasterEvent::EpochRaised(_)
+            | MasterEvent::TemplatesNumbered(_)
+            | MasterEvent::SessionsEnded(_)
+            | MasterEvent::Delivered(_)
+            | MasterEvent::Leased(_)
+            | MasterEvent::Cleared(_)
+            | MasterEvent::Kept(..)
+            | MasterEvent::Freed(_)
+            | MasterEvent::Dropped(_)
+            | MasterEvent::Drained(_)
+            | MasterEvent::SubmittedBy(..)
+            | MasterEvent::Continued(..)
+            | MasterEvent::Ready(_)
+            | MasterEvent::Received(..)
+            | MasterEvent::Checkpointed(..)
+            | MasterEvent::AttemptFailed(..)
+            | MasterEvent::Outdated(..)
+            | MasterEvent::LeasedAhead(_)
+            | MasterEvent::Amended(_)
+            | MasterEvent::OutputsDropped(_)
+            | MasterEvent::KeysReclaimed(_)
+            | MasterEvent::KeysReleased(_)
+            | MasterEvent::DataRead(..)
+            | MasterEvent::StreamsPacked(..)
+            | MasterEvent::Restored(_) => return None,
+        };
+        Some(LogEntry {
+            lsn,
+            event,
+            is_replayed: false,
+        })
+    }
+}
+
+impl DurableState {
+    /// The description of an open task's batch job.
+    pub(crate) fn batch_job(&self, task: TaskId) -> Option<&str> {
+        self.templates
+            .get(&self.open.get(&task)?.template)?
+            .template
+            .batch_job
+            .as_deref()
+    }
+
+    /// Returns the record of a task that is undelivered, or else has failed or was cancelled.
+    pub(crate) fn ended_record(&self, task: TaskId) -> TaskRecord {
+        let kept = self.failed.get(task);
+        let argv = kept.map(|kept| self.argv(kept)).unwrap_or_default();
+        let mut record = match self.undelivered.get(&task) {
+            Some(outcome) => TaskRecord::ended(outcome, &argv, None),
+            None => TaskRecord {
+                state: if self.end_state(task) == KnownState::Cancelled {
+                    TaskState::Cancelled
+                } else {
+                    TaskState::Failed
+                },
+                failure: kept
+                    .and_then(|it| self.prevented_by(&it.body))
+                    .map(Failure::Dependency),
+                ..TaskRecord::waiting(task, &argv)
+            },
+        };
+        record.retried_as = self.failed.retried_as(task);
+        record.is_partial = kept.is_none();
+        record.has_checkpoints = kept.is_some_and(|it| it.body.checkpoint().is_some());
+        if let Some(shared) = kept.and_then(|kept| self.templates.get(&kept.template)) {
+            record.category.clone_from(&shared.template.category);
+            record.batch_job.clone_from(&shared.template.batch_job);
+        }
+        record
+    }
+
+    /// The command line of a task.
+    fn argv(&self, task: &OpenTask) -> Argv {
+        let (own, shared) = (&task.body.argv, self.templates.get(&task.template));
+        shared.map_or_else(|| own.clone(), |it| it.template.command.listed(own))
+    }
+}
+
+impl Master {
+    /// Lists tasks, those with the smallest numbers if there are too many.
+    pub(crate) fn list_tasks(
+        &self,
+        link: LinkId,
+        (first, last): (TaskId, TaskId),
+        out: &mut Vec<Effect>,
+    ) {
+        let open = self.state.open.range(first..=last);
+        let open = open.take(LISTED_MAX);
+        let open = open.map(|(task, open)| self.open_record(task, open));
+        let failed = self.state.unsuccessful.failed_in((first, last));
+        let mut ended: BTreeSet<TaskId> = failed.flat_map(tasks_of).take(LISTED_MAX).collect();
+        let cancelled = self.state.unsuccessful.cancelled_in((first, last));
+        ended.extend(cancelled.flat_map(tasks_of).take(LISTED_MAX));
+        let undelivered = self.state.undelivered.range(first..=last);
+        ended.extend(undelivered.take(LISTED_MAX).map(|(task, _)| task));
+        let ended = ended.into_iter().map(|task| self.state.ended_record(task));
+        out.push(Output::Local(LogRequest::List {
+            link,
+            first,
+            last,
+            open: open.collect(),
+            ended: ended.collect(),
+        }));
+    }
+
+    pub(crate) fn open_record(&self, task: TaskId, open: &OpenTask) -> TaskRecord {
+        let shared = self.state.templates.get(&open.template);
+        let category = shared.map(|shared| shared.template.category.clone());
+        let record = TaskRecord {
+            category: category.unwrap_or_default(),
+            batch_job: self.state.batch_job(task).map(str::to_owned),
+            has_checkpoints: shared
+                .is_some_and(|it| it.template.checkpoint && it.template.batch_job.is_none()),
+            submitter: self.state.submitters.of(task).map(str::to_owned),
+            open_phase: Some(self.open_phase(task)),
+            ..TaskRecord::waiting(task, &self.state.argv(open))
+        };
+        let live = self.live_tasks.get(&task);
+        let child = match live.map(|live| &live.stage) {
+            Some(TaskStage::Leased { child, .. }) => *child,
+            Some(TaskStage::Arriving { result, .. }) => result.child,
+            Some(TaskStage::Ready | TaskStage::Ahead { .. }) | None => return record,
+        };
+        let peer = self.children.peer_of(child).cloned();
+        let (site, host) = peer.map_or_else(Default::default, |peer| (peer.site, peer.name));
+        TaskRecord {
+            state: TaskState::Running,
+            site,
+            host,
+            // An attempt that was adopted after a restart has not begun in this process.
+            attempts: live.map_or(0, LiveTask::begun_attempts).max(1),
+            ..record
+        }
+    }
+}
+
+fn bytes_of<'a>(inputs: impl Iterator<Item = &'a InputFile>) -> u64 {
+    let bytes = inputs.map(|input| input.file.bytes);
+    bytes.fold(0, u64::saturating_add)
+}
+
+/// Names of inputs in the record of a failed task.
+const INPUTS_NAMED_MAX: usize = 20;
+/// Tasks of one answer.
+pub const LISTED_MAX: usize = 1_000;

@@ -1,0 +1,31 @@
+//! The driver of `muster-standby`, which makes the decisions. It mirrors a master's state, and writes
+//! backups in the same format.
+//!
+//! ```text
+//! event loop ──> MirrorFeed ──> sender ──items──> state_writer ──> the standby's directory
+//!                    ^             └──────items──> a backup's file ──> state_writer
+//!                  limit
+//!                    └── primary <──progress── follower
+//! ```
+//!
+//! `primary` and `standby` drive the two state machines. `requests` and `follower` are the two ends
+//! of a connection. Items are read and written by blocking code, which `pipe` connects to streams.
+
+pub mod backup;
+pub(super) mod copy_role;
+mod follower;
+mod items;
+mod log_tail;
+mod mirror_dir;
+mod pipe;
+pub(super) mod primary;
+mod primary_record;
+mod requests;
+mod sender;
+mod settings;
+pub(super) mod standby;
+mod state_writer;
+
+use std::time::Duration;
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_micros(muster_standby::HEARTBEAT_INTERVAL.0);

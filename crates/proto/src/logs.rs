@@ -1,0 +1,9 @@
+//! The lines of the logs that masters and foremen write as JSON, for their writers and readers.
+//!
+//! When a task ends, its master logs an [`event`] with its [`task_record`], and its foreman a
+//! [`site_task`]. Logs drop old lines, so no outcome depends on them.
+
+pub mod event;
+pub mod load_history;
+pub mod site_task;
+pub mod task_record;

@@ -1,0 +1,77 @@
+//! The lines of a master's event log, for its writer and its readers.
+
+use serde::{Deserialize, Serialize};
+
+use crate::TaskId;
+use crate::logs::load_history::LoadSample;
+use crate::logs::task_record::TaskRecord;
+use crate::wire::PoolSize;
+
+/// A line of the log. Times are milliseconds since 1970; lines that were logged again after a crash have none.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+#[allow(missing_docs, reason = "docs/monitoring.md describes each event")]
+pub enum Event {
+    TasksSubmitted {
+        #[serde(default)]
+        first: Option<TaskId>,
+        count: u64,
+        submitted_ms: Option<u64>,
+    },
+    TasksStarted {
+        site: String,
+        name: String,
+        ids: Vec<TaskId>,
+        at_ms: Option<u64>,
+    },
+    TaskEnded(Box<TaskRecord>),
+    AttemptRepeated {
+        task: TaskId,
+        cause: String,
+        at_ms: Option<u64>,
+    },
+    SlotsChanged {
+        site: String,
+        name: String,
+        role: String,
+        slots: u32,
+        at_ms: Option<u64>,
+    },
+    PoolChanged {
+        site: String,
+        pool: String,
+        #[serde(flatten)]
+        size: PoolSize,
+        at_ms: Option<u64>,
+    },
+    TasksRetried {
+        tasks: Vec<(TaskId, TaskId)>,
+        retried_ms: Option<u64>,
+    },
+    LoadSampled(LoadSample),
+    /// Of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl Event {
+    /// Its time, if it has one.
+    pub fn at_ms(&self) -> Option<u64> {
+        match self {
+            Event::TasksSubmitted {
+                submitted_ms: at_ms,
+                ..
+            }
+            | Event::TasksRetried {
+                retried_ms: at_ms, ..
+            }
+            | Event::AttemptRepeated { at_ms, .. }
+            | Event::TasksStarted { at_ms, .. }
+            | Event::SlotsChanged { at_ms, .. }
+            | Event::PoolChanged { at_ms, .. } => *at_ms,
+            Event::TaskEnded(record) => record.ended_ms,
+            Event::LoadSampled(sample) => Some(sample.at_ms),
+            Event::Other => None,
+        }
+    }
+}
