@@ -25,3 +25,4 @@ pub(crate) mod template_classes;
 pub(crate) mod template_numbers;
 pub(crate) mod too_large;
 pub(crate) mod variants;
+mod verdict;

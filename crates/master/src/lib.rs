@@ -12,7 +12,9 @@
 //!                       └──── attempt lost ────┴────────────────────┘
 //! ```
 //!
-//! A task that waits for others may be leased ahead to their site; see `leases_ahead`.
+//! A task comes in through `users`, waits for others in `chains`, runs through `attempts`, and leaves
+//! through `users` again. `durable` is what they record, `files` deletes what nobody needs, and `views`
+//! answers questions. The header of each folder says what it owns.
 //!
 //! Inputs only change the state. The effects that they call for are collected, and leave with the tick at the end of a
 //! driver's turn. So a burst of reports costs one frame of acknowledgements and one frame of new tasks for each child.
@@ -270,27 +272,40 @@ impl Master {
     }
 
     /// Ends a turn: hands out the effects that its inputs called for.
+    ///
+    /// Each step comes after those that give it work, so that a task needs one turn from the end of
+    /// its predecessor to its lease.
     fn finish_turn(&mut self, now: Time, out: &mut Vec<Effect>) {
         self.needs_tick = false;
         self.log_slots(out);
         self.log_pools(out);
+
+        // 1. Timers return tasks to their queues.
         self.expire_children(now, out);
         self.sched.end_quarantines(now);
         self.release_recovered(now, out);
         self.release_suspect();
         self.release_delayed(now);
         self.refit_second_tries();
+
+        // 2. Tasks end without a run. A cancelled task must not be leased below.
         self.cancel_some(now, out);
         self.finish_stopping(now, out);
         self.fail_too_large(now, out);
         self.resume_deferred(out);
+
+        // 3. The ends so far release or fail successors. These may need lost outputs again.
         self.sched.set_has_unknown_leases(self.recovery.is_some());
         self.start_successors(now, out);
         self.release_dependents(now, out);
         self.recompute_absent(now, out);
+
+        // 4. Kept files expire. Successors have taken theirs by now.
         self.drop_failed(now, out);
         self.expire_keys(now, out);
         self.evict_outputs(now, out);
+
+        // 5. Ready tasks get slots. A lease ahead needs the site of its predecessors.
         if !self.is_draining {
             self.place_tasks(now, out);
             self.lease_ahead(now, out);
@@ -298,12 +313,18 @@ impl Master {
             self.handle_stragglers(now, out);
         }
         self.recall_tasks(now, out);
+
+        // 6. Frames leave, behind the records above. Only streams that no user took are packed.
         self.push_outcomes(out);
         self.pack_streams(now, out);
         self.retire_templates();
         self.outbox.flush(self.journal.gates(), out);
+
+        // 7. Files are deleted when no step can add a reference any more.
         self.delete_unreferenced(now, out);
         self.bring_outputs_home(now, out);
+
+        // 8. Views see the state at the end of the turn.
         self.sample_load(now, out);
         for (link, answer) in self.queries.take_answers(now, &self.children) {
             out.push(send_now(link, self.complete_answer(now, answer)));

@@ -1,4 +1,4 @@
-//! Reports from children: decides which results count, fetches their files, and records the outcomes.
+//! Reports from children: fetches the files of the results that count, and records the outcomes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use muster_proto::wire::{Reports, Started};
 use muster_proto::{AttemptId, Digest, LinkId, Span, TaskId, Time};
 use muster_sched::{ArrivingResult, ChildId, ResultFetchEnd};
 
+use super::verdict::{LateFacts, Rival, RunEnd, RunFacts, Verdict, judge};
 use crate::attempts::leases::{LiveTask, TaskStage};
 use crate::views::history::TaskEvent;
 use crate::views::task_list::LogEvent;
@@ -175,31 +176,49 @@ impl Master {
         let child = self.children.child_at(link)?;
         let AttemptId { key, attempt_no } = attempt;
         self.end_other_run(attempt, child);
-        let is_current = self.is_leased(attempt, child);
-        let is_dependent = self.state.is_dependent(key.task);
-        // A site may have lost the outputs of a predecessor before the master had them.
-        let lacks_input = is_dependent && matches!(ran.result, Err(Failure::InputMissing(_)));
-        if lacks_input || !self.state.accepts_basis(key.task, attempt_no, ran.basis) {
-            self.outbox.acknowledge(link, attempt);
-            if self.stage_of(key.task).and_then(TaskStage::attempt) == Some((attempt_no, child)) {
-                self.discard_attempt(now, attempt, out);
+        let verdict = judge(RunFacts {
+            end: self.end_of_run(attempt, &ran),
+            is_dependent: self.state.is_dependent(key.task),
+            has_valid_basis: self.state.accepts_basis(key.task, attempt_no, ran.basis),
+            late: (!self.is_leased(attempt, child))
+                .then(|| self.late_facts(now, attempt, child, &ran)),
+        });
+        match verdict {
+            Verdict::Accept | Verdict::AcceptLate => {
+                return self.take_run(now, link, attempt, ran, verdict, out);
             }
-            return None;
+            Verdict::Ignore => {
+                self.repeat_retention(link, child, &ran);
+                self.close_attempt(attempt);
+            }
+            Verdict::Discard => {
+                if self.stage_of(key.task).and_then(TaskStage::attempt) == Some((attempt_no, child))
+                {
+                    self.discard_attempt(now, attempt, out);
+                }
+            }
+            Verdict::AwaitOutput(file) => self.wait_for_output(now, attempt, child, file, out),
+            Verdict::Restage => {
+                self.update_inputs(key.task, out);
+                self.lose_attempt(now, key.task, Loss::NotStaged, out);
+            }
         }
-        if is_current && let Some(file) = self.missing_site_output(key.task, &ran) {
-            self.outbox.acknowledge(link, attempt);
-            self.wait_for_output(now, attempt, child, file, out);
-            return None;
-        }
-        if is_current
-            && matches!(ran.result, Err(Failure::InputMissing(_)))
-            // After a restore, an earlier attempt may have had a checkpoint that the copy lacks.
-&& (self.update_inputs(key.task, out) || attempt_no.epoch < self.state.epoch)
-        {
-            self.outbox.acknowledge(link, attempt);
-            self.lose_attempt(now, key.task, Loss::NotStaged, out);
-            return None;
-        }
+        self.outbox.acknowledge(link, attempt);
+        None
+    }
+
+    /// Takes a run that counts. It is acknowledged only when its files are here.
+    fn take_run(
+        &mut self,
+        now: Time,
+        link: LinkId,
+        attempt: AttemptId,
+        ran: Arc<RunResult>,
+        verdict: Verdict,
+        out: &mut Vec<Effect>,
+    ) -> Option<Outcome> {
+        let (key, child) = (attempt.key, self.children.child_at(link)?);
+        let is_current = verdict == Verdict::Accept;
         let is_interruption = self.is_interruption(key.task, &ran);
         if is_current {
             self.sched.note_run(now, key, &ran);
@@ -213,18 +232,13 @@ impl Master {
                     .map_or(Span::ZERO, |it| it.body.saved_time());
                 self.sched.complete(key, saved + ran.measured.wall);
             }
-        } else if !self.counts_late(now, attempt, child, &ran) {
-            self.repeat_retention(link, child, &ran);
-            self.outbox.acknowledge(link, attempt);
-            self.close_attempt(attempt);
-            return None;
         }
         self.children.mark_held(child, key);
         if ran.result.is_ok() && !self.state.successors.is_empty() {
             self.note_predecessor_at(key.task, child);
         }
         let files = self.files_to_fetch(child, &ran);
-        let must_wait = !files.is_empty() || is_dependent;
+        let must_wait = !files.is_empty() || self.state.is_dependent(key.task);
         if !is_current && (is_interruption || must_wait) {
             self.replace_attempt(attempt);
         }
@@ -283,37 +297,56 @@ impl Master {
         Urgency::of(shared.map_or(0, |shared| shared.template.policy.priority))
     }
 
-    /// Whether the result of an attempt that is not the current lease counts. It does if the task has no outcome, the
-    /// attempt succeeded or saved more than the task has (a failure says little while another attempt is under way), and no other result
-    /// is arriving but an interruption that has saved less.
-    fn counts_late(&self, now: Time, attempt: AttemptId, child: ChildId, ran: &RunResult) -> bool {
+    fn end_of_run(&self, attempt: AttemptId, ran: &RunResult) -> RunEnd {
         let task = attempt.key.task;
-        let arriving = match self.live_tasks.get(&task).map(|live| &live.stage) {
-            Some(TaskStage::Arriving { attempt_no, result }) => Some((*attempt_no, result)),
-            Some(TaskStage::Ready | TaskStage::Ahead { .. } | TaskStage::Leased { .. }) | None => {
-                None
-            }
+        let is_outdated = || {
+            attempt.attempt_no.epoch < self.state.epoch
+                || self
+                    .state
+                    .open
+                    .get(&task)
+                    .is_some_and(|it| !self.state.recomputed.updates(&it.body).is_empty())
         };
-        let is_repeated =
-            arriving.is_some_and(|(number, it)| (number, it.child) == (attempt.attempt_no, child));
+        match (&ran.result, self.missing_site_output(task, ran)) {
+            (Ok(()), _) => RunEnd::Success,
+            (_, Some(file)) => RunEnd::LacksSiteOutput(file),
+            (Err(Failure::InputMissing(_)), None) if is_outdated() => RunEnd::LacksOutdatedInput,
+            (Err(Failure::InputMissing(_)), None) => RunEnd::LacksInput,
+            (Err(_), None) => RunEnd::Failure,
+        }
+    }
+
+    fn late_facts(
+        &self,
+        now: Time,
+        attempt: AttemptId,
+        child: ChildId,
+        ran: &RunResult,
+    ) -> LateFacts {
+        let task = attempt.key.task;
         let saved = |ran: &RunResult| ran.checkpoint().map(|it| it.run_time);
         let is_behind = |other: &RunResult| {
             self.is_interruption(task, other) && (ran.result.is_ok() || saved(other) < saved(ran))
         };
-        // An input that was missing may be at a site, which only a current attempt waits for.
-        let is_unclaimed = !self.live_tasks.contains_key(&task)
-            && !matches!(ran.result, Err(Failure::InputMissing(_)));
-        // Another site that holds a dependent task has the predecessors that are to count.
-        let is_elsewhere =
-            self.state.is_dependent(task) && self.holder_of(task).is_some_and(|it| it != child);
-        self.state.open.contains_key(&task)
-            && !is_elsewhere
-            && self.may_exist(attempt)
-            && (is_repeated || arriving.is_none_or(|(_, other)| is_behind(&other.ran)))
-            && (is_repeated
-                || is_unclaimed
-                || ran.result.is_ok()
-                || self.has_later_checkpoint(now, task, ran))
+        let rival = match self.live_tasks.get(&task).map(|live| &live.stage) {
+            None => Rival::Nothing,
+            Some(TaskStage::Arriving { attempt_no, result })
+                if (*attempt_no, result.child) == (attempt.attempt_no, child) =>
+            {
+                Rival::SameResult
+            }
+            Some(TaskStage::Arriving { result, .. }) if !is_behind(&result.ran) => {
+                Rival::OtherResult
+            }
+            Some(_) => Rival::UnfinishedWork,
+        };
+        let may_exist = self.state.open.contains_key(&task) && self.may_exist(attempt);
+        LateFacts {
+            may_exist,
+            is_held_elsewhere: self.holder_of(task).is_some_and(|it| it != child),
+            has_later_checkpoint: may_exist && self.has_later_checkpoint(now, task, ran),
+            rival,
+        }
     }
 
     /// Whether the master may have made an attempt with the present inputs of its task. Those of this

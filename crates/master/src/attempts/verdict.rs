@@ -1,0 +1,201 @@
+//! Decides whether a reported run counts for its task (M2, M10).
+//!
+//! Reports come late, twice, and from children that were given up. `results` collects the facts,
+//! and performs the verdict. The decision itself reads no state.
+
+use muster_proto::task::FileRef;
+
+/// What the master knows when a child reports a run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RunFacts {
+    pub end: RunEnd,
+    /// Whether the task still waits for the outcome of a predecessor.
+    pub is_dependent: bool,
+    /// Whether the run has followed those runs of its predecessors that count.
+    pub has_valid_basis: bool,
+    /// `None` if the attempt is the task's current lease at the reporting child.
+    pub late: Option<LateFacts>,
+}
+
+/// How a run has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RunEnd {
+    Success,
+    /// A failure or an interruption.
+    Failure,
+    /// It lacked a site output that exists elsewhere, or can be made again.
+    LacksSiteOutput(FileRef),
+    /// It lacked a file that a new attempt may not need: an output that was recomputed since, or a
+    /// checkpoint from before a restore.
+    LacksOutdatedInput,
+    /// It lacked any other input.
+    LacksInput,
+}
+
+/// What the master knows of an attempt that is not the current lease.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LateFacts {
+    /// Whether the task is open, and the master may have made the attempt with the task's inputs.
+    pub may_exist: bool,
+    /// Whether another child holds an attempt at the task.
+    pub is_held_elsewhere: bool,
+    /// Whether the run has saved more than the task and its current attempt have done.
+    pub has_later_checkpoint: bool,
+    pub rival: Rival,
+}
+
+/// What a late run competes with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rival {
+    /// No attempt at the task is known since the master's start.
+    Nothing,
+    /// Its own earlier report, whose files are arriving.
+    SameResult,
+    /// A task that is queued or leased again, or an arriving interruption that has saved less.
+    UnfinishedWork,
+    /// The arriving result of another run.
+    OtherResult,
+}
+
+/// What becomes of a run. The child gets an acknowledgement in each case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// It is the result of the current lease.
+    Accept,
+    /// It takes the place of whatever else the task has under way.
+    AcceptLate,
+    /// It changes nothing.
+    Ignore,
+    /// It has run ahead on results that do not count. The task waits for its predecessors again.
+    Discard,
+    /// The task runs again when this file is available.
+    AwaitOutput(FileRef),
+    /// The task runs again with its present inputs.
+    Restage,
+}
+
+/// Returns the verdict on a run.
+pub(crate) fn judge(facts: RunFacts) -> Verdict {
+    let lacks_input = !matches!(facts.end, RunEnd::Success | RunEnd::Failure);
+    // A site may have lost the outputs of a predecessor before the master had them.
+    if !facts.has_valid_basis || facts.is_dependent && lacks_input {
+        return Verdict::Discard;
+    }
+    let Some(late) = facts.late else {
+        return match facts.end {
+            RunEnd::LacksSiteOutput(file) => Verdict::AwaitOutput(file),
+            RunEnd::LacksOutdatedInput => Verdict::Restage,
+            RunEnd::Success | RunEnd::Failure | RunEnd::LacksInput => Verdict::Accept,
+        };
+    };
+    // Another site that holds a dependent task has the predecessors that are to count.
+    if !late.may_exist || facts.is_dependent && late.is_held_elsewhere {
+        return Verdict::Ignore;
+    }
+    let counts = match late.rival {
+        Rival::SameResult => true,
+        // The missing input may be at a site, which only a current attempt waits for.
+        Rival::Nothing => !lacks_input || late.has_later_checkpoint,
+        // A failure says little while another attempt may still succeed.
+        Rival::UnfinishedWork => facts.end == RunEnd::Success || late.has_later_checkpoint,
+        Rival::OtherResult => false,
+    };
+    if counts {
+        Verdict::AcceptLate
+    } else {
+        Verdict::Ignore
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Rival::{Nothing, OtherResult, SameResult, UnfinishedWork};
+    use super::RunEnd::{Failure, LacksInput, LacksOutdatedInput, LacksSiteOutput, Success};
+    use super::Verdict::{Accept, AcceptLate, AwaitOutput, Discard, Ignore, Restage};
+    use super::*;
+
+    const FILE: FileRef = FileRef {
+        digest: muster_proto::Digest([7; 32]),
+        bytes: 1,
+    };
+    const CURRENT: RunFacts = RunFacts {
+        end: Success,
+        is_dependent: false,
+        has_valid_basis: true,
+        late: None,
+    };
+    const LATE: LateFacts = LateFacts {
+        may_exist: true,
+        is_held_elsewhere: false,
+        has_later_checkpoint: false,
+        rival: UnfinishedWork,
+    };
+
+    #[test]
+    fn a_current_run_counts_unless_its_inputs_were_wrong() {
+        for (end, is_dependent, has_valid_basis, wanted) in [
+            (Success, false, true, Accept),
+            (Failure, true, true, Accept),
+            (LacksInput, false, true, Accept),
+            (LacksSiteOutput(FILE), false, true, AwaitOutput(FILE)),
+            (LacksOutdatedInput, false, true, Restage),
+            (LacksInput, true, true, Discard),
+            (Success, false, false, Discard),
+        ] {
+            let facts = RunFacts {
+                end,
+                is_dependent,
+                has_valid_basis,
+                late: None,
+            };
+            assert_eq!(judge(facts), wanted, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn a_late_run_counts_if_it_is_ahead_of_its_rival() {
+        for (end, has_later_checkpoint, rival, wanted) in [
+            (Failure, false, Nothing, AcceptLate),
+            (LacksInput, false, Nothing, Ignore),
+            (Failure, false, SameResult, AcceptLate),
+            (Success, false, UnfinishedWork, AcceptLate),
+            (Failure, true, UnfinishedWork, AcceptLate),
+            (Failure, false, UnfinishedWork, Ignore),
+            (Success, false, OtherResult, Ignore),
+        ] {
+            let late = Some(LateFacts {
+                has_later_checkpoint,
+                rival,
+                ..LATE
+            });
+            let facts = RunFacts {
+                end,
+                late,
+                ..CURRENT
+            };
+            assert_eq!(judge(facts), wanted, "{facts:?}");
+        }
+    }
+
+    #[test]
+    fn a_late_success_needs_a_possible_attempt_and_the_site_of_its_predecessors() {
+        for (may_exist, is_dependent, is_held_elsewhere, wanted) in [
+            (false, false, false, Ignore),
+            (true, true, true, Ignore),
+            (true, true, false, AcceptLate),
+            (true, false, true, AcceptLate),
+        ] {
+            let late = Some(LateFacts {
+                may_exist,
+                is_held_elsewhere,
+                ..LATE
+            });
+            let facts = RunFacts {
+                is_dependent,
+                late,
+                ..CURRENT
+            };
+            assert_eq!(judge(facts), wanted, "{facts:?}");
+        }
+    }
+}
