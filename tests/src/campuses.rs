@@ -111,12 +111,13 @@ fn files_below(dir: &Path) -> Vec<(String, Vec<u8>)> {
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let path = entry.path();
-            match entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                true => dirs.push(path),
-                false => files.push((
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                dirs.push(path)
+            } else {
+                files.push((
                     path.display().to_string(),
                     fs::read(path).unwrap_or_default(),
-                )),
+                ))
             }
         }
     }

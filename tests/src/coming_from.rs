@@ -50,12 +50,13 @@ pub fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let entries = entries.map(|entry| entry.expect("an entry"));
     let found = entries.flat_map(|entry| {
         let name = PathBuf::from(entry.file_name());
-        match entry.path().is_dir() {
-            true => files(&entry.path())
+        if entry.path().is_dir() {
+            files(&entry.path())
                 .into_iter()
                 .map(|(below, contents)| (name.join(below), contents))
-                .collect(),
-            false => vec![(name, fs::read(entry.path()).expect("a file"))],
+                .collect()
+        } else {
+            vec![(name, fs::read(entry.path()).expect("a file"))]
         }
     });
     found.collect()

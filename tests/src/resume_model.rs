@@ -256,9 +256,10 @@ impl Sequence {
     }
 
     fn edit_input(&mut self, name: String) {
-        let text = match self.rng.permille(250) {
-            true => "bad".to_owned(),
-            false => self.rng.next().to_string(),
+        let text = if self.rng.permille(250) {
+            "bad".to_owned()
+        } else {
+            self.rng.next().to_string()
         };
         self.fixture.write(&format!("{name}.in"), &text);
         self.inputs.insert(name, text);

@@ -123,7 +123,8 @@ fn vote_to_raft(body: &MessageBody, m: &mut RaftMessage) -> Option<MessageType> 
 
 /// Makes the message by which the library installs a snapshot.
 pub(crate) fn snapshot_message_to_raft(
-    (from, to): (NodeId, NodeId),
+    from: NodeId,
+    to: NodeId,
     term: u64,
     snapshot: &Snapshot,
 ) -> RaftMessage {

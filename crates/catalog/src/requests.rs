@@ -174,7 +174,7 @@ impl CatalogReplica {
                 out,
             ),
             CatalogOperation::Query(query, freshness) => {
-                self.handle_query(now, (request, until), query, freshness, out)
+                self.handle_query(now, request, until, query, freshness, out)
             }
             CatalogOperation::Watch(since, filter) => {
                 if filter.is_within() {
@@ -230,7 +230,8 @@ impl CatalogReplica {
     fn handle_query(
         &mut self,
         now: Time,
-        (request, until): (RequestId, Time),
+        request: RequestId,
+        until: Time,
         query: Query,
         freshness: Freshness,
         out: &mut Vec<Output>,

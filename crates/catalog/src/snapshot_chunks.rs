@@ -79,9 +79,7 @@ impl CatalogReplica {
         self.received_directory = Some(directory);
         // An outdated snapshot is acknowledged and ignored.
         let _ = self.raft_node.step(convert::snapshot_message_to_raft(
-            (from, self.id),
-            term,
-            &snapshot,
+            from, self.id, term, &snapshot,
         ));
         self.process_ready(now, out);
         self.received_directory = None;

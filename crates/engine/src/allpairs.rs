@@ -232,9 +232,10 @@ impl Run<'_> {
 
     /// The size of the next block: a quarter of a second here, a minute at workers.
     fn block_size(&self) -> (usize, usize) {
-        let (target, least) = match self.options.place.is_local() {
-            true => (0.25, 0.0),
-            false => (60.0, 1.0),
+        let (target, least) = if self.options.place.is_local() {
+            (0.25, 0.0)
+        } else {
+            (60.0, 1.0)
         };
         // The last blocks must keep all workers busy.
         let share = self.open as f64 / SHARES;
@@ -344,9 +345,10 @@ impl Run<'_> {
         let mut done = 0;
         for (column, row, result) in frames(&end.stdout) {
             let name = |set: usize, number: usize| {
-                let member = match self.options.place.is_local() {
-                    true => number,
-                    false => *used[set].get(number)?,
+                let member = if self.options.place.is_local() {
+                    number
+                } else {
+                    *used[set].get(number)?
                 };
                 self.sets.members[set].get(member)
             };

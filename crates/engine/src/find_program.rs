@@ -9,9 +9,10 @@ use rustix::fs::{Access, access};
 /// Finds a program: by its path, on `PATH`, or in this directory.
 pub fn find_program(name: &str) -> Result<PathBuf, FileError> {
     let path = env::var_os("PATH").unwrap_or_default();
-    let directories: Vec<PathBuf> = match name.contains('/') {
-        true => Vec::new(),
-        false => env::split_paths(&path).collect(),
+    let directories: Vec<PathBuf> = if name.contains('/') {
+        Vec::new()
+    } else {
+        env::split_paths(&path).collect()
     };
     let mut places = directories.iter().map(|directory| directory.join(name));
     let is_program = |path: &PathBuf| path.is_file() && access(path, Access::EXEC_OK).is_ok();

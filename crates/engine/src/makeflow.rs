@@ -182,7 +182,7 @@ fn run_pass(
     site_files: &mut SiteFiles,
     reporter: &dyn Reporter,
 ) -> Result<Option<ExitCode>, CommandError> {
-    let (mut log, outputs, statuses) = resume::open_log(&options.log, (makeflow, graph), &nesting)?;
+    let (mut log, outputs, statuses) = resume::open_log(&options.log, makeflow, graph, &nesting)?;
     site_files.tasks = log.take_site_tasks();
     let complete = Vec::from_iter(statuses.iter().map(|it| *it == RuleStatus::UpToDate));
     let mut schedule = Schedule::new(makeflow, graph, &complete, options.collection);
@@ -257,9 +257,10 @@ fn check_inputs(makeflow: &Makeflow, graph: &Graph) -> Result<(), MakeflowError>
             }
         }
     }
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(MakeflowError::Missing(missing)),
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(MakeflowError::Missing(missing))
     }
 }
 

@@ -234,7 +234,7 @@ impl Collector<'_> {
             if names.is_empty() {
                 self.add_directory(&name, dir.as_fd(), output)?;
             }
-            self.collect_entries(dir.as_fd(), name.as_str(), names, (output, &mut pending))?;
+            self.collect_entries(dir.as_fd(), name.as_str(), names, output, &mut pending)?;
         }
         if had_inputs && self.taken.len() + self.links.len() == found_before {
             self.record_missing(name.as_str(), MissingReason::Unchanged, output)?;
@@ -267,7 +267,7 @@ impl Collector<'_> {
         }
         for (parent, names) in matches {
             match self.open_subdirectory(&parent) {
-                Ok(dir) => self.collect_entries(dir.as_fd(), &parent, names, (output, pending))?,
+                Ok(dir) => self.collect_entries(dir.as_fd(), &parent, names, output, pending)?,
                 Err(reason) => self.record_missing(&parent, reason, output)?,
             }
         }
@@ -349,7 +349,8 @@ impl Collector<'_> {
         dir: BorrowedFd<'_>,
         parent: &str,
         names: EntryNames,
-        (output, pending): (&OutputFile, &mut Vec<RelPath>),
+        output: &OutputFile,
+        pending: &mut Vec<RelPath>,
     ) -> Result<(), ExitReason> {
         let first = pending.len();
         for last in names {

@@ -195,7 +195,7 @@ impl ForkServerLoop {
                 self.supervisors
                     .insert(request.slot, Supervisor { pid, exit });
             }
-            Ok(Fork::Child) => self.run_supervisor(request, confinement, (&link, &alive)),
+            Ok(Fork::Child) => self.run_supervisor(request, confinement, &link, &alive),
             Err(error) => send_refusal(
                 &link,
                 &format!("a slot supervisor cannot be started: {error}"),
@@ -209,7 +209,8 @@ impl ForkServerLoop {
         &self,
         request: &StartSupervisor,
         confinement: Confinement,
-        (link, alive): (&UnixStream, &OwnedFd),
+        link: &UnixStream,
+        alive: &OwnedFd,
     ) -> ! {
         let result = catch_unwind(AssertUnwindSafe(|| {
             // SAFETY: the owners of the other descriptors are in frames that are never returned to.

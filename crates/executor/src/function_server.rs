@@ -116,9 +116,10 @@ impl FunctionServer {
 
     /// The socket, and the events to poll it for.
     pub fn poll_interest(&self) -> (BorrowedFd<'_>, PollFlags) {
-        let flags = match self.unsent.is_empty() {
-            true => PollFlags::IN,
-            false => PollFlags::IN | PollFlags::OUT,
+        let flags = if self.unsent.is_empty() {
+            PollFlags::IN
+        } else {
+            PollFlags::IN | PollFlags::OUT
         };
         (self.link.as_fd(), flags)
     }

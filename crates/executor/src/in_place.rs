@@ -169,7 +169,7 @@ impl RunClaim {
         };
         own.renew(now)?;
         let mut linked = own.link_as(name);
-        if linked == Err(Errno::EXIST) && has_ended(directory, name, (own.inode, now), other)? {
+        if linked == Err(Errno::EXIST) && has_ended(directory, name, own.inode, now, other)? {
             rustix::fs::unlinkat(&directory.marker, name, AtFlags::empty())?;
             linked = own.link_as(name);
         }
@@ -209,7 +209,8 @@ impl Drop for RunClaim {
 fn has_ended(
     directory: &UserDirectory,
     name: &str,
-    (own, now): (u64, Time),
+    own: u64,
+    now: Time,
     other: &mut OtherAttempt,
 ) -> io::Result<bool> {
     let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;

@@ -197,9 +197,10 @@ impl RunSpec {
 impl RunSpec {
     /// The program and its arguments.
     pub(super) fn program(&self) -> &Argv {
-        match self.argv.is_empty() {
-            true => &self.shared.argv,
-            false => &self.argv,
+        if self.argv.is_empty() {
+            &self.shared.argv
+        } else {
+            &self.argv
         }
     }
 

@@ -35,9 +35,10 @@ fn open_and_check(
     within: ResolveFlags,
 ) -> Result<OwnedFd, Errno> {
     let path = path.into_c_str()?;
-    let opened = match within.contains(ResolveFlags::NO_SYMLINKS) {
-        true => open_parts(dir, path.to_bytes(), flags)?,
-        false => openat(dir, &*path, flags, Mode::empty())?,
+    let opened = if within.contains(ResolveFlags::NO_SYMLINKS) {
+        open_parts(dir, path.to_bytes(), flags)?
+    } else {
+        openat(dir, &*path, flags, Mode::empty())?
     };
     if within.contains(ResolveFlags::NO_XDEV) && mount_id(opened.as_fd())? != mount_id(dir)? {
         return Err(Errno::XDEV);

@@ -18,9 +18,10 @@ impl ShortLink {
         let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
         let bases = runtime.into_iter().chain([PathBuf::from("/tmp")]);
         let mut bases = bases.filter(|base| base.is_absolute() && length(base) <= BASE_BYTES_MAX);
-        let link = match length(target) > TARGET_BYTES_MAX {
-            true => bases.find_map(|base| create_link(&base, target).ok()),
-            false => None,
+        let link = if length(target) > TARGET_BYTES_MAX {
+            bases.find_map(|base| create_link(&base, target).ok())
+        } else {
+            None
         };
         Self {
             is_link: link.is_some(),

@@ -65,7 +65,7 @@ pub(super) fn run_supervisor(
     let group = ControlGroup::join(&request.slot_dir);
     // Tasks get the worker's.
     let umask = rustix::process::umask(Mode::RWXG | Mode::RWXO);
-    let mut supervisor = SlotSupervisor::create(request, (confinement, umask, group), guard, link)?;
+    let mut supervisor = SlotSupervisor::create(request, confinement, umask, group, guard, link)?;
     supervisor.send(&FromSupervisor::Ready(confinement))?;
     let result = supervisor.serve();
     supervisor.kill_survivors(None)?;
@@ -135,7 +135,9 @@ enum LinkState {
 impl<'a> SlotSupervisor<'a> {
     fn create(
         request: &'a StartSupervisor,
-        (confinement, umask, group): (Confinement, Mode, ControlGroup),
+        confinement: Confinement,
+        umask: Mode,
+        group: ControlGroup,
         guard: OrphanGuard<'a>,
         link: &'a UnixStream,
     ) -> io::Result<Self> {

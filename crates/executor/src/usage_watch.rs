@@ -84,13 +84,14 @@ impl UsageWatch {
             measured = shares.sum();
         }
         self.peak = self.peak.max(measured);
-        match self.is_enforced {
-            true => self.exceeded_memory(group),
-            false => (measured > limit).then_some(ExitReason::Exhausted {
+        if self.is_enforced {
+            self.exceeded_memory(group)
+        } else {
+            (measured > limit).then_some(ExitReason::Exhausted {
                 resource: Resource::Memory,
                 measured,
                 limit,
-            }),
+            })
         }
     }
 

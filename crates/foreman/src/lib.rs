@@ -340,7 +340,7 @@ impl Foreman {
             ExplainSubject::File(digest) => {
                 let own = self.cache.explain(digest);
                 self.queries
-                    .ask_about_file(now, link, (digest, own), &self.children, out);
+                    .ask_about_file(now, link, digest, own, &self.children, out);
             }
             ExplainSubject::Task(_) | ExplainSubject::Tasks(..) => out.push(Output::Close {
                 link,

@@ -413,11 +413,11 @@ impl Master {
             ExplainSubject::Task(task) => {
                 out.push(send_now(link, self.explain_task(now, task)));
             }
-            ExplainSubject::Tasks(first, last) => self.list_tasks(link, (first, last), out),
+            ExplainSubject::Tasks(first, last) => self.list_tasks(link, first, last, out),
             ExplainSubject::File(digest) => {
                 let own = self.explain_file(digest);
                 self.queries
-                    .ask_about_file(now, link, (digest, own), &self.children, out);
+                    .ask_about_file(now, link, digest, own, &self.children, out);
             }
         }
     }

@@ -451,9 +451,12 @@ mod tests {
     fn documents(directory: &Path) -> Vec<PathBuf> {
         let entries = fs::read_dir(directory).expect("a directory");
         let paths = entries.map(|entry| entry.expect("an entry").path());
-        let found = paths.flat_map(|path| match path.is_dir() {
-            true => documents(&path),
-            false => vec![path],
+        let found = paths.flat_map(|path| {
+            if path.is_dir() {
+                documents(&path)
+            } else {
+                vec![path]
+            }
         });
         found
             .filter(|path| path.extension().is_some_and(|ending| ending == "md"))

@@ -99,9 +99,10 @@ impl RecentLines {
 
 /// Returns a line of text or JSON without the time at its start.
 fn without_time(line: &str) -> &str {
-    let end = match line.starts_with('{') {
-        true => line.find(",\"level\""),
-        false => line.find(' '),
+    let end = if line.starts_with('{') {
+        line.find(",\"level\"")
+    } else {
+        line.find(' ')
     };
     &line[end.unwrap_or(0)..]
 }

@@ -288,9 +288,10 @@ fn main() -> process::ExitCode {
         // Nothing is left to do if the terminal is gone.
         error.print().ok();
         let is_exec = env::args_os().nth(1).is_some_and(|word| word == "exec");
-        process::exit(match is_exec && error.use_stderr() {
-            true => exec::OWN_FAILURE.into(),
-            false => error.exit_code(),
+        process::exit(if is_exec && error.use_stderr() {
+            exec::OWN_FAILURE.into()
+        } else {
+            error.exit_code()
         })
     });
     logging::init(muster.command.log_format());

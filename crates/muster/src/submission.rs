@@ -110,8 +110,10 @@ impl Submission {
     /// Several tasks would write the same output.
     pub fn new(
         args: &SubmitArgs,
-        (spec, ensemble): (&EnsembleSpec, &Ensemble),
-        (name, context): (&str, SubmitContext),
+        spec: &EnsembleSpec,
+        ensemble: &Ensemble,
+        name: &str,
+        context: SubmitContext,
         arguments: Vec<String>,
     ) -> Result<Submission, CommandError> {
         let output_dir = ensemble.parse_placeholders(&spec.filled_texts[0]);
@@ -263,7 +265,7 @@ async fn submit_rows(
             }
         }
     };
-    let submitted = submit_ensemble(client, (ensemble, options), stop.subscribe(), sender);
+    let submitted = submit_ensemble(client, ensemble, options, stop.subscribe(), sender);
     tokio::join!(submitted, record).0?;
     recorded?;
     Ok(unreadable)

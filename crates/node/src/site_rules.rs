@@ -97,16 +97,18 @@ impl Hours {
     /// Whether a minute of a day is within.
     fn contain(self, day: u32, minute: u32) -> bool {
         let (first, last) = self.days;
-        let is_day = |day: u32| match first <= last {
-            true => (first..=last).contains(&day),
-            false => day >= first || day <= last,
-        };
-        match self.begins < self.ends {
-            true => is_day(day) && (self.begins..self.ends).contains(&minute),
-            // The night belongs to the day on which it begins.
-            false => {
-                is_day(day) && minute >= self.begins || is_day((day + 6) % 7) && minute < self.ends
+        let is_day = |day: u32| {
+            if first <= last {
+                (first..=last).contains(&day)
+            } else {
+                day >= first || day <= last
             }
+        };
+        if self.begins < self.ends {
+            is_day(day) && (self.begins..self.ends).contains(&minute)
+        } else {
+            // The night belongs to the day on which it begins.
+            is_day(day) && minute >= self.begins || is_day((day + 6) % 7) && minute < self.ends
         }
     }
 }
@@ -191,9 +193,10 @@ impl RulesFile {
         };
         let (state, note) = match order {
             Some(order) => {
-                let state = match order.at_once {
-                    true => SiteState::Stopped,
-                    false => SiteState::Closed,
+                let state = if order.at_once {
+                    SiteState::Stopped
+                } else {
+                    SiteState::Closed
                 };
                 (
                     state,

@@ -91,7 +91,8 @@ impl TaskRunner {
     pub fn new(
         fork_server: ForkServer,
         base_env: BaseEnv,
-        (gpus, processors): (Gpus, Vec<u32>),
+        gpus: Gpus,
+        processors: Vec<u32>,
         tasks: Tasks,
         ended: mpsc::Sender<RunnerEvent>,
     ) -> Self {

@@ -34,7 +34,7 @@ impl Pool {
         let unneeded = self.cover(now, definition, &mut waiting);
         let mut plan = Plan::default();
         let displaced = self.displaced_job(now, definition, &waiting);
-        self.cancel_jobs(now, definition, (&unneeded, displaced), &mut plan);
+        self.cancel_jobs(now, definition, &unneeded, displaced, &mut plan);
         if definition.desired == Desired::Running && !self.hold.is_on(now) {
             self.submit_jobs(now, definition, waiting, &mut plan);
         }
@@ -119,7 +119,8 @@ impl Pool {
         &mut self,
         now: WallMs,
         definition: &Definition,
-        (unneeded, displaced): (&[u64], Option<u64>),
+        unneeded: &[u64],
+        displaced: Option<u64>,
         plan: &mut Plan,
     ) {
         let mut spare = self.jobs.len().saturating_sub(definition.min_jobs());
@@ -127,9 +128,10 @@ impl Pool {
         let has_workers = self.jobs.values().any(|job| job.connected_ms.is_some());
         let mut late = None;
         for (number, job) in self.jobs.iter_mut().rev() {
-            job.unneeded_ms = match unneeded.contains(number) {
-                true => job.unneeded_ms.or(Some(now)),
-                false => None,
+            job.unneeded_ms = if unneeded.contains(number) {
+                job.unneeded_ms.or(Some(now))
+            } else {
+                None
             };
             let is_unneeded = job
                 .unneeded_ms

@@ -62,9 +62,10 @@ impl Batch {
             idle_since_ms: starts_ms,
         };
         self.jobs.insert(number, job);
-        match self.one_in(50) {
-            true => Err("no answer".to_owned()),
-            false => Ok(number.to_string()),
+        if self.one_in(50) {
+            Err("no answer".to_owned())
+        } else {
+            Ok(number.to_string())
         }
     }
 
@@ -76,9 +77,10 @@ impl Batch {
         let jobs = self.jobs.iter().map(|(number, job)| ListedJob {
             name: definition.job_name(*number),
             id: number.to_string(),
-            state: match job.starts_ms > now {
-                true => ListedState::Waiting,
-                false => ListedState::Running,
+            state: if job.starts_ms > now {
+                ListedState::Waiting
+            } else {
+                ListedState::Running
             },
             cluster: None,
             reason: String::new(),

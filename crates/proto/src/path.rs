@@ -108,9 +108,10 @@ impl RelPath {
                 return Err(InvalidPath::Component);
             }
         }
-        match is_leading {
-            true => Err(InvalidPath::Component),
-            false => Ok(Self(text.into())),
+        if is_leading {
+            Err(InvalidPath::Component)
+        } else {
+            Ok(Self(text.into()))
         }
     }
 

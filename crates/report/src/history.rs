@@ -340,9 +340,10 @@ impl Work {
 
 /// Returns the entry of a key; that of `others` if there are as many entries as may be.
 fn bounded<V: Default>(map: &mut BTreeMap<String, V>, key: String, most: usize) -> &mut V {
-    let key = match map.len() < most || map.contains_key(&key) {
-        true => key,
-        false => OTHERS.to_owned(),
+    let key = if map.len() < most || map.contains_key(&key) {
+        key
+    } else {
+        OTHERS.to_owned()
     };
     map.entry(key).or_default()
 }

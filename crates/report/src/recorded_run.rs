@@ -222,9 +222,10 @@ pub fn policy_table(reports: &[RunReport]) -> Table {
         let ended = report.received + report.failed;
         table.push([
             policy,
-            match report.is_complete {
-                true => amounts::seconds(report.makespan_s),
-                false => format!("{} open", amounts::count(report.submitted - ended)),
+            if report.is_complete {
+                amounts::seconds(report.makespan_s)
+            } else {
+                format!("{} open", amounts::count(report.submitted - ended))
             },
             amounts::ratio(report.makespan_s, first_s),
             amounts::count(report.assigned),

@@ -139,10 +139,7 @@ impl ValidationResult {
 
     fn check(&self) -> String {
         let (off, most) = ((self.ratio() - 1.0) * 100.0, ERROR_MAX * 100.0);
-        let check = match self.is_near() {
-            true => "within",
-            false => "beyond",
-        };
+        let check = if self.is_near() { "within" } else { "beyond" };
         format!(
             "  the simulated makespan is off by {off:+.1} %, {check} {most:.0} %; simulating took {:.2} s\n",
             self.simulating_s

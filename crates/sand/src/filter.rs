@@ -89,9 +89,10 @@ impl Pieces {
 
     /// Chooses between a piece and its reverse complement. Returns the piece, and whether it is the second.
     fn least(&self, piece: u64, complement: u64) -> (u64, bool) {
-        match self.value(piece) < self.value(complement) {
-            true => (piece, false),
-            false => (complement, true),
+        if self.value(piece) < self.value(complement) {
+            (piece, false)
+        } else {
+            (complement, true)
         }
     }
 
@@ -229,13 +230,12 @@ pub fn write_candidates(
         output.write_all(&one.name)?;
         output.write_all(b"\t")?;
         output.write_all(&other.name)?;
-        let (direction, start) = match pair.is_reverse {
-            false => (1, i64::from(pair.second_start)),
+        let (direction, start) = if pair.is_reverse {
             // Counted from the other end.
-            true => {
-                let end = i64::from(pair.second_start) + i64::from(pieces.length);
-                (-1, other.bases.len() as i64 - end)
-            }
+            let end = i64::from(pair.second_start) + i64::from(pieces.length);
+            (-1, other.bases.len() as i64 - end)
+        } else {
+            (1, i64::from(pair.second_start))
         };
         writeln!(output, "\t{direction}\t{}\t{start}", pair.first_start)?;
     }

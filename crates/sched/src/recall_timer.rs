@@ -62,10 +62,11 @@ impl RecallTimer {
         }
         let held = sched.held_beside_free_slots(RECALLED_MAX);
         let asked: BTreeSet<Placement> = held.iter().copied().collect();
-        self.wait = match !asked.is_empty() && asked == self.asked {
-            true => (self.wait + self.wait).min(WAIT_MAX),
+        self.wait = if !asked.is_empty() && asked == self.asked {
+            (self.wait + self.wait).min(WAIT_MAX)
+        } else {
             // The search looks at every child.
-            false => Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT)),
+            Span(WAIT_MIN.0 * (1 + sched.open_children() / CHILDREN_PER_WAIT))
         };
         self.next = now + self.wait;
         self.asked = asked;

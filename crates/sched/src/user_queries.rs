@@ -90,7 +90,8 @@ impl UserQueries {
         &mut self,
         now: Time,
         link: LinkId,
-        (digest, own): (Digest, String),
+        digest: Digest,
+        own: String,
         children: &ChildRegistry,
         out: &mut Vec<Output<E, C>>,
     ) {

@@ -263,7 +263,7 @@ impl Checkers {
     }
 
     /// Checks a record that a master has made durable.
-    fn check_record(&mut self, now: Time, (actor, master): (ActorId, MasterId), record: &[u8]) {
+    fn check_record(&mut self, now: Time, actor: ActorId, master: MasterId, record: &[u8]) {
         let findings = &mut Findings {
             now,
             violations: &mut self.violations,
@@ -307,7 +307,7 @@ impl Observer for Checkers {
         if let Observation::RecordDurable { actor, record } = observation
             && let Some(master) = self.actors.queue_of(*actor)
         {
-            self.check_record(now, (*actor, master), record);
+            self.check_record(now, *actor, master, record);
         }
         let findings = &mut Findings {
             now,

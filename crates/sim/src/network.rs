@@ -173,9 +173,10 @@ impl Direction {
     /// Drops undelivered packets of a sender that is gone: all of them if the direction is cut, else all but a random
     /// prefix.
     pub fn drop_undelivered(&mut self, cut: bool, rng: &mut Rng) {
-        let kept = match cut {
-            true => 0,
-            false => rng.below(self.packets.len() as u64 + 1) as usize,
+        let kept = if cut {
+            0
+        } else {
+            rng.below(self.packets.len() as u64 + 1) as usize
         };
         self.packets.truncate(kept);
     }
@@ -210,7 +211,8 @@ impl Network {
     /// Opens a connection that is already established for its dialer.
     pub fn open_connection(
         &mut self,
-        (dialler, link): (ActorId, LinkId),
+        dialler: ActorId,
+        link: LinkId,
         dialled: ActorId,
         route: Route,
     ) -> ConnId {

@@ -257,11 +257,7 @@ impl RoleStateMachine for RoleMachine {
                 queue,
                 settings,
             } => RoleMachine::Master(Box::new(start_master(
-                now,
-                (seed, queue),
-                settings,
-                files,
-                records,
+                now, seed, queue, settings, files, records,
             ))),
             RoleConfig::Foreman {
                 rules,
@@ -323,7 +319,8 @@ impl RoleStateMachine for RoleMachine {
 
 fn start_master(
     now: Time,
-    (seed, new_id): (u64, MasterId),
+    seed: u64,
+    new_id: MasterId,
     settings: MasterSettings,
     files: impl Iterator<Item = FileRef>,
     records: &[Vec<u8>],
@@ -370,19 +367,20 @@ impl Machine for RoleMachine {
         match self {
             // No simulated master has an event log.
             RoleMachine::Master(master) => {
-                pass_input(&mut **master, now, input, (|_| None, |_| None), out)
+                pass_input(&mut **master, now, input, |_| None, |_| None, out)
             }
             RoleMachine::Foreman(foreman) => pass_input(
                 &mut **foreman,
                 now,
                 input,
-                (foreman_input, foreman_effect),
+                foreman_input,
+                foreman_effect,
                 out,
             ),
             RoleMachine::Worker(worker) => {
                 let level = worker.processor_level();
                 let effect_of = |command| Some(worker_effect(command, level));
-                pass_input(&mut **worker, now, input, (worker_input, effect_of), out)
+                pass_input(&mut **worker, now, input, worker_input, effect_of, out)
             }
             RoleMachine::User(user) => user.handle(now, input, out),
             RoleMachine::DemandReader(reader) => reader.handle(now, input, out),
@@ -416,10 +414,8 @@ fn pass_input<M, L, E, C>(
     state_machine: &mut M,
     now: Time,
     input: Input<LocalInput>,
-    (input_of, effect_of): (
-        impl Fn(LocalInput) -> Option<L>,
-        impl Fn(C) -> Option<LocalEffect>,
-    ),
+    input_of: impl Fn(LocalInput) -> Option<L>,
+    effect_of: impl Fn(C) -> Option<LocalEffect>,
     out: &mut Vec<Output<Vec<u8>, LocalEffect>>,
 ) where
     M: Machine<Input = Input<L>, Output = Output<E, C>>,

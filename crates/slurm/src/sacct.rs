@@ -208,9 +208,10 @@ impl Row {
 
     /// The most memory of the whole job, which its script stands for.
     fn memory_used(&self) -> String {
-        match self.step.as_deref() == Some(SCRIPT) && self.end_s.is_some() {
-            true => format!("{}K", self.listed.record.memory_bytes >> 10),
-            false => String::new(),
+        if self.step.as_deref() == Some(SCRIPT) && self.end_s.is_some() {
+            format!("{}K", self.listed.record.memory_bytes >> 10)
+        } else {
+            String::new()
         }
     }
 

@@ -99,11 +99,10 @@ pub async fn sbatch(words: &[String]) -> Result<u8> {
             tasks.0.0
         ))?;
     }
-    match args.wait {
-        true => {
-            with_patient_client(RECONNECT_TIMEOUT, async |client| wait(client, tasks).await).await
-        }
-        false => Ok(0),
+    if args.wait {
+        with_patient_client(RECONNECT_TIMEOUT, async |client| wait(client, tasks).await).await
+    } else {
+        Ok(0)
     }
 }
 

@@ -109,9 +109,10 @@ impl Selection {
     pub async fn candidates(&self, client: &Client) -> Result<Vec<ListedJob>> {
         let is_open = |name: &String| ["PENDING", "PD", "RUNNING", "R"].contains(&name.as_str());
         let Some(first) = self.ids.numbers().next() else {
-            return match !self.states.is_empty() && self.states.iter().all(is_open) {
-                true => list_open(client).await,
-                false => list_from(client, 1).await,
+            return if !self.states.is_empty() && self.states.iter().all(is_open) {
+                list_open(client).await
+            } else {
+                list_from(client, 1).await
             };
         };
         records::check_not_lost(client, self.ids.numbers()).await?;

@@ -138,13 +138,14 @@ pub async fn squeue(mut args: Args) -> Result<u8> {
 
 impl Row {
     fn id(&self) -> String {
-        match self.indexes.is_empty() {
-            true => self.listed.allocation.id(),
-            false => format!(
+        if self.indexes.is_empty() {
+            self.listed.allocation.id()
+        } else {
+            format!(
                 "{}_[{}]",
                 self.listed.allocation.array_number(),
                 self.index_list()
-            ),
+            )
         }
     }
 

@@ -52,27 +52,30 @@ pub(crate) fn set_len(file: &File, bytes: u64) -> io::Result<()> {
 /// Makes the contents durable, and the size as far as reading them needs it.
 pub(crate) fn sync_data(file: &File) -> io::Result<()> {
     inject_fault()?;
-    match IS_TEMPORARY.load(Ordering::Relaxed) {
-        true => Ok(()),
-        false => file.sync_data(),
+    if IS_TEMPORARY.load(Ordering::Relaxed) {
+        Ok(())
+    } else {
+        file.sync_data()
     }
 }
 
 /// Makes contents, size and attributes durable.
 pub(crate) fn sync_all(file: &File) -> io::Result<()> {
     inject_fault()?;
-    match IS_TEMPORARY.load(Ordering::Relaxed) {
-        true => Ok(()),
-        false => file.sync_all(),
+    if IS_TEMPORARY.load(Ordering::Relaxed) {
+        Ok(())
+    } else {
+        file.sync_all()
     }
 }
 
 /// Makes the names in a directory durable.
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
     inject_fault()?;
-    match IS_TEMPORARY.load(Ordering::Relaxed) {
-        true => Ok(()),
-        false => File::open(dir)?.sync_all(),
+    if IS_TEMPORARY.load(Ordering::Relaxed) {
+        Ok(())
+    } else {
+        File::open(dir)?.sync_all()
     }
 }
 

@@ -138,9 +138,10 @@ impl HostShare {
     }
 
     fn link_policy(&self, other: StoreOwner) -> LinkPolicy {
-        match self.is_temporary {
-            true => LinkPolicy::Always,
-            false => self.owner.link_policy(other),
+        if self.is_temporary {
+            LinkPolicy::Always
+        } else {
+            self.owner.link_policy(other)
         }
     }
 

@@ -462,7 +462,8 @@ pub(super) async fn proof(
 
 /// Answers a request for parts of contents that are stored or arriving.
 pub(super) async fn send(
-    (digest, groups): (Digest, &[Groups]),
+    digest: Digest,
+    groups: &[Groups],
     store: &StoreHandle,
     link: &Link,
     sending: &mut SendStream,

@@ -152,7 +152,7 @@ impl RequestHandler {
                 Ok(pushes.receive(receiving, link).await?)
             }
             Request::Parts { digest, groups } => {
-                let mut sent = parts::send((digest, &groups), store, link, sending).await;
+                let mut sent = parts::send(digest, &groups, store, link, sending).await;
                 if sent.is_ok() {
                     sending.finish().ok();
                     sent = stream::read_acknowledgement(receiving)

@@ -398,9 +398,10 @@ impl Worker {
                         .for_each(|file| self.cache.insert_pinned(*file));
                     self.abandoned_inputs.insert(run, files);
                 }
-                let grace_max = match self.is_draining {
-                    true => LEAVING_GRACE_MAX,
-                    false => Span(u64::MAX),
+                let grace_max = if self.is_draining {
+                    LEAVING_GRACE_MAX
+                } else {
+                    Span(u64::MAX)
                 };
                 out.push(Output::Local(RunnerCommand::Kill(run, grace_max)));
             }

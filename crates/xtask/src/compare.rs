@@ -159,9 +159,10 @@ fn python(options: &[&str]) -> Result<ExitCode> {
     if !built.success() {
         bail!("muster cannot be built");
     }
-    match crate::python::compare(&cargo::release_binary()?, options)? {
-        true => Ok(ExitCode::SUCCESS),
-        false => Ok(ExitCode::FAILURE),
+    if crate::python::compare(&cargo::release_binary()?, options)? {
+        Ok(ExitCode::SUCCESS)
+    } else {
+        Ok(ExitCode::FAILURE)
     }
 }
 

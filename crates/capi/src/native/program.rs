@@ -21,9 +21,10 @@ fn library_dir() -> Option<PathBuf> {
         (!info.dli_fname.is_null()).then(|| CStr::from_ptr(info.dli_fname))?
     };
     let named = Path::new(OsStr::from_bytes(name.to_bytes()));
-    let file = match named.extension().is_some_and(|extension| extension == "so") {
-        true => named.canonicalize(),
-        false => env::current_exe(),
+    let file = if named.extension().is_some_and(|extension| extension == "so") {
+        named.canonicalize()
+    } else {
+        env::current_exe()
     };
     Some(file.ok()?.parent()?.to_owned())
 }

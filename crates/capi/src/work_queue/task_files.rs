@@ -38,11 +38,12 @@ pub extern "C" fn work_queue_task_specify_directory(
     flags: work_queue_file_flags_t,
     recursive: c_int,
 ) -> c_int {
-    match kind == WORK_QUEUE_INPUT && recursive == 0 {
-        true => add("task_specify_directory", task, &remote, || {
+    if kind == WORK_QUEUE_INPUT && recursive == 0 {
+        add("task_specify_directory", task, &remote, || {
             Ok(FileSpec::EmptyDirectory)
-        }),
-        false => work_queue_task_specify_file(task, local, remote, kind, flags),
+        })
+    } else {
+        work_queue_task_specify_file(task, local, remote, kind, flags)
     }
 }
 

@@ -139,9 +139,10 @@ impl Blocks {
                     return Ok(BlockEvent::Ended(end));
                 }
                 Ok(JobEvent::Interrupted) => {
-                    let signal = match self.calls.is_ended() {
-                        false => Signal::TERM,
-                        true => Signal::KILL,
+                    let signal = if self.calls.is_ended() {
+                        Signal::KILL
+                    } else {
+                        Signal::TERM
                     };
                     self.calls.end(signal);
                 }
@@ -168,9 +169,10 @@ fn compute_blocks(
             return;
         };
         let start = clock.now();
-        let (stdout, failure) = match calls.is_ended() {
-            false => compute(calls),
-            true => (Vec::new(), Some("interrupted".to_owned())),
+        let (stdout, failure) = if calls.is_ended() {
+            (Vec::new(), Some("interrupted".to_owned()))
+        } else {
+            compute(calls)
         };
         let end = JobEnd {
             has_too_much_output: false,

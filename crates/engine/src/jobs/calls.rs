@@ -56,9 +56,10 @@ impl Calls {
         self.lock().retain(|running| *running != pid);
         read.transpose().map_err(failed)?;
         let status = status.map_err(failed)?;
-        match status.success() {
-            true => Ok(output),
-            false => Err(describe(status)),
+        if status.success() {
+            Ok(output)
+        } else {
+            Err(describe(status))
         }
     }
 

@@ -20,7 +20,8 @@ use super::outputs::Outputs;
 /// The log cannot be read or written, or another run has it.
 pub fn open_log<'a>(
     path: &Path,
-    (makeflow, graph): (&'a Makeflow, &'a Graph),
+    makeflow: &'a Makeflow,
+    graph: &'a Graph,
     nesting: &Nesting,
 ) -> Result<(FileLog, Outputs<'a>, Vec<RuleStatus>), CommandError> {
     let (mut log, mut logged) = FileLog::open(path, makeflow, nesting)?;
@@ -28,7 +29,8 @@ pub fn open_log<'a>(
     let statuses = up_to_date(makeflow, graph, &logged, &mut files);
     let mut outputs = Outputs::new(makeflow, graph, std::mem::take(&mut logged.owned));
     let lines = inherit(
-        (makeflow, graph),
+        makeflow,
+        graph,
         &logged,
         &statuses,
         &mut outputs,
@@ -44,7 +46,8 @@ pub fn open_log<'a>(
 
 /// Returns the lines by which this release knows what the original or an earlier one has done.
 fn inherit(
-    (makeflow, graph): (&Makeflow, &Graph),
+    makeflow: &Makeflow,
+    graph: &Graph,
     logged: &Logged,
     statuses: &[RuleStatus],
     outputs: &mut Outputs<'_>,

@@ -100,9 +100,10 @@ pub fn run(options: &FilterOptions, reporter: &dyn Reporter) -> Result<ExitCode,
         .chunks(options.block_size as usize)
         .map(Arc::from)
         .collect();
-    let packed = match options.place.is_local() {
-        true => Vec::new(),
-        false => groups.iter().map(|group| pack(group)).collect(),
+    let packed = if options.place.is_local() {
+        Vec::new()
+    } else {
+        groups.iter().map(|group| pack(group)).collect()
     };
     let mut source = Groups {
         options,
@@ -168,9 +169,10 @@ impl BlockSource for Groups<'_> {
         if earlier == self.groups.len() {
             return Ok(None);
         }
-        self.next = match later + 1 < self.groups.len() {
-            true => (later + 1, earlier),
-            false => (earlier + 1, earlier + 1),
+        self.next = if later + 1 < self.groups.len() {
+            (later + 1, earlier)
+        } else {
+            (earlier + 1, earlier + 1)
         };
         if !self.options.place.is_local() {
             return Ok(Some(Block::There(Box::new(self.job(later, earlier)))));

@@ -193,9 +193,10 @@ impl CellFunction {
         }
         let output = calls.call(&self.program, words, None)?;
         let value = output.trim_ascii_end();
-        match value.contains(&b'\n') {
-            true => Err("it has printed more than one line".to_owned()),
-            false => Ok(value.to_vec()),
+        if value.contains(&b'\n') {
+            Err("it has printed more than one line".to_owned())
+        } else {
+            Ok(value.to_vec())
         }
     }
 

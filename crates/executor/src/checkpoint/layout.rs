@@ -171,7 +171,7 @@ impl Reader<'_> {
                 if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
                     pending.push(path);
                 }
-                let entry = self.entry_of(&name, (dir.as_fd(), last), &found);
+                let entry = self.entry_of(&name, dir.as_fd(), last, &found);
                 if let Some(Entry::Directory { mode, .. } | Entry::File { mode, .. }) = &entry {
                     let is_directory = matches!(entry, Some(Entry::Directory { .. }));
                     let readable = mode | if is_directory { 0o500 } else { 0o400 };
@@ -194,7 +194,8 @@ impl Reader<'_> {
     fn entry_of(
         &mut self,
         name: &RelPath,
-        (dir, last): (BorrowedFd<'_>, &CString),
+        dir: BorrowedFd<'_>,
+        last: &CString,
         found: &Stat,
     ) -> Option<Entry> {
         let bytes = name.as_bytes();

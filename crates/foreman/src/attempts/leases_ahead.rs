@@ -86,7 +86,7 @@ impl Foreman {
                 && let Some(attempt) = self.spooled(predecessor)
             {
                 let ran = self.spool.results[&attempt].clone();
-                self.follow(now, key, (attempt, &ran), None, out);
+                self.follow(now, key, attempt, &ran, None, out);
                 self.journal.hold_assignments();
             }
         }
@@ -97,12 +97,13 @@ impl Foreman {
         &mut self,
         now: Time,
         child: ChildId,
-        (attempt, ran): (AttemptId, &RunResult),
+        attempt: AttemptId,
+        ran: &RunResult,
         out: &mut Vec<Effect>,
     ) {
         if ran.result.is_ok() && self.successors.is_awaited(attempt.key) {
             for key in Vec::from_iter(self.successors.of(attempt.key)) {
-                self.follow(now, key, (attempt, ran), Some(child), out);
+                self.follow(now, key, attempt, ran, Some(child), out);
             }
         }
     }
@@ -112,7 +113,8 @@ impl Foreman {
         &mut self,
         now: Time,
         key: TaskKey,
-        (predecessor, ran): (AttemptId, &RunResult),
+        predecessor: AttemptId,
+        ran: &RunResult,
         source: Option<ChildId>,
         out: &mut Vec<Effect>,
     ) {

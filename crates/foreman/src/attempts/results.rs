@@ -61,7 +61,7 @@ impl Foreman {
                     self.free_slot(attempt.key, &ran);
                     self.children.mark_held(child, attempt.key);
                     self.outbox.acknowledge(link, attempt);
-                    self.follow_result(now, child, (attempt, &ran), out);
+                    self.follow_result(now, child, attempt, &ran, out);
                     results.push(SpooledResult { attempt, ran });
                 }
                 AttemptEnd::Ran(ran) => self.accept_run(now, link, attempt, ran, out),
@@ -287,7 +287,7 @@ impl Foreman {
             ran.files().for_each(|file| self.cache.insert_pinned(file));
             files.iter().for_each(|file| self.cache.unpin(file.digest));
             self.outbox.acknowledge(result.link, attempt);
-            self.follow_result(now, result.child, (attempt, &ran), out);
+            self.follow_result(now, result.child, attempt, &ran, out);
             results.push(SpooledResult { attempt, ran });
         }
         self.spool_results(results, out);

@@ -35,9 +35,10 @@ fn run_twice() -> (Harness, LinkId, LinkId, LinkId) {
 fn the_first_of_two_results_counts_and_the_other_run_ends() {
     for wins_second in [false, true] {
         let (mut harness, master, slow, quick) = run_twice();
-        let (winner, other) = match wins_second {
-            true => (quick, slow),
-            false => (slow, quick),
+        let (winner, other) = if wins_second {
+            (quick, slow)
+        } else {
+            (slow, quick)
         };
         harness.finish(winner, first(11), &[1]);
         let said = summarize(&harness.take_frames(other));

@@ -560,9 +560,10 @@ impl Client {
 
     /// Returns an error if the user's role may not send such a frame. The master would only close the connection.
     fn check_allowed(&self, kind: FrameKind) -> Result<(), ClientError> {
-        match allowed(self.user.role, kind) {
-            true => Ok(()),
-            false => Err(ClientError::NotAllowed(self.user.clone())),
+        if allowed(self.user.role, kind) {
+            Ok(())
+        } else {
+            Err(ClientError::NotAllowed(self.user.clone()))
         }
     }
 

@@ -375,9 +375,10 @@ impl Ensemble {
         let outputs = self.output_files(&row, Placeholders::Without)?;
         self.add_output_directories(&mut sandbox_files, input_files, &outputs)?;
         // Tasks with arguments have their own command lines. This one is shown when the journal is inspected.
-        let words = match self.sources.is_empty() {
-            true => self.command_pattern.fill(&row),
-            false => self.command.clone(),
+        let words = if self.sources.is_empty() {
+            self.command_pattern.fill(&row)
+        } else {
+            self.command.clone()
         };
         let argv = Argv::new(&words);
         let argv = argv.map_err(|source| EnsembleError::Argv { number: 0, source })?;
@@ -613,9 +614,10 @@ fn escape_pattern(value: &str) -> String {
 fn check_directory(dir: &Path) -> Result<(), EnsembleError> {
     let existing = dir.ancestors().find(|path| path.symlink_metadata().is_ok());
     let existing = existing.unwrap_or(Path::new("."));
-    let found = match existing.as_os_str().is_empty() {
-        true => Path::new("."),
-        false => existing,
+    let found = if existing.as_os_str().is_empty() {
+        Path::new(".")
+    } else {
+        existing
     };
     let access = Access::WRITE_OK | Access::EXEC_OK;
     let error = match found.metadata() {

@@ -47,9 +47,10 @@ impl SandboxName {
 
     /// Returns the word for the command line. A program gets a slash, or it would be searched in `PATH`.
     pub(crate) fn to_command_word(&self, program: bool) -> String {
-        match self.is_renamed && program {
-            true => format!("./{}", self.word),
-            false => self.word.clone(),
+        if self.is_renamed && program {
+            format!("./{}", self.word)
+        } else {
+            self.word.clone()
         }
     }
 }

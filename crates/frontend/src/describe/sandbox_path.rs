@@ -22,9 +22,10 @@ pub fn parse_sandbox_path(text: &str) -> Result<RelPath, InvalidPath> {
         return Err(InvalidPath::Component);
     }
     let plain = parts.join("/");
-    match plain.contains(char::is_control) {
-        true => RelPath::of_bytes(&os_text::decode(&plain)),
-        false => RelPath::new(&plain),
+    if plain.contains(char::is_control) {
+        RelPath::of_bytes(&os_text::decode(&plain))
+    } else {
+        RelPath::new(&plain)
     }
 }
 

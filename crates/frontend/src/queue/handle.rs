@@ -359,9 +359,10 @@ impl QueueHandle {
 
     /// Returns an error in a forked process.
     pub fn check_process(&self) -> Result<(), CallError> {
-        match std::process::id() == self.pid {
-            true => Ok(()),
-            false => Err(CallError::Forked),
+        if std::process::id() == self.pid {
+            Ok(())
+        } else {
+            Err(CallError::Forked)
         }
     }
 

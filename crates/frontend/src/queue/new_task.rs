@@ -157,9 +157,10 @@ pub fn shell_words(script: String) -> Vec<String> {
 /// # Errors
 /// The number is negative or too large.
 pub fn cores_milli(cores: f64) -> Result<u32, CallError> {
-    match (0.0..=1e6).contains(&cores) {
-        true => Ok((cores * 1e3).round() as u32),
-        false => Err(CallError::invalid("cores is from 0 to a million")),
+    if (0.0..=1e6).contains(&cores) {
+        Ok((cores * 1e3).round() as u32)
+    } else {
+        Err(CallError::invalid("cores is from 0 to a million"))
     }
 }
 

@@ -108,7 +108,7 @@ impl QueueSession<'_> {
                     QueueRequest::Submit(task) => pending.push(*task),
                     QueueRequest::Cancel(numbers, reply) => {
                         self.submit(&mut pending, position).await?;
-                        self.cancel((&numbers, &reply), &mut cancelled).await?;
+                        self.cancel(&numbers, &reply, &mut cancelled).await?;
                     }
                     QueueRequest::Flush(reply) => {
                         self.submit(&mut pending, position).await?;
@@ -151,7 +151,8 @@ impl QueueSession<'_> {
     /// saved.
     async fn cancel(
         &self,
-        (numbers, reply): (&[u64], &ReplySender<u64>),
+        numbers: &[u64],
+        reply: &ReplySender<u64>,
         cancelled: &mut BTreeSet<TaskId>,
     ) -> Result<(), QueueError> {
         let open = self.state.open_tasks(Some(numbers)).into_iter();

@@ -175,7 +175,8 @@ impl ResultPlaces {
     /// Chooses the name under which a result is placed in `dir`, where it should be `name`. `path` is for people.
     pub(crate) fn choose(
         &self,
-        (dir, name): (BorrowedFd<'_>, &[u8]),
+        dir: BorrowedFd<'_>,
+        name: &[u8],
         path: &Path,
         (task, digest): (TaskId, Digest),
     ) -> io::Result<Vec<u8>> {
@@ -203,13 +204,13 @@ impl ResultPlaces {
                     submitted: origin.submitted.into_iter().chain(self.since).min(),
                     ..origin
                 };
-                placed.protects((dir, name), path, origin, digest)
+                placed.protects(dir, name, path, origin, digest)
             }
         };
         let reason = match conflict {
             Some(Conflict::Stays(reason)) => Some(reason),
             Some(Conflict::Moves(outdated)) => {
-                placed.move_apart((dir, name), path, outdated)?;
+                placed.move_apart(dir, name, path, outdated)?;
                 None
             }
             None => None,
@@ -249,7 +250,8 @@ impl Placed {
     /// Gives the result of a task another name.
     fn move_apart(
         &mut self,
-        (dir, name): (BorrowedFd<'_>, &[u8]),
+        dir: BorrowedFd<'_>,
+        name: &[u8],
         path: &Path,
         task: TaskId,
     ) -> io::Result<()> {
@@ -268,7 +270,8 @@ impl Placed {
     /// Returns the conflict with a file that this command has not written, unless that is replaced.
     fn protects(
         &mut self,
-        (dir, name): (BorrowedFd<'_>, &[u8]),
+        dir: BorrowedFd<'_>,
+        name: &[u8],
         path: &Path,
         origin: TaskOrigin,
         digest: Digest,
@@ -302,7 +305,7 @@ impl Placed {
         {
             return None;
         }
-        let contents = read_digest((dir, name), &there);
+        let contents = read_digest(dir, name, &there);
         let delivery = earlier
             .iter()
             .rfind(|it| contents.map(short_contents) == Some(it.digest));
@@ -372,7 +375,7 @@ fn change_time(found: &Stat) -> FileTime {
 }
 
 /// Returns the digest of `name`, if that is a regular file which can be read.
-fn read_digest((dir, name): (BorrowedFd<'_>, &[u8]), found: &Stat) -> Option<Digest> {
+fn read_digest(dir: BorrowedFd<'_>, name: &[u8], found: &Stat) -> Option<Digest> {
     let hash = || -> io::Result<Digest> {
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::openat(dir, name, flags, Mode::empty())?);

@@ -44,7 +44,7 @@ impl LastSubmit {
         (name, master): (&str, MasterId),
         ranges: &[TaskRange],
     ) -> Result<(), CommandError> {
-        LastSubmit::write_numbers(client, (name, master), ranges)?;
+        LastSubmit::write_numbers(client, name, master, ranges)?;
         LastSubmit::forget_key(client, name)
     }
 
@@ -94,14 +94,15 @@ impl LastSubmit {
         let tasks: TaskSet = runs.iter().flatten().map(RowRun::range).collect();
         if !tasks.is_empty() {
             let id = client.numbering().await?.master;
-            LastSubmit::write_numbers(client, (name, id), &Vec::from_iter(tasks.ranges()))?;
+            LastSubmit::write_numbers(client, name, id, &Vec::from_iter(tasks.ranges()))?;
         }
         Ok(!tasks.is_empty())
     }
 
     fn write_numbers(
         client: &Client,
-        (name, master): (&str, MasterId),
+        name: &str,
+        master: MasterId,
         ranges: &[TaskRange],
     ) -> Result<(), CommandError> {
         let tasks = format_ranges(ranges);

@@ -107,9 +107,10 @@ impl LeftResults {
                 outcomes.push(recovered_outcome(outcomes.len() as u64, ran));
             }
         }
-        let at = match taken.is_empty() {
-            true => ensemble.task_count(),
-            false => ensemble.mark_submitted(&taken),
+        let at = if taken.is_empty() {
+            ensemble.task_count()
+        } else {
+            ensemble.mark_submitted(&taken)
         };
         RecoveredResults {
             at,

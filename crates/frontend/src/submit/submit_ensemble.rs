@@ -61,19 +61,13 @@ pub struct SubmitOptions {
 /// A file that all tasks need cannot be read, or the master cannot be reached or refuses.
 pub async fn submit_ensemble(
     client: &Client,
-    (ensemble, options): (&Arc<Ensemble>, SubmitOptions),
+    ensemble: &Arc<Ensemble>,
+    options: SubmitOptions,
     stop: watch::Receiver<bool>,
     submitted: mpsc::Sender<SubmittedPart>,
 ) -> Result<(), CommandError> {
     let all = watch::Sender::new(u64::MAX);
-    submit_windowed(
-        client,
-        (ensemble, options),
-        stop,
-        submitted,
-        all.subscribe(),
-    )
-    .await
+    submit_windowed(client, ensemble, options, stop, submitted, all.subscribe()).await
 }
 
 /// Like [`submit_ensemble`], but a part waits until its first row is below `window_end`. No part
@@ -83,7 +77,8 @@ pub async fn submit_ensemble(
 /// See [`submit_ensemble`].
 pub async fn submit_windowed(
     client: &Client,
-    (ensemble, mut options): (&Arc<Ensemble>, SubmitOptions),
+    ensemble: &Arc<Ensemble>,
+    mut options: SubmitOptions,
     mut stop: watch::Receiver<bool>,
     submitted: mpsc::Sender<SubmittedPart>,
     mut window_end: watch::Receiver<u64>,
@@ -143,8 +138,7 @@ pub async fn submit_windowed(
             let Some(group) = run_unless_stopped(&mut stop, group).await else {
                 return Ok(());
             };
-            for part in
-                submit_part(client, (ensemble, &mut options), (&template.value, group?)).await?
+            for part in submit_part(client, ensemble, &mut options, &template.value, group?).await?
             {
                 if let Some(budget) = &mut sender.budget {
                     budget.submitted.extend(part.ranges.iter().copied());
@@ -161,8 +155,10 @@ pub async fn submit_windowed(
 /// Submits the tasks of a part. Consecutive rows are returned together.
 async fn submit_part(
     client: &Client,
-    (ensemble, options): (&Ensemble, &mut SubmitOptions),
-    (template, tasks): (&Template, ReadableTasks),
+    ensemble: &Ensemble,
+    options: &mut SubmitOptions,
+    template: &Template,
+    tasks: ReadableTasks,
 ) -> Result<Vec<SubmittedPart>, ClientError> {
     let ReadableTasks { tasks, unreadable } = tasks;
     let (rows, bodies): (Vec<u64>, Vec<_>) = tasks.into_iter().unzip();

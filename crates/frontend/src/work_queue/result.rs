@@ -30,13 +30,14 @@ impl TaskReport {
     /// The report of a task with an outcome.
     pub(super) fn of(ended: EndedTask) -> TaskReport {
         let files = &ended.downloaded;
-        let (result, return_status) = match files
+        let (result, return_status) = if files
             .outputs
             .iter()
             .any(|output| output.name == UNMADE_MARK)
         {
-            true => (INPUT_MISSING, 1),
-            false => numbers(ended.error.as_ref(), !files.missing.is_empty()),
+            (INPUT_MISSING, 1)
+        } else {
+            numbers(ended.error.as_ref(), !files.missing.is_empty())
         };
         TaskReport {
             result,

@@ -211,9 +211,10 @@ impl Settings {
 
     /// Returns a priority as a whole number: in thousandths, or in the order LIFO with greater ones for newer tasks.
     fn priority(&self, id: u64, priority: f64) -> i32 {
-        match self.is_lifo {
-            true => (priority.round() * LIFO_TASKS + id as f64 % LIFO_TASKS) as i32,
-            false => (priority * 1e3).round() as i32,
+        if self.is_lifo {
+            (priority.round() * LIFO_TASKS + id as f64 % LIFO_TASKS) as i32
+        } else {
+            (priority * 1e3).round() as i32
         }
         .clamp(-PRIORITY_MAX, PRIORITY_MAX)
     }

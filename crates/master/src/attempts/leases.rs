@@ -92,9 +92,10 @@ impl Master {
         attempt_no: AttemptNo,
         open: &OpenTask,
     ) -> Assigned {
-        let variant = match self.variants.is_empty() {
-            true => None,
-            false => self.sched.template_of(self.key(task)),
+        let variant = if self.variants.is_empty() {
+            None
+        } else {
+            self.sched.template_of(self.key(task))
         };
         Assigned {
             task,

@@ -243,9 +243,9 @@ impl Master {
             self.replace_attempt(attempt);
         }
         if !must_wait {
-            return self.accept_result(now, (link, child), attempt, ran, out);
+            return self.accept_result(now, link, child, attempt, ran, out);
         }
-        self.begin_arrival(now, (link, child), attempt, (ran, files), out);
+        self.begin_arrival(now, link, child, attempt, (ran, files), out);
         None
     }
 
@@ -253,7 +253,8 @@ impl Master {
     fn begin_arrival(
         &mut self,
         now: Time,
-        (link, child): (LinkId, ChildId),
+        link: LinkId,
+        child: ChildId,
         attempt: AttemptId,
         (ran, files): (Arc<RunResult>, BTreeMap<Digest, u64>),
         out: &mut Vec<Effect>,
@@ -404,7 +405,8 @@ impl Master {
     fn accept_result(
         &mut self,
         now: Time,
-        (link, child): (LinkId, ChildId),
+        link: LinkId,
+        child: ChildId,
         attempt: AttemptId,
         mut ran: Arc<RunResult>,
         out: &mut Vec<Effect>,
@@ -598,7 +600,7 @@ impl Master {
             return None;
         };
         self.end_arrival(task, &result);
-        self.accept_result(now, (result.link, result.child), attempt, result.ran, out)
+        self.accept_result(now, result.link, result.child, attempt, result.ran, out)
     }
 
     /// Notes that a result is not arriving any more: it is here, or not wanted.

@@ -95,7 +95,7 @@ impl RecomputedOutputs {
     }
 
     /// Returns whether the outputs of `first` have changed, and the last task up to which that holds.
-    pub fn state_of_range(&self, (first, last): (TaskId, TaskId)) -> (ChangedOutputs, TaskId) {
+    pub fn state_of_range(&self, first: TaskId, last: TaskId) -> (ChangedOutputs, TaskId) {
         match self.0.range(first..=last).next() {
             Some((task, _)) if *task > first => (ChangedOutputs::None, TaskId(task.0 - 1)),
             Some((_, changed)) if changed.reader.is_some() => (ChangedOutputs::Read, first),

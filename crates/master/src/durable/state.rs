@@ -300,7 +300,7 @@ impl DurableState {
         }
         self.count_new_tasks(tasks.len() as u64);
         if let Some(part) = part {
-            self.add_to_submit(*template, (*first, tasks.len() as u64), part);
+            self.add_to_submit(*template, *first, tasks.len() as u64, part);
         }
         for (task, key) in (first.0..).map(TaskId).zip(keys) {
             let entry = KeyEntry {

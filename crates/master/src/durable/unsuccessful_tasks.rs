@@ -56,7 +56,7 @@ impl UnsuccessfulTasks {
     }
 
     /// Returns the state of the first of these ended tasks, and the task up to which it holds.
-    pub fn state_of_range(&self, (first, mut last): TaskRange) -> (KnownState, TaskId) {
+    pub fn state_of_range(&self, first: TaskId, mut last: TaskId) -> (KnownState, TaskId) {
         if first <= self.forgotten {
             return (KnownState::Forgotten, last.min(self.forgotten));
         }
@@ -85,7 +85,7 @@ mod tests {
         for n in 2..=UNSUCCESSFUL_RANGES_MAX as u64 + 2 {
             tasks.add((TaskId(2 * n), TaskId(2 * n)), KnownState::Failed);
         }
-        let state = |first| tasks.state_of_range((TaskId(first), TaskId(100)));
+        let state = |first| tasks.state_of_range(TaskId(first), TaskId(100));
         assert_eq!(state(1), (KnownState::Forgotten, TaskId(4)));
         assert_eq!(state(5), (KnownState::Done, TaskId(5)));
         assert_eq!(state(6), (KnownState::Failed, TaskId(6)));

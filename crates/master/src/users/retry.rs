@@ -34,9 +34,10 @@ impl FailedTaskTimers {
                 .into_iter()
                 .flat_map(|shared| shared.template.files());
             let mut inputs = shared.chain(failed.body.files());
-            match inputs.all(|input| is_kept(input.file.digest)) {
-                true => timers.due.push_back((now + FAILED_TASK_AGE_MAX, task)),
-                false => timers.incomplete.push(task),
+            if inputs.all(|input| is_kept(input.file.digest)) {
+                timers.due.push_back((now + FAILED_TASK_AGE_MAX, task))
+            } else {
+                timers.incomplete.push(task)
             }
         }
         timers

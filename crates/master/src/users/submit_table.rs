@@ -163,14 +163,15 @@ impl DurableState {
     pub(crate) fn add_to_submit(
         &mut self,
         template: TemplateId,
-        (first, count): (TaskId, u64),
+        first: TaskId,
+        count: u64,
         part: &SubmitPart,
     ) {
         let template = self.templates.get(&template).map(|shared| &shared.template);
         let Some(name) = template.and_then(|it| Some((it.submit?, it.submitter.clone()))) else {
             return;
         };
-        self.submits.add(&name, (first, count), part);
+        self.submits.add(&name, first, count, part);
         if self.submits.bytes > self.submits.sweep_bytes.max(SUBMITS_BYTES_MAX) {
             let failed: BTreeSet<TaskId> = self.failed.iter().map(|(task, _)| task).collect();
             self.submits.forget_oldest(&name, |(first, last)| {
@@ -234,7 +235,7 @@ impl Submits {
         self.sweep_bytes = saved.sweep_bytes;
     }
 
-    fn add(&mut self, name: &SubmitName, (mut first, count): (TaskId, u64), part: &SubmitPart) {
+    fn add(&mut self, name: &SubmitName, mut first: TaskId, count: u64, part: &SubmitPart) {
         if part.begins.is_some() || !self.submits.contains_key(name) {
             self.begin(name, part.at_ms, part.begins.clone().unwrap_or_default());
         }

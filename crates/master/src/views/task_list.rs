@@ -127,9 +127,10 @@ pub struct EndedTask {
 impl EndedTask {
     fn new(state: &DurableState, outcome: &Outcome) -> Option<EndedTask> {
         let open = state.open.get(&outcome.task)?;
-        let inputs = match outcome.is_done() {
-            true => Box::default(),
-            false => open.body.submitted_files().cloned().collect(),
+        let inputs = if outcome.is_done() {
+            Box::default()
+        } else {
+            open.body.submitted_files().cloned().collect()
         };
         Some(EndedTask {
             outcome: outcome.clone(),
@@ -263,7 +264,8 @@ impl Master {
     pub(crate) fn list_tasks(
         &self,
         link: LinkId,
-        (first, last): (TaskId, TaskId),
+        first: TaskId,
+        last: TaskId,
         out: &mut Vec<Effect>,
     ) {
         let open = self.state.open.range(first..=last);

@@ -64,9 +64,9 @@ impl DurableState {
                 ];
                 let ends = live.into_iter().flatten().map(|live| TaskId(live.0 - 1));
                 self.unsuccessful
-                    .state_of_range((task, ends.fold(same_submitter, TaskId::min)))
+                    .state_of_range(task, ends.fold(same_submitter, TaskId::min))
             };
-            let (changed, end) = self.recomputed.state_of_range((task, end));
+            let (changed, end) = self.recomputed.state_of_range(task, end);
             next = TaskId(end.0 + 1);
             Some(StateRange {
                 range: (task, end),
@@ -91,7 +91,7 @@ impl DurableState {
     pub(crate) fn end_state(&self, task: TaskId) -> KnownState {
         match self.undelivered.get(&task) {
             Some(outcome) => state_of(outcome),
-            None => self.unsuccessful.state_of_range((task, task)).0,
+            None => self.unsuccessful.state_of_range(task, task).0,
         }
     }
 }

@@ -265,9 +265,10 @@ impl Harness {
         self.input(Input::LinkUp {
             link,
             peer: who.clone(),
-            relation: match who.role.is_person() {
-                true => Relation::User,
-                false => Relation::Child,
+            relation: if who.role.is_person() {
+                Relation::User
+            } else {
+                Relation::Child
             },
         });
         link
@@ -309,14 +310,15 @@ impl Harness {
     }
 
     pub fn submit(&mut self, user: LinkId, sequence: u64, template: Template, tasks: usize) {
-        self.submit_as(user, (5, sequence), template, tasks);
+        self.submit_as(user, 5, sequence, template, tasks);
     }
 
     /// Submits tasks in a session of its own.
     pub fn submit_as(
         &mut self,
         user: LinkId,
-        (session, sequence): (u64, u64),
+        session: u64,
+        sequence: u64,
         template: Template,
         tasks: usize,
     ) {

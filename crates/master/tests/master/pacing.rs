@@ -53,7 +53,7 @@ fn equal_submits_have_limits_of_their_own() {
     };
     for session in [7, 8] {
         let user = harness.add_user();
-        harness.submit_as(user, (session, 1), limited.clone(), 2);
+        harness.submit_as(user, session, 1, limited.clone(), 2);
     }
     assert_eq!(assigned(&mut harness, worker), [1, 3]);
 }

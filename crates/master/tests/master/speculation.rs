@@ -31,9 +31,10 @@ fn run_twice() -> (Harness, LinkId, LinkId, TaskAttempt) {
 fn the_first_of_two_results_counts_and_the_other_run_ends() {
     for wins_second in [false, true] {
         let (mut harness, slow, quick, late) = run_twice();
-        let (winner, other) = match wins_second {
-            true => (quick, slow),
-            false => (slow, quick),
+        let (winner, other) = if wins_second {
+            (quick, slow)
+        } else {
+            (slow, quick)
         };
         harness.succeed(winner, late);
         assert_eq!(cancelled(&harness.take_frames(other)), [late]);

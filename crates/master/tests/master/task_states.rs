@@ -14,7 +14,7 @@ fn the_states_of_delivered_tasks_are_known_after_a_week_and_a_restart() {
     let mut harness = Harness::new();
     harness.submit_tasks(template(0), 6);
     let carol = harness.connect(&peer(Role::Submitter, "carol"));
-    harness.submit_as(carol, (8, 1), template(0), 2);
+    harness.submit_as(carol, 8, 1, template(0), 2);
     let (user, worker) = (harness.add_user(), harness.add_worker("w1", 8));
     let attempts = harness.take_assigned(worker);
     [0, 1, 4]
@@ -80,8 +80,8 @@ fn a_watch_of_all_tasks_gets_those_of_its_person_and_later_ones_too() {
         harness.connect(&peer(Role::Submitter, "carol")),
     );
     for sequence in 1..=2 {
-        harness.submit_as(owner, (7, sequence), template(0), 1);
-        harness.submit_as(carol, (8, sequence), template(0), 1);
+        harness.submit_as(owner, 7, sequence, template(0), 1);
+        harness.submit_as(carol, 8, sequence, template(0), 1);
         if sequence == 1 {
             harness.watch(owner, &[(1, u64::MAX)]);
             harness.watch(carol, &[(1, u64::MAX)]);

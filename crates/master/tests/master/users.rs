@@ -354,8 +354,8 @@ fn a_submitter_touches_only_tasks_of_their_own() {
     };
     let carol = harness.connect(&person(Role::Submitter, "carol"));
     let dave = harness.connect(&person(Role::Submitter, "dave"));
-    harness.submit_as(carol, (11, 1), template(0), 3);
-    harness.submit_as(dave, (12, 1), template(0), 1);
+    harness.submit_as(carol, 11, 1, template(0), 3);
+    harness.submit_as(dave, 12, 1, template(0), 1);
     assert_eq!(harness.explain(4)[0], "submitted by carol");
     let mut harness = harness.restart();
     let dave = harness.connect(&person(Role::Submitter, "dave"));

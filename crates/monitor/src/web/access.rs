@@ -97,9 +97,10 @@ impl Access {
                 .filter_map(|cookie| cookie.trim().split_once('='));
             cookies.any(|(name, value)| name == self.cookie && self.is_token(value))
         });
-        match has_cookie || bearer.is_some_and(|bearer| self.is_token(bearer.trim())) {
-            true => Ok(()),
-            false => Err(Refusal::NoToken),
+        if has_cookie || bearer.is_some_and(|bearer| self.is_token(bearer.trim())) {
+            Ok(())
+        } else {
+            Err(Refusal::NoToken)
         }
     }
 
@@ -143,9 +144,10 @@ fn random_token() -> io::Result<String> {
 /// It is short, or does not fit a link.
 pub fn parse_token(text: &str) -> Result<String, String> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    match is_plain && text.len() >= TOKEN_MIN {
-        true => Ok(text.to_owned()),
-        false => Err(format!("it has at least {TOKEN_MIN} letters and digits")),
+    if is_plain && text.len() >= TOKEN_MIN {
+        Ok(text.to_owned())
+    } else {
+        Err(format!("it has at least {TOKEN_MIN} letters and digits"))
     }
 }
 

@@ -34,9 +34,10 @@ impl PersonArgs {
             return Ok(Some(OWNER.to_owned()));
         };
         let who = joined.credentials.peer();
-        match who.role.is_person() || who.role == Role::Master {
-            true => Ok(Some(who.name.clone())),
-            false => Err(UnknownUser(who.role).into()),
+        if who.role.is_person() || who.role == Role::Master {
+            Ok(Some(who.name.clone()))
+        } else {
+            Err(UnknownUser(who.role).into())
         }
     }
 }

@@ -289,11 +289,12 @@ impl TaskArgs {
         &self,
         lifetime: MarkerLifetime,
     ) -> Result<Option<(DirectoryMarker, InPlace)>, NoMarker> {
-        match self.in_place {
-            true => DirectoryMarker::create(lifetime)
+        if self.in_place {
+            DirectoryMarker::create(lifetime)
                 .map(Some)
-                .map_err(NoMarker),
-            false => Ok(None),
+                .map_err(NoMarker)
+        } else {
+            Ok(None)
         }
     }
 

@@ -132,9 +132,10 @@ fn report(
         println!("{}: {sentence}", check.word());
     }
     println!("report: {}", args.output_dir.join("report.html").display());
-    Ok(match summary::has_failed(&checks) {
-        true => ExitCode::Failed,
-        false => ExitCode::Success,
+    Ok(if summary::has_failed(&checks) {
+        ExitCode::Failed
+    } else {
+        ExitCode::Success
     })
 }
 

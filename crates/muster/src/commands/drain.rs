@@ -54,20 +54,22 @@ pub fn drain(args: &DrainArgs) -> Result<ExitCode, CommandError> {
         &args.master,
         DrainChange::Add,
         &args.names,
-        (begins_ms, ends_ms),
+        begins_ms,
+        ends_ms,
     )
 }
 
 /// Ends drains, and prints those that are left.
 pub fn undrain(args: &UndrainArgs) -> Result<ExitCode, CommandError> {
-    change(&args.master, DrainChange::Remove, &args.names, (0, 0))
+    change(&args.master, DrainChange::Remove, &args.names, 0, 0)
 }
 
 fn change(
     master: &MasterAddressArgs,
     change: DrainChange,
     names: &[String],
-    (begins_ms, ends_ms): (u64, u64),
+    begins_ms: u64,
+    ends_ms: u64,
 ) -> Result<ExitCode, CommandError> {
     let windows = names.iter().map(|name| DrainWindow {
         name: name.clone(),

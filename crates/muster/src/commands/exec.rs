@@ -103,23 +103,24 @@ pub fn exec(args: &ExecArgs) -> u8 {
 impl ExecArgs {
     fn run(&self) -> Result<u8, CommandError> {
         let scratch = command_scratch(Cleanup::Remove)?;
-        let marker = match self.sandbox {
-            true => None,
-            false => Some(DirectoryMarker::create(MarkerLifetime::Command).map_err(NoMarker)?),
+        let marker = if self.sandbox {
+            None
+        } else {
+            Some(DirectoryMarker::create(MarkerLifetime::Command).map_err(NoMarker)?)
         };
         let (_marker, in_place) = marker.unzip();
         let runtime = runtime()?;
         let code = runtime.block_on(async {
-            let streams = match self.is_remote() {
-                true => {
-                    let shared = in_place.as_ref().map(|place| place.marker.clone());
-                    StreamPaths::spool(scratch.path(), shared)?
-                }
-                false => StreamPaths::of_this_process(scratch.path())?,
+            let streams = if self.is_remote() {
+                let shared = in_place.as_ref().map(|place| place.marker.clone());
+                StreamPaths::spool(scratch.path(), shared)?
+            } else {
+                StreamPaths::of_this_process(scratch.path())?
             };
-            let passed = match self.is_remote() && in_place.is_some() {
-                true => PassedVariables::All,
-                false => PassedVariables::None,
+            let passed = if self.is_remote() && in_place.is_some() {
+                PassedVariables::All
+            } else {
+                PassedVariables::None
             };
             let mut spec = EnsembleSpec {
                 command: self.command.clone(),
@@ -215,7 +216,8 @@ async fn run_task(
     let stop = watch::Sender::new(false);
     submit_ensemble(
         client,
-        (ensemble, SubmitOptions::default()),
+        ensemble,
+        SubmitOptions::default(),
         stop.subscribe(),
         sender,
     )
@@ -264,9 +266,10 @@ async fn run_task(
     if outcome.is_done() && !kept.is_empty() {
         return Ok(1);
     }
-    Ok(match is_interrupted && outcome.is_cancelled() {
-        true => INTERRUPTED,
-        false => exit_code(&outcome),
+    Ok(if is_interrupted && outcome.is_cancelled() {
+        INTERRUPTED
+    } else {
+        exit_code(&outcome)
     })
 }
 

@@ -132,9 +132,10 @@ pub fn foreman(args: &ForemanArgs) -> Result<(), CommandError> {
 fn parse_data(text: &str) -> Result<(String, PathBuf), String> {
     let (name, dir) = text.split_once('=').ok_or("write it as NAME=DIR")?;
     let dir = std::path::absolute(dir).map_err(|error| error.to_string())?;
-    match dir.is_dir() {
-        true => Ok((parse_name(name)?, dir)),
-        false => Err(format!("{} is no directory", dir.display())),
+    if dir.is_dir() {
+        Ok((parse_name(name)?, dir))
+    } else {
+        Err(format!("{} is no directory", dir.display()))
     }
 }
 

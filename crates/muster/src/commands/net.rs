@@ -66,9 +66,10 @@ struct Steps(Vec<Step>);
 impl Steps {
     fn add(&mut self, name: &'static str, is_right: bool, text: impl Into<String>) {
         let text = text.into();
-        let verdict = match is_right {
-            true => Verdict::Right,
-            false => Verdict::Wrong,
+        let verdict = if is_right {
+            Verdict::Right
+        } else {
+            Verdict::Wrong
         };
         self.0.push(Step {
             name,
@@ -112,9 +113,10 @@ fn check(args: &CheckArgs) -> Result<ExitCode, CommandError> {
         };
         print(&steps.0.iter().map(line).collect::<String>())?;
     }
-    Ok(match is_right {
-        true => ExitCode::Success,
-        false => ExitCode::Failed,
+    Ok(if is_right {
+        ExitCode::Success
+    } else {
+        ExitCode::Failed
     })
 }
 

@@ -186,9 +186,10 @@ fn note_missing_foreman(site: &Site) {
 fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
     let (site, dir) = args.pool.find()?;
     let mut definition = dir.definition()?;
-    definition.desired = match args.keep_jobs {
-        true => Desired::RemovedWithoutJobs,
-        false => Desired::Removed,
+    definition.desired = if args.keep_jobs {
+        Desired::RemovedWithoutJobs
+    } else {
+        Desired::Removed
     };
     dir.define(&definition)?;
     let mut waited = Duration::ZERO;
@@ -207,9 +208,10 @@ fn remove(args: &RemoveArgs) -> Result<ExitCode, CommandError> {
         }
     }
     let name = &args.pool.name;
-    print(&match args.keep_jobs {
-        true => format!("pool {name} is removed; its jobs stay until their workers leave\n"),
-        false => format!("pool {name} is removed; it has no jobs any more\n"),
+    print(&if args.keep_jobs {
+        format!("pool {name} is removed; its jobs stay until their workers leave\n")
+    } else {
+        format!("pool {name} is removed; it has no jobs any more\n")
     })
 }
 
@@ -222,9 +224,10 @@ fn try_pool(args: &PoolArgs) -> Result<ExitCode, CommandError> {
     let is_refused = answers.iter().any(|ran| ran.code != Some(0));
     let answers: Vec<String> = answers.iter().map(describe).collect();
     print(&answers.concat())?;
-    Ok(match is_refused {
-        true => ExitCode::Failed,
-        false => ExitCode::Success,
+    Ok(if is_refused {
+        ExitCode::Failed
+    } else {
+        ExitCode::Success
     })
 }
 

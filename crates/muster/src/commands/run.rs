@@ -205,7 +205,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
         return Ok(kept.report(ExitCode::Success));
     }
     args.find_earlier_files(&mut ensemble)?;
-    let recorder = args.begin_record(start, (&ensemble, &output_dir), plan)?;
+    let recorder = args.begin_record(start, &ensemble, &output_dir, plan)?;
     let job_log = job_log.open(args.resumed())?;
     let recorder = Arc::new(Mutex::new(recorder));
     if args.shuf {
@@ -215,10 +215,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     let patterns = UnmatchedPatterns::of_spec(&spec);
     let hint = hint_at_expanded_input(&spec, &ensemble);
     let exit = runtime.block_on(execute(
-        args,
-        ensemble,
-        (job_log, &recorder, takes_up),
-        patterns,
+        args, ensemble, job_log, &recorder, takes_up, patterns,
     ));
     print_warnings(hint.filter(|_| matches!(exit, Ok(ExitCode::Failed))));
     pipe.check();
@@ -235,7 +232,9 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
 async fn execute(
     args: &RunArgs,
     ensemble: Ensemble,
-    (job_log, recorder, takes_up): (JobLog, &Arc<Mutex<Recorder>>, bool),
+    job_log: JobLog,
+    recorder: &Arc<Mutex<Recorder>>,
+    takes_up: bool,
     patterns: UnmatchedPatterns,
 ) -> Result<ExitCode, CommandError> {
     let clock = Clock::start();
@@ -376,9 +375,10 @@ impl From<RunArgs> for SubmitArgs {
 
 impl RunArgs {
     fn spec(&self, in_place: Option<InPlace>) -> Result<EnsembleSpec, CommandError> {
-        let hosts = match self.on.is_some() || self.master.is_some() {
-            true => TaskHosts::Others,
-            false => TaskHosts::Own,
+        let hosts = if self.on.is_some() || self.master.is_some() {
+            TaskHosts::Others
+        } else {
+            TaskHosts::Own
         };
         let mut spec = self.tasks.spec(hosts, in_place);
         spec.settings.policy.wall_max = self.timeout.or(spec.settings.policy.wall_max);
@@ -433,7 +433,7 @@ impl RunArgs {
             return Ok(plan);
         }
         let earlier = EarlierRuns::read(&dirs::state()?, &start.directory)?;
-        plan.leave_out_kept((ensemble, output_dir), (&earlier, job_log), self.resumed())?;
+        plan.leave_out_kept(ensemble, output_dir, &earlier, job_log, self.resumed())?;
         // Results that embedded workers have left are recognised by their commands alone.
         let options = |start: &RunStart| {
             let words = start
@@ -489,9 +489,10 @@ impl RunArgs {
     }
 
     fn waiting_hint(&self) -> WaitingHint {
-        match self.quiet {
-            true => WaitingHint::Done,
-            false => WaitingHint::WhenSlow,
+        if self.quiet {
+            WaitingHint::Done
+        } else {
+            WaitingHint::WhenSlow
         }
     }
 
@@ -516,25 +517,22 @@ impl RunArgs {
         {
             ensemble.keep_output_dir(&ensemble.parse_placeholders(&self.output_dir), base, signer);
         }
-        resume::begin(
-            (client, name),
-            (job_log, self.resumed(), takes_up),
-            ensemble,
-        )
-        .await
+        resume::begin(client, name, job_log, self.resumed(), takes_up, ensemble).await
     }
 
     fn streams(&self, scratch: &Scratch) -> Streams {
-        match self.keep_order {
-            true => Streams::in_order(scratch.path()),
-            false => Streams::as_ended(),
+        if self.keep_order {
+            Streams::in_order(scratch.path())
+        } else {
+            Streams::as_ended()
         }
     }
 
     fn progress(&self, clock: Clock) -> Progress {
-        match self.quiet {
-            true => Progress::silent(clock),
-            false => Progress::detect(clock),
+        if self.quiet {
+            Progress::silent(clock)
+        } else {
+            Progress::detect(clock)
         }
     }
 
@@ -587,7 +585,8 @@ impl RunArgs {
     fn begin_record(
         &self,
         mut start: RunStart,
-        (ensemble, output_dir): (&Ensemble, &PlaceholderText),
+        ensemble: &Ensemble,
+        output_dir: &PlaceholderText,
         plan: Plan,
     ) -> Result<Recorder, CommandError> {
         let is_large = ensemble.task_count() > Recorder::LISTED_TASKS_MAX;

@@ -113,13 +113,10 @@ pub fn run(command: &SiteCommand) -> Result<ExitCode, CommandError> {
                 reason: args.reason.clone(),
             };
             set_order(&args.site, Some(&order))?;
-            print(match args.now {
-                true => {
-                    "The site stops within seconds. Its tasks run elsewhere, or when it starts again.\n"
-                }
-                false => {
-                    "No more tasks start at this site. Those that run go on; --now ends them.\n"
-                }
+            print(if args.now {
+                "The site stops within seconds. Its tasks run elsewhere, or when it starts again.\n"
+            } else {
+                "No more tasks start at this site. Those that run go on; --now ends them.\n"
             })
         }
         SiteCommand::Start(args) => {

@@ -83,18 +83,16 @@ fn format_status(
     project: &str,
     status: &StatusReply,
 ) -> String {
-    match args.json {
-        true => format!(
+    if args.json {
+        format!(
             "{}\n",
             status_json::status(master.location().project_name().as_deref(), status)
-        ),
-        false => {
-            let others = running_runs().into_iter().map(|run| run.name);
-            let others = others.filter(|name| *name != project);
-            let others =
-                others.map(|name| format!("also running: muster status --project {name}\n"));
-            status_table(project, status) + &others.collect::<String>()
-        }
+        )
+    } else {
+        let others = running_runs().into_iter().map(|run| run.name);
+        let others = others.filter(|name| *name != project);
+        let others = others.map(|name| format!("also running: muster status --project {name}\n"));
+        status_table(project, status) + &others.collect::<String>()
     }
 }
 

@@ -56,7 +56,7 @@ pub fn submit(args: &SubmitArgs) -> Result<ExitCode, CommandError> {
     let start = describe_start(None);
     let arguments = start.words[1..].to_vec();
     let submit = NewSubmit {
-        submission: Submission::new(args, (&spec, &ensemble), (&name, context), arguments)?,
+        submission: Submission::new(args, &spec, &ensemble, &name, context, arguments)?,
         args,
         name: &name,
         spec: &spec,
@@ -162,9 +162,10 @@ fn estimate_size(args: &SubmitArgs, ensemble: &Ensemble) -> QueueSize {
 /// Prints the numbers of submitted tasks.
 fn print_submitted(args: &SubmitArgs, ranges: &[TaskRange]) -> Result<(), CommandError> {
     let tasks = format_ranges(ranges);
-    let line = match args.receive.json {
-        true => json!({"schema": "muster.submit/1", "tasks": tasks}).to_string(),
-        false => tasks,
+    let line = if args.receive.json {
+        json!({"schema": "muster.submit/1", "tasks": tasks}).to_string()
+    } else {
+        tasks
     };
     writeln!(io::stdout(), "{line}").map_err(stdout_error)?;
     Ok(())

@@ -91,10 +91,7 @@ pub fn usage(args: &UsageArgs) -> Result<ExitCode, CommandError> {
             .chain(hours);
         table.push(key.iter().map(|text| escape_control(text)).chain(numbers));
     }
-    print(&match args.csv {
-        true => table.csv(),
-        false => table.plain(),
-    })
+    print(&if args.csv { table.csv() } else { table.plain() })
 }
 
 impl UsageArgs {

@@ -45,7 +45,7 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
     let filter = TaskFilter::parse(&text, &args.master)?;
     if args.discard {
         return args.master.with_client(async |client| {
-            discard(client, (&text, &filter), &name, args.people(client)?).await
+            discard(client, &text, &filter, &name, args.people(client)?).await
         });
     }
     let runtime = runtime()?;
@@ -86,7 +86,8 @@ impl WaitArgs {
 /// Drops the results of tasks that have ended.
 async fn discard(
     client: &Client,
-    (text, filter): (&str, &TaskFilter),
+    text: &str,
+    filter: &TaskFilter,
     name: &str,
     people: People,
 ) -> Result<ExitCode, CommandError> {

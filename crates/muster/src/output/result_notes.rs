@@ -79,10 +79,7 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
 /// Lists the first names.
 fn list(names: impl Iterator<Item = String>, count: usize) -> String {
     let shown: Vec<String> = names.take(NAMES_SHOWN_MAX).collect();
-    let rest = match count > shown.len() {
-        true => ", ...",
-        false => "",
-    };
+    let rest = if count > shown.len() { ", ..." } else { "" };
     format!("{}{rest}", shown.join(", "))
 }
 

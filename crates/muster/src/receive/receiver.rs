@@ -230,7 +230,8 @@ impl<'a> Receiver<'a> {
         }
         for (outcome, written) in outcomes.iter().zip(written) {
             self.report(
-                (outcome, &output_dir(outcome.task)),
+                outcome,
+                &output_dir(outcome.task),
                 written,
                 listed.get(&outcome.task),
             )
@@ -248,7 +249,8 @@ impl<'a> Receiver<'a> {
     /// the repeat counts.
     fn report(
         &mut self,
-        (outcome, output_dir): (&Outcome, &Path),
+        outcome: &Outcome,
+        output_dir: &Path,
         written: TaskStreams,
         record: Option<&TaskRecord>,
     ) -> io::Result<()> {
@@ -270,7 +272,7 @@ impl<'a> Receiver<'a> {
         } else if !outcome.is_done() {
             self.note_exit(ExitCode::Failed);
         }
-        let lacks_program = self.add_notes((outcome, output_dir), &written, command);
+        let lacks_program = self.add_notes(outcome, output_dir, &written, command);
         let words = || command.unwrap_or_default().to_vec();
         self.tally.count(outcome, (!lacks_program).then_some(words));
         if lacks_program && !self.args.json {
@@ -312,7 +314,8 @@ impl<'a> Receiver<'a> {
     /// Adds an outcome to the notes. Returns whether a missing program is its whole failure.
     fn add_notes(
         &mut self,
-        (outcome, output_dir): (&Outcome, &Path),
+        outcome: &Outcome,
+        output_dir: &Path,
         written: &TaskStreams,
         command: Option<&[String]>,
     ) -> bool {
@@ -374,13 +377,12 @@ impl<'a> Receiver<'a> {
         {
             self.has_named_origin = true;
             let origin = escape_control(&os_text::display(origin));
-            match has_several {
-                true => {
-                    eprintln!(" outputs go to the directories of their submits, such as {origin}")
-                }
-                false => eprintln!(
+            if has_several {
+                eprintln!(" outputs go to the directories of their submits, such as {origin}")
+            } else {
+                eprintln!(
                     " outputs go to the current directory; the tasks were submitted in {origin}"
-                ),
+                )
             }
         }
         has_several.then_some(path)

@@ -345,7 +345,7 @@ impl LinkContext {
                 timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
             }
         } else {
-            self.run_client_link(link, (sending, frames), first).await;
+            self.run_client_link(link, sending, frames, first).await;
         }
     }
 
@@ -402,7 +402,8 @@ impl LinkContext {
     async fn run_client_link(
         self,
         link: Link,
-        (sending, mut frames): (SendStream, FrameReader),
+        sending: SendStream,
+        mut frames: FrameReader,
         first: Frame,
     ) {
         let client = ClientId(next_link_number());

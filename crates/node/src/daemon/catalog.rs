@@ -76,13 +76,14 @@ pub fn run_catalog(options: &CatalogOptions) -> Result<(), DaemonError> {
             told => told.to_vec(),
         };
         let is_new = events.is_empty();
-        let join = find_others(options, (is_new, address.port()), &credentials).await?;
-        let role = match join.is_empty() && !options.waits_to_be_added {
-            true => InitialRole::Founder {
+        let join = find_others(options, is_new, address.port(), &credentials).await?;
+        let role = if join.is_empty() && !options.waits_to_be_added {
+InitialRole::Founder {
                 addresses: addresses.clone(),
-            },
-            false => InitialRole::Joiner,
-        };
+            }
+} else {
+InitialRole::Joiner
+};
         let config = replica_config(&credentials, next, role);
         let catalog = CatalogReplica::new(clock.now(), config, events);
         let catalog = catalog.map_err(|_| DaemonError::Misfit(common.state_dir.clone()))?;
@@ -156,7 +157,8 @@ fn report_halt(halt: HaltReason) -> Result<(), DaemonError> {
 /// Returns the addresses of the catalog that a replica joins; none if it founds one or has joined before. It listens at `port`.
 async fn find_others(
     options: &CatalogOptions,
-    (is_new, port): (bool, u16),
+    is_new: bool,
+    port: u16,
     credentials: &Arc<Credentials>,
 ) -> Result<Vec<String>, DaemonError> {
     if !options.join.is_empty() || options.waits_to_be_added || !is_new {
@@ -187,9 +189,10 @@ async fn find_others(
             return Ok(others);
         }
     }
-    match is_answered {
-        true => Ok(Vec::new()),
-        false => Err(DaemonError::CatalogUnreachable(others.join(", "))),
+    if is_answered {
+        Ok(Vec::new())
+    } else {
+        Err(DaemonError::CatalogUnreachable(others.join(", ")))
     }
 }
 

@@ -34,7 +34,8 @@ impl CatalogSession {
     pub(super) fn announce(
         &mut self,
         client: &Client,
-        (key, claim): (Key, Option<Claim>),
+        key: Key,
+        claim: Option<Claim>,
         value: Value,
     ) -> watch::Sender<Value> {
         let (sender, values) = watch::channel(value);

@@ -372,9 +372,10 @@ fn parse(line: &[u8]) -> Option<IndexedLine> {
 fn to_line(value: &impl Serialize) -> String {
     let json = serde_json::to_string(value).expect("plain data has a form in JSON");
     // JSON escapes only those below the blank. Most lines have no others.
-    match json.bytes().any(|byte| byte >= DELETE) {
-        true => json.replace(char::is_control, "\u{fffd}") + "\n",
-        false => json + "\n",
+    if json.bytes().any(|byte| byte >= DELETE) {
+        json.replace(char::is_control, "\u{fffd}") + "\n"
+    } else {
+        json + "\n"
     }
 }
 

@@ -188,7 +188,7 @@ pub fn run_foreman(options: &ForemanOptions) -> Result<(), DaemonError> {
         let credentials = Arc::new(credentials);
         let mut session = CatalogSession::default();
         let (parents, observer, weights) =
-            find_parents(options, &mut session, (&credentials, address)).await;
+            find_parents(options, &mut session, &credentials, address).await;
         let rules = options.rules.clone();
         let project_rules = follow_rules(rules, weights, &mut tasks, inputs.clone());
         let log = options
@@ -269,7 +269,8 @@ fn load_identity(options: &ForemanOptions) -> Result<Credentials, DaemonError> {
 async fn find_parents(
     options: &ForemanOptions,
     session: &mut CatalogSession,
-    (credentials, address): (&Arc<Credentials>, Option<SocketAddr>),
+    credentials: &Arc<Credentials>,
+    address: Option<SocketAddr>,
 ) -> (
     Parents,
     Option<Observer<Foreman>>,
@@ -315,7 +316,8 @@ fn register(
     let kind = KeyKind::Foreman;
     let values = session.announce(
         client,
-        (Key { kind, name }, None),
+        Key { kind, name },
+        None,
         place(&SiteCapacity::default()),
     );
     Observer::publishing(OBSERVE_INTERVAL, values, move |foreman: &Foreman| {

@@ -135,7 +135,8 @@ impl MasterCatalog {
         }
         let values = session.announce(
             &client,
-            (project_name::key_of(name), Some(claim)),
+            project_name::key_of(name),
+            Some(claim),
             project(master),
         );
         Ok(Observer::publishing(OBSERVE_INTERVAL, values, project))

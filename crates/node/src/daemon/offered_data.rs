@@ -99,9 +99,10 @@ fn file_below(dir: &Path, below: &str) -> io::Result<PathBuf> {
     let below = muster_proto::os_text::decode(below);
     let file = dir.join(<std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&below));
     let file = file.canonicalize()?;
-    match file.starts_with(&dir) {
-        true => Ok(file),
-        false => Err(io::ErrorKind::PermissionDenied.into()),
+    if file.starts_with(&dir) {
+        Ok(file)
+    } else {
+        Err(io::ErrorKind::PermissionDenied.into())
     }
 }
 

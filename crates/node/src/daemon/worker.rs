@@ -85,9 +85,10 @@ pub struct WorkerOptions {
 impl WorkerOptions {
     /// The processors that are given to tasks; none if these may use any.
     fn processors(&self) -> Vec<u32> {
-        let usable = match self.is_pinned {
-            true => rustix::thread::sched_getaffinity(None).ok(),
-            false => None,
+        let usable = if self.is_pinned {
+            rustix::thread::sched_getaffinity(None).ok()
+        } else {
+            None
         };
         let usable = usable.into_iter().flat_map(|set| {
             let all = 0..rustix::thread::CpuSet::MAX_CPU;
@@ -342,7 +343,8 @@ fn run_as(options: &WorkerOptions, credentials: Credentials) -> Result<(), Daemo
             effects: TaskRunner::new(
                 fork_server,
                 base_env,
-                (options.gpus.clone(), options.processors()),
+                options.gpus.clone(),
+                options.processors(),
                 Tasks::new(),
                 results,
             )

@@ -385,9 +385,10 @@ mod tests {
         fn append(&mut self, _record: &[u8]) {}
 
         fn commit(&mut self) -> Result<(), String> {
-            match self.is_full {
-                true => Err("no room".to_owned()),
-                false => Ok(()),
+            if self.is_full {
+                Err("no room".to_owned())
+            } else {
+                Ok(())
             }
         }
 

@@ -120,9 +120,10 @@ pub(super) async fn accept_links(mut context: LinkContext, mut acceptor: Accepto
     }
     // Links send their last frames by themselves. Tasks that take longer are aborted.
     timeout(CLOSE_TIMEOUT, controls.join()).await.ok();
-    let close_timeout = match acceptor.listener.local_address().ip().is_loopback() {
-        true => LOOPBACK_CLOSE_TIMEOUT,
-        false => LISTENER_CLOSE_TIMEOUT,
+    let close_timeout = if acceptor.listener.local_address().ip().is_loopback() {
+        LOOPBACK_CLOSE_TIMEOUT
+    } else {
+        LISTENER_CLOSE_TIMEOUT
     };
     timeout(close_timeout, acceptor.listener.close(CloseCode::Leaving))
         .await

@@ -203,9 +203,10 @@ impl LinkRules {
         let is_other = way.0.peer.as_ref().is_some_and(|wanted| *wanted != peer);
         if is_other || !self.project_rules.borrow().allow(&peer) {
             link.close(CloseCode::Done);
-            return Some(match is_other {
-                true => format!("{peer} answers there"),
-                false => format!("the rules of this site exclude {peer}"),
+            return Some(if is_other {
+                format!("{peer} answers there")
+            } else {
+                format!("the rules of this site exclude {peer}")
             });
         }
         if self.linked.borrow().contains(&peer) {
@@ -320,9 +321,10 @@ async fn close_when_excluded(link: Link, mut rules: watch::Receiver<ProjectRules
         _ = link.closed() => false,
         excluded = excluded => excluded.is_ok(),
     };
-    match is_excluded {
-        true => link.clone().finish(CloseCode::Done).await,
-        false => drop(link.closed().await),
+    if is_excluded {
+        link.clone().finish(CloseCode::Done).await
+    } else {
+        drop(link.closed().await)
     }
 }
 

@@ -27,9 +27,10 @@ pub fn listen_for_shutdown() -> io::Result<Pin<Box<dyn Future<Output = ()> + Sen
     let mut signals: Vec<_> = signals.collect::<io::Result<_>>()?;
     Ok(Box::pin(poll_fn(move |context| {
         let mut signals = signals.iter_mut();
-        match signals.any(|signal| signal.poll_recv(context).is_ready()) {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        if signals.any(|signal| signal.poll_recv(context).is_ready()) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     })))
 }

@@ -66,9 +66,10 @@ impl PoolDir {
     /// Reads its state; that of a new pool if there is none.
     pub fn state(&self) -> Result<Pool, FileError> {
         let path = self.0.join(STATE);
-        match path.exists() {
-            true => read(&path),
-            false => Ok(Pool::default()),
+        if path.exists() {
+            read(&path)
+        } else {
+            Ok(Pool::default())
         }
     }
 

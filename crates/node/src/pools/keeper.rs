@@ -255,9 +255,10 @@ fn carry_out(
         parent,
         dir,
         definition,
-        excluded: match plan.submit.is_empty() {
-            true => Vec::new(),
-            false => excluded_nodes(definition, &pool.drained_hosts),
+        excluded: if plan.submit.is_empty() {
+            Vec::new()
+        } else {
+            excluded_nodes(definition, &pool.drained_hosts)
         },
     };
     for number in &plan.submit {

@@ -71,9 +71,10 @@ impl SiteState {
     pub fn room(&self, now: WallMs) -> u32 {
         let room = |(definition, pool): &(Definition, Pool)| {
             let connected = pool.jobs.values().map(Job::connected_workers).sum();
-            match definition.desired == Desired::Running && !pool.hold.is_on(now) {
-                true => definition.max_workers.saturating_sub(connected),
-                false => 0,
+            if definition.desired == Desired::Running && !pool.hold.is_on(now) {
+                definition.max_workers.saturating_sub(connected)
+            } else {
+                0
             }
         };
         self.pools.values().map(room).fold(0, u32::saturating_add)

@@ -29,9 +29,10 @@ impl TryFrom<f64> for Weight {
     type Error = BadWeight;
 
     fn try_from(weight: f64) -> Result<Weight, BadWeight> {
-        match VALID.contains(&weight) {
-            true => Ok(Weight((weight * 1_000.0).round() as u32)),
-            false => Err(BadWeight(weight.to_string())),
+        if VALID.contains(&weight) {
+            Ok(Weight((weight * 1_000.0).round() as u32))
+        } else {
+            Err(BadWeight(weight.to_string()))
         }
     }
 }

@@ -127,9 +127,10 @@ impl SlotTask {
                     run: RunId(run.run_id),
                     inputs: Vec::new(),
                 };
-                let loss = match is_no_space(&error) {
-                    true => Loss::DiskFull,
-                    false => Loss::HostFault,
+                let loss = if is_no_space(&error) {
+                    Loss::DiskFull
+                } else {
+                    Loss::HostFault
                 };
                 Ok(self.report_lost(VecDeque::from([assigned]), loss).await)
             }
@@ -246,13 +247,14 @@ fn signal_spread(end: Option<&AttemptEnd>) -> Option<Duration> {
         _ => return None,
     };
     Some(
-        match ENDING_SIGNALS
+        if ENDING_SIGNALS
             .iter()
             .any(|signal| signal.as_raw() == number)
         {
-            true => Duration::from_secs(1),
+            Duration::from_secs(1)
+        } else {
             // Some programs exit with a code of their own. Usually the worker has its signal before its tasks.
-            false => Duration::from_millis(20),
+            Duration::from_millis(20)
         },
     )
 }

@@ -205,7 +205,7 @@ async fn no_wrong_contents_get_into_a_store() {
             urgency: Urgency::Staging,
         };
         master.does(vec![wish()]).await;
-        let heard = hears_end(&mut master, (to_liar, wanted), (case, end));
+        let heard = hears_end(&mut master, to_liar, wanted, case, end);
         liar.answer(&bulk, lie, heard).await;
         let held = master.store.contains(wanted);
         assert_eq!(held.is_some(), end == FetchResult::Stored, "{case}");
@@ -223,7 +223,7 @@ async fn no_wrong_contents_get_into_a_store() {
         );
         // A correct answer is accepted after a wrong one.
         master.does(vec![wish()]).await;
-        let heard = hears_end(&mut master, (to_liar, wanted), (case, FetchResult::Stored));
+        let heard = hears_end(&mut master, to_liar, wanted, case, FetchResult::Stored);
         liar.answer(&bulk, |_| {}, heard).await;
         assert_eq!(master.store.contains(wanted), Some(bytes as u64), "{case}");
         protected.assert_untouched(case);
@@ -324,11 +324,7 @@ fn ranges(groups: &[Groups]) -> Vec<std::ops::Range<u64>> {
     groups.iter().map(range).collect()
 }
 
-async fn hears_end(
-    node: &mut Node,
-    (from, wanted): (LinkId, Digest),
-    (case, how): (&str, FetchResult),
-) {
+async fn hears_end(node: &mut Node, from: LinkId, wanted: Digest, case: &str, how: FetchResult) {
     loop {
         match node.hears().await {
             Input::Arriving { .. } => {}

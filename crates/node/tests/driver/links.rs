@@ -77,7 +77,7 @@ async fn a_frame_that_waits_for_a_record_is_sent_when_the_record_is_durable() {
         down(9),
         "others are not held up"
     );
-    while notes(&master, &mut worker, (to_worker, to_master)).await == 0 {}
+    while notes(&master, &mut worker, to_worker, to_master).await == 0 {}
     permit.send(Ok(())).expect("a journal");
     assert_eq!(worker.hears_frame(to_master).await, down(1));
     assert_eq!(worker.hears_frame(to_master).await, down(2));
@@ -109,7 +109,7 @@ async fn a_submit_is_refused_at_once_while_the_disk_refuses() {
     permit
         .send(Err("the disk is full".to_owned()))
         .expect("a journal");
-    while notes(&master, &mut worker, (to_worker, to_master)).await == 0 {}
+    while notes(&master, &mut worker, to_worker, to_master).await == 0 {}
     user.sends(&encoded(&submit(3))).await;
     let refused = Submitted {
         sequence: 3,
@@ -123,7 +123,7 @@ async fn a_submit_is_refused_at_once_while_the_disk_refuses() {
         "the state machine has it, and may not deny it"
     );
     permit.send(Ok(())).expect("a journal");
-    while notes(&master, &mut worker, (to_worker, to_master)).await > 0 {}
+    while notes(&master, &mut worker, to_worker, to_master).await > 0 {}
     user.sends(&encoded(&submit(3))).await;
     assert_eq!(master.hears_frame(to_user).await, submit(3));
     master.stop().await;
@@ -390,7 +390,7 @@ async fn a_fetch_from_a_link_that_is_gone_ends() {
 }
 
 /// Returns the number of notes in a status that `master` sends to `worker`.
-async fn notes(master: &Node, worker: &mut Node, (down, up): (LinkId, LinkId)) -> usize {
+async fn notes(master: &Node, worker: &mut Node, down: LinkId, up: LinkId) -> usize {
     master.sends(down, StatusReply::default().into()).await;
     match worker.hears_frame(up).await {
         Frame::StatusReply(reply) => reply.notes.len(),

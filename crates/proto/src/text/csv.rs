@@ -21,9 +21,10 @@ pub fn records(records: &[impl Serialize]) -> String {
 
 /// Returns a cell that a spreadsheet takes for text, not for a formula.
 pub fn text_cell(text: String) -> String {
-    match text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
-        true => format!("'{text}"),
-        false => text,
+    if text.starts_with(['=', '+', '-', '@', '\t', '\r']) {
+        format!("'{text}")
+    } else {
+        text
     }
 }
 

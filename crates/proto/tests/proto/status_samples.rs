@@ -12,9 +12,10 @@ use crate::samples::{digest, path};
 
 /// What the processes of a federation tell each other about themselves.
 pub fn about_processes(kind: FrameKind) -> Frame {
-    match kind == FrameKind::Trust {
-        true => trust(),
-        false => master_process(),
+    if kind == FrameKind::Trust {
+        trust()
+    } else {
+        master_process()
     }
 }
 

@@ -240,7 +240,7 @@ impl Panel {
             let under = add(&vec![0.0; values.len()], &below);
             below = add(&below, &values);
             let outlines: String = nonzero_ranges(&values)
-                .map(|steps| outline(axes, series, (&under, &below), steps))
+                .map(|steps| outline(axes, series, &under, &below, steps))
                 .collect();
             if outlines.is_empty() {
                 Markup::default()
@@ -272,7 +272,8 @@ fn nonzero_ranges(values: &[f64]) -> impl Iterator<Item = Range<usize>> {
 fn outline(
     axes: &Axes,
     series: &Series,
-    (under, above): (&[f64], &[f64]),
+    under: &[f64],
+    above: &[f64],
     steps: Range<usize>,
 ) -> String {
     let ends = steps.start..=steps.end;

@@ -112,7 +112,7 @@ pub fn legend(
             x = left;
             y += LEGEND_ROW_PX;
         }
-        elements.push(entry.style.draw(figure, (x, y)));
+        elements.push(entry.style.draw(figure, x, y));
         let words = tag("text")
             .at("x", x + SAMPLE_WIDTH_PX + 8.0)
             .at("y", y + 4.5);
@@ -169,7 +169,7 @@ impl SeriesStyle {
         line.with("d", path).empty()
     }
 
-    fn draw(self, figure: &str, (x, y): (f64, f64)) -> Markup {
+    fn draw(self, figure: &str, x: f64, y: f64) -> Markup {
         match self {
             SeriesStyle::Area(n) => {
                 let corners = [

@@ -63,9 +63,10 @@ pub fn over_time(history: &History, prediction: Option<&RunReport>) -> Panels {
         ),
     ];
     let events = events(&history.slots.changes, buckets.begin_ms, unit_s);
-    let letters = match events.is_empty() {
-        true => "",
-        false => " Letters mark when workers came and left.",
+    let letters = if events.is_empty() {
+        ""
+    } else {
+        " Letters mark when workers came and left."
     };
     Panels {
         title: "Workers and tasks.".to_owned(),
@@ -172,12 +173,13 @@ fn workers_panel(history: &History, time: impl Fn(u64) -> f64) -> Option<Panel> 
                 points: steps.chain([(end, size.workers.into())]).collect(),
             }
         });
-    let (y_title, series) = match changes
+    let (y_title, series) = if changes
         .iter()
         .all(|change| sites.contains(change.site.as_str()))
     {
-        true => ("workers", of_pools.collect()),
-        false => ("slots of workers", slot_series(changes, end, &time)),
+        ("workers", of_pools.collect())
+    } else {
+        ("slots of workers", slot_series(changes, end, &time))
     };
     (!series.is_empty()).then(|| Panel {
         y_title: y_title.to_owned(),

@@ -66,8 +66,9 @@ pub fn report_page(title: &str, history: &History, prediction: Option<&RunReport
 fn tables_or_note(heading: &str, tables: &[Table]) -> Markup {
     let full = tables.iter().filter(|table| !table.rows.is_empty());
     let full: Vec<Markup> = full.map(Table::html).collect();
-    match full.is_empty() {
-        true => section(heading, [tag("p").text("There were none.")]),
-        false => section(heading, full),
+    if full.is_empty() {
+        section(heading, [tag("p").text("There were none.")])
+    } else {
+        section(heading, full)
     }
 }

@@ -22,9 +22,10 @@ pub enum MetricsFormat {
 impl MetricsFormat {
     /// Returns the format that a request accepts.
     pub fn accepted(accept: &str) -> MetricsFormat {
-        match accept.contains("application/openmetrics-text") {
-            true => MetricsFormat::OpenMetrics,
-            false => MetricsFormat::Prometheus,
+        if accept.contains("application/openmetrics-text") {
+            MetricsFormat::OpenMetrics
+        } else {
+            MetricsFormat::Prometheus
         }
     }
 
@@ -65,9 +66,10 @@ impl Writer {
             .iter()
             .map(|(label, value)| format!("{label}=\"{}\"", escaped(value)));
         let labels: Vec<String> = labels.collect();
-        let labels = match labels.is_empty() {
-            true => String::new(),
-            false => format!("{{{}}}", labels.join(",")),
+        let labels = if labels.is_empty() {
+            String::new()
+        } else {
+            format!("{{{}}}", labels.join(","))
         };
         let _ = writeln!(self.text, "{name}{labels} {value}");
     }

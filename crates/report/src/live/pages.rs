@@ -87,7 +87,7 @@ fn choice(address: &str, words: &str, is_current: bool) -> Markup {
 }
 
 /// Makes a form that searches a page and keeps its other fields.
-fn search_form(page: &str, kept: &[(&str, &str)], (label, words): (&str, &str)) -> Markup {
+fn search_form(page: &str, kept: &[(&str, &str)], label: &str, words: &str) -> Markup {
     let field = |kind, name, value: &str| {
         let input = tag("input").with("type", kind);
         input.with("name", name).with("value", value).empty()

@@ -128,11 +128,10 @@ impl Comparison {
         let processor_time = self.bars(&metrics::top_processor_time(), 1.0, "processor seconds");
         page(
             &title,
-            match self.has_seeds() {
-                true => {
-                    "Each column is the mean of several runs, with its 95 % interval; beside it is its ratio to the first."
-                }
-                false => "Each column is a run; beside it is its ratio to the first.",
+            if self.has_seeds() {
+                "Each column is the mean of several runs, with its 95 % interval; beside it is its ratio to the first."
+            } else {
+                "Each column is a run; beside it is its ratio to the first."
             },
             [
                 section("Figures", [self.table().html()]),

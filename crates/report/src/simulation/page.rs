@@ -128,9 +128,10 @@ fn workers(report: &RunReport) -> Markup {
         events => list_events(events),
     };
     let hours = tables::pool_times(report);
-    let hours = match hours.rows.is_empty() {
-        true => Markup::default(),
-        false => hours.html(),
+    let hours = if hours.rows.is_empty() {
+        Markup::default()
+    } else {
+        hours.html()
     };
     section(
         "Workers over time",

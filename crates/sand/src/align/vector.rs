@@ -113,7 +113,7 @@ impl Aligner {
         let second = width + LANES + height - diagonal;
         let mut place = low;
         while place <= high {
-            self.compute_lanes(place, second, start + place, (diagonal, high), method);
+            self.compute_lanes(place, second, start + place, diagonal, high, method);
             place += LANES;
         }
         let [current, ..] = &mut self.diagonals;
@@ -140,7 +140,8 @@ impl Aligner {
         place: usize,
         second: usize,
         steps: usize,
-        (diagonal, high): (usize, usize),
+        diagonal: usize,
+        high: usize,
         method: Method,
     ) {
         let [current, before, earlier] = &mut self.diagonals;

@@ -259,9 +259,10 @@ impl Child {
     /// The number of tasks of `class` that it can start at once, as far as one kind of resource says.
     pub fn free_slots(&mut self, class: u32, request: &Request) -> u32 {
         let ClassLeases { slots, running, .. } = *self.class_leases(class, request);
-        match self.has_free_slot(class, request) {
-            true => slots - running,
-            false => 0,
+        if self.has_free_slot(class, request) {
+            slots - running
+        } else {
+            0
         }
     }
 
@@ -290,9 +291,10 @@ impl Child {
         // The next ones may take longer than those so far, which perhaps did nothing. Half of them
         // are used before a refill.
         let unshared = tasks_in(UNSHARED_SPAN, mean.max(LEAST_RUN)) + 2 * hiding;
-        let most = match has_several_masters && self.kind == ChildKind::Worker {
-            true => SHARED_PREFETCH_MAX,
-            false => PREFETCH_MAX,
+        let most = if has_several_masters && self.kind == ChildKind::Worker {
+            SHARED_PREFETCH_MAX
+        } else {
+            PREFETCH_MAX
         };
         let limit = tasks_in(most - other_classes, mean)
             .saturating_add(hiding.min(slots))

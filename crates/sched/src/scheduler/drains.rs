@@ -43,9 +43,10 @@ impl Scheduler {
             },
         });
         let drains: Vec<Drain> = drains.filter(|drain| drain.ends > self.now).collect();
-        match drains.is_empty() {
-            true => self.drains.remove(&owner),
-            false => self.drains.insert(owner, drains),
+        if drains.is_empty() {
+            self.drains.remove(&owner)
+        } else {
+            self.drains.insert(owner, drains)
         };
         self.children.mark_all_changed();
     }

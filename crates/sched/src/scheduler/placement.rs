@@ -74,9 +74,10 @@ impl Scheduler {
                 .take_if(|reserved| !blocked.contains(&reserved.class));
         }
         self.make_room();
-        match self.hand_over(full, out) {
-            true => progress,
-            false => PlacementProgress::BudgetSpent,
+        if self.hand_over(full, out) {
+            progress
+        } else {
+            PlacementProgress::BudgetSpent
         }
     }
 
@@ -196,7 +197,7 @@ impl Scheduler {
                 self.mark_blocked(class);
                 break;
             };
-            let task = match self.better_suited((class, first), child, kind) {
+            let task = match self.better_suited(class, first, child, kind) {
                 Some(task) => {
                     let key = self.tasks.get(task).key;
                     inputs.clear();
@@ -209,10 +210,11 @@ impl Scheduler {
                 }
             };
             let placed_class = self.tasks.get(task).class;
-            match placed_class == class {
+            if placed_class == class {
                 // Its rank is updated when others are due.
-                true => self.leave_queue(task),
-                false => self.dequeue(task),
+                self.leave_queue(task)
+            } else {
+                self.dequeue(task)
             }
             self.begin_lease(task, child);
             let holder = self.children.get_mut(child);

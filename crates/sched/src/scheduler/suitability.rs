@@ -37,7 +37,8 @@ impl Scheduler {
     /// Returns a waiting task that suits `child` better than `first` of class `number`, which the child would get otherwise.
     pub(super) fn better_suited(
         &mut self,
-        (number, first): (u32, u32),
+        number: u32,
+        first: u32,
         child: u32,
         kind: SlotKind,
     ) -> Option<u32> {

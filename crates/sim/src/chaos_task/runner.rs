@@ -45,9 +45,9 @@ pub(crate) fn run_result(run: &RunSpec) -> RunResult {
         1
     };
     let step = Span((task.run_time_us * slowness / task.steps).max(1));
-    let natural = natural_exit(run, &task, (first, step), &mut rng);
+    let natural = natural_exit(run, &task, first, step, &mut rng);
     let exit = match first_signal(run).filter(|(at, _)| *at < natural.wall) {
-        Some(signal) => exit_after_signal(run, task.on_signal, (first, step), signal, &natural),
+        Some(signal) => exit_after_signal(run, task.on_signal, first, step, signal, &natural),
         None => natural,
     };
     written.advance_to(exit.steps);
@@ -96,12 +96,7 @@ pub(crate) fn run_result(run: &RunSpec) -> RunResult {
 }
 
 /// Returns the exit of a program that begins after `first` steps and gets no signal.
-fn natural_exit(
-    run: &RunSpec,
-    task: &ChaosTask,
-    (first, step): (u64, Span),
-    rng: &mut Rng,
-) -> Exit {
+fn natural_exit(run: &RunSpec, task: &ChaosTask, first: u64, step: Span, rng: &mut Rng) -> Exit {
     let early = |failure| Exit {
         wall: step,
         steps: first,
@@ -151,7 +146,8 @@ fn first_signal(run: &RunSpec) -> Option<(Span, Failure)> {
 fn exit_after_signal(
     run: &RunSpec,
     on_signal: OnSignal,
-    (first, step): (u64, Span),
+    first: u64,
+    step: Span,
     (at, failure): (Span, Failure),
     natural: &Exit,
 ) -> Exit {

@@ -74,7 +74,7 @@ impl FeatureTracker {
                 actor,
                 attempt,
                 result,
-            } => self.run_ended(facts, (actor, attempt), result),
+            } => self.run_ended(facts, actor, attempt, result),
             Observation::FrameSent {
                 from,
                 to,
@@ -102,14 +102,15 @@ impl FeatureTracker {
                 | Frame::Vacate(Vacate { master, attempts }) => {
                     for (task, attempt_no) in attempts {
                         self.run_revoked(
-                            (facts, rules),
+                            facts,
+                            rules,
                             from,
                             frame,
                             AttemptId::new(*master, *task, *attempt_no),
                         );
                     }
                 }
-                Frame::Reports(reports) => self.losses_reported((facts, rules), from, reports),
+                Frame::Reports(reports) => self.losses_reported(facts, rules, from, reports),
                 _ => {}
             },
             Observation::Operated { actor, action } => self.operated(facts, actor, action),
@@ -221,7 +222,8 @@ impl FeatureTracker {
     fn run_ended(
         &mut self,
         facts: Facts<'_>,
-        (worker, attempt): (ActorId, AttemptId),
+        worker: ActorId,
+        attempt: AttemptId,
         ran: &RunResult,
     ) {
         let run = facts.runs.runs_of(attempt).find(|(at, _)| *at == worker);
@@ -256,7 +258,8 @@ impl FeatureTracker {
     /// Finds the reason why a parent cancels or vacates a running attempt.
     fn run_revoked(
         &mut self,
-        (facts, rules): (Facts<'_>, &RuleChecker),
+        facts: Facts<'_>,
+        rules: &RuleChecker,
         parent: ActorId,
         frame: &Frame,
         attempt: AttemptId,
@@ -292,7 +295,8 @@ impl FeatureTracker {
 
     fn losses_reported(
         &mut self,
-        (facts, rules): (Facts<'_>, &RuleChecker),
+        facts: Facts<'_>,
+        rules: &RuleChecker,
         child: ActorId,
         reports: &Reports,
     ) {

@@ -95,7 +95,7 @@ impl LeaseChecker {
                 frame: Frame::Assign(assign),
                 queued_at,
                 ..
-            } => self.tasks_assigned((*from, *to), assign, *queued_at, now),
+            } => self.tasks_assigned(*from, *to, assign, *queued_at, now),
             Observation::FrameSent {
                 from,
                 frame: Frame::Cancel(cancel),
@@ -124,7 +124,7 @@ impl LeaseChecker {
                 ..
             } => {
                 for report in &reports.reports {
-                    self.attempt_reported((*to, *from), reports.master, report);
+                    self.attempt_reported(*to, *from, reports.master, report);
                 }
             }
             Observation::LinkUp { actor, peer } => {
@@ -150,7 +150,8 @@ impl LeaseChecker {
 
     fn tasks_assigned(
         &mut self,
-        (parent, child): (ActorId, ActorId),
+        parent: ActorId,
+        child: ActorId,
         assign: &Assign,
         sent: Time,
         now: Time,
@@ -229,7 +230,7 @@ impl LeaseChecker {
     }
 
     /// The run of a task at `child` may count. Then the leases ahead of it at other children cannot.
-    fn release_successors(&mut self, (parent, child): (ActorId, ActorId), key: TaskKey) {
+    fn release_successors(&mut self, parent: ActorId, child: ActorId, key: TaskKey) {
         let mut ended = vec![key];
         while let Some(key) = ended.pop() {
             for &successor in self.successors.get(&(parent, key)).into_iter().flatten() {
@@ -255,7 +256,8 @@ impl LeaseChecker {
 
     fn attempt_reported(
         &mut self,
-        (parent, child): (ActorId, ActorId),
+        parent: ActorId,
+        child: ActorId,
         master: MasterId,
         report: &AttemptReport,
     ) {
@@ -267,7 +269,7 @@ impl LeaseChecker {
             // The result of any attempt ends the others, as far as children can be told.
             AttemptEnd::Ran(_) => {
                 self.held.remove(&(parent, key));
-                self.release_successors((parent, child), key);
+                self.release_successors(parent, child, key);
             }
             AttemptEnd::TooLarge(_) | AttemptEnd::Lost(_) => self.attempt_ended(
                 parent,
@@ -281,7 +283,7 @@ impl LeaseChecker {
 
     fn inventory_received(&mut self, parent: ActorId, child: ActorId, told: &Inventory, now: Time) {
         for held in told.held.iter().filter(|it| it.run_time > Span::ZERO) {
-            self.release_successors((parent, child), held.attempt.key);
+            self.release_successors(parent, child, held.attempt.key);
         }
         let listing = self.inventories.entry((parent, child)).or_default();
         for held in &told.held {

@@ -69,7 +69,7 @@ impl OutcomeChecker {
                 frame,
                 queued_at,
                 ..
-            } => self.frame_sent(facts, (*from, *to), frame, *queued_at, findings),
+            } => self.frame_sent(facts, *from, *to, frame, *queued_at, findings),
             Observation::FrameReceived {
                 to,
                 frame: Frame::Ack(ack),
@@ -134,7 +134,8 @@ impl OutcomeChecker {
     fn frame_sent(
         &mut self,
         facts: Facts<'_>,
-        (from, to): (ActorId, ActorId),
+        from: ActorId,
+        to: ActorId,
         frame: &Frame,
         queued_at: Time,
         findings: &mut Findings<'_>,
@@ -148,7 +149,7 @@ impl OutcomeChecker {
             }
             (Frame::Submit(submit), _) => self.submit_sent(from, submit),
             (Frame::Submitted(answer), Some(master)) => {
-                self.check_answer(facts.book, (master, to), answer, findings)
+                self.check_answer(facts.book, master, to, answer, findings)
             }
             (Frame::Outcomes(told), Some(master)) => told
                 .outcomes
@@ -179,7 +180,8 @@ impl OutcomeChecker {
     fn check_answer(
         &mut self,
         book: &TaskBook,
-        (master, user): (MasterId, ActorId),
+        master: MasterId,
+        user: ActorId,
         answer: &Submitted,
         findings: &mut Findings<'_>,
     ) {

@@ -69,10 +69,10 @@ impl LimitChecker {
                 frame,
                 queued_at,
                 ..
-            } => self.frame_sent(facts, (from, to), frame, queued_at),
+            } => self.frame_sent(facts, from, to, frame, queued_at),
             Observation::FrameReceived {
                 from, to, frame, ..
-            } => self.frame_received(findings.now, (from, to), frame),
+            } => self.frame_received(findings.now, from, to, frame),
             Observation::LinkDown { actor, peer } => {
                 self.forget_leases(|parent, child| (parent, child) == (actor, peer))
             }
@@ -107,7 +107,8 @@ impl LimitChecker {
     fn frame_sent(
         &mut self,
         facts: Facts<'_>,
-        (parent, child): (ActorId, ActorId),
+        parent: ActorId,
+        child: ActorId,
         frame: &Frame,
         since: Time,
     ) {
@@ -155,7 +156,7 @@ impl LimitChecker {
         }
     }
 
-    fn frame_received(&mut self, since: Time, (child, parent): (ActorId, ActorId), frame: &Frame) {
+    fn frame_received(&mut self, since: Time, child: ActorId, parent: ActorId, frame: &Frame) {
         match frame {
             Frame::Reports(reports) => {
                 for report in &reports.reports {

@@ -83,7 +83,7 @@ impl ReferenceChecker {
                 task: dependency.last,
                 ..key
             };
-            if let Some(other) = self.add_reader(book, (producer, dependency), key.task, files)
+            if let Some(other) = self.add_reader(book, producer, dependency, key.task, files)
                 && outcome.mixed_input.is_none()
             {
                 let what = format!(
@@ -102,7 +102,8 @@ impl ReferenceChecker {
     fn add_reader(
         &mut self,
         book: &TaskBook,
-        (producer, dependency): (TaskKey, &Dependency),
+        producer: TaskKey,
+        dependency: &Dependency,
         reader: TaskId,
         files: &Files,
     ) -> Option<TaskId> {

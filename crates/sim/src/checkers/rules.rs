@@ -104,7 +104,7 @@ impl RuleChecker {
                 queued_at,
                 ..
             } => {
-                if let Some(why) = self.find_breach(facts, (from, to), assign, queued_at) {
+                if let Some(why) = self.find_breach(facts, from, to, assign, queued_at) {
                     let tasks = assign.tasks.iter().map(|it| TaskKey {
                         master: assign.master,
                         task: it.task,
@@ -123,7 +123,8 @@ impl RuleChecker {
     fn find_breach(
         &self,
         facts: Facts<'_>,
-        (parent, child): (ActorId, ActorId),
+        parent: ActorId,
+        child: ActorId,
         assign: &Assign,
         at: Time,
     ) -> Option<&'static str> {

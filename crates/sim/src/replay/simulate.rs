@@ -79,9 +79,10 @@ impl AssumedWorkers {
 fn site_name(site: &str, n: u32) -> String {
     let is_short = site.len() <= SITE_BYTES_MAX && !site.is_empty();
     let is_free = site != MASTER && site != "none";
-    match is_short && is_free {
-        true => site.to_owned(),
-        false => format!("replayed-site-{n}"),
+    if is_short && is_free {
+        site.to_owned()
+    } else {
+        format!("replayed-site-{n}")
     }
 }
 
@@ -102,7 +103,7 @@ pub fn simulate(
         let wall = means.get(submit.template.category.as_str());
         let wall = wall.copied().unwrap_or(mean);
         let placeholder = scenario.work.first()?;
-        Some(recorded_work(run, submit, wall, (placeholder, set)))
+        Some(recorded_work(run, submit, wall, placeholder, set))
     });
     let work: Vec<RecordedWork> = work.filter(|work| !work.tasks.is_empty()).collect();
     Ok(run_recorded(&scenario, &work, asked))
@@ -113,7 +114,8 @@ fn recorded_work(
     run: &RecordedRun,
     submit: &Submit,
     mean: Span,
-    (said, set): (&WorkSpec, &[Override]),
+    said: &WorkSpec,
+    set: &[Override],
 ) -> RecordedWork {
     let mut template = (*submit.template).clone();
     apply_changes(&mut template.policy, said, set);

@@ -107,9 +107,10 @@ fn world_config(scenario: &Scenario, options: &RunOptions) -> WorldConfig {
     WorldConfig {
         codec: Codec::Off,
         fsync: Some(scenario.disk.fsync.clone()),
-        journal_detail: match scenario.events.iter().any(is_crash) {
-            true => JournalDetail::Full,
-            false => JournalDetail::CountOnly,
+        journal_detail: if scenario.events.iter().any(is_crash) {
+            JournalDetail::Full
+        } else {
+            JournalDetail::CountOnly
         },
         task_models: scenario.work.iter().map(program).collect(),
         stopwatch: options.stopwatch,
@@ -145,9 +146,9 @@ impl ScenarioBuilder<'_> {
                     queue,
                     settings: crate::role_machine::MasterSettings::default(),
                 };
-                let mut actor_spec = actor_spec(Role::Master, (&name, &name), part, Vec::new());
+                let mut actor_spec = actor_spec(Role::Master, &name, &name, part, Vec::new());
                 actor_spec.task_cost = spec.task_cost.0;
-                let master = self.add_actor(&spec.name, name, (actor_spec, class), channel);
+                let master = self.add_actor(&spec.name, name, actor_spec, class, channel);
                 self.world.observer.set_queue(master, queue);
             }
         }
@@ -203,14 +204,14 @@ impl ScenarioBuilder<'_> {
                 cache_bytes_max: spec.cache.0,
             };
             let dials = parents.iter().map(|(actor, _)| *actor).collect();
-            let mut actor_spec = actor_spec(Role::Foreman, (&name, &name), part, dials);
+            let mut actor_spec = actor_spec(Role::Foreman, &name, &name, part, dials);
             actor_spec.latency_us = spec.link.latency.0.0;
             actor_spec.loss_ppm = loss_ppm(&spec.link);
             actor_spec.task_cost = spec.task_cost.0;
             actor_spec.parent_links = parents.iter().map(|(_, link)| *link).collect();
             actor_spec.own_link = Some(own_link);
             let lan = self.world.add_channels(spec.lan.carried_bytes_per_s());
-            self.add_actor(&spec.name, name, (actor_spec, class), lan);
+            self.add_actor(&spec.name, name, actor_spec, class, lan);
         }
     }
 
@@ -218,7 +219,8 @@ impl ScenarioBuilder<'_> {
         &mut self,
         kind: &str,
         name: String,
-        (actor_spec, class): (ActorSpec<RoleConfig>, u16),
+        actor_spec: ActorSpec<RoleConfig>,
+        class: u16,
         channel: LinkChannels,
     ) -> ActorId {
         let delay = Span(self.rng.below(1_000));
@@ -281,7 +283,7 @@ impl ScenarioBuilder<'_> {
                 };
                 let name = format!("user{}", master.0 + 1);
                 let part = RoleConfig::User(script);
-                let mut actor_spec = actor_spec(Role::User, ("desk", &name), part, vec![master]);
+                let mut actor_spec = actor_spec(Role::User, "desk", &name, part, vec![master]);
                 actor_spec.latency_us = 50;
                 let user = self.world.add_actor(actor_spec, Span::millis(10));
                 self.world.observer.set_kind(user, class);
@@ -311,7 +313,7 @@ impl ScenarioBuilder<'_> {
             let Some(site) = site else {
                 let place = self.add_campus(spec);
                 let reader = self.add_demand_reader(spec, &place);
-                pools.open_pool(spec, place, (class, reader), self.rng.fork(n as u64));
+                pools.open_pool(spec, place, class, reader, self.rng.fork(n as u64));
                 continue;
             };
             let foremen = self
@@ -327,7 +329,7 @@ impl ScenarioBuilder<'_> {
                     peer_bytes_per_s: site.lan.bandwidth.0,
                 };
                 let reader = self.add_demand_reader(spec, &place);
-                pools.open_pool(spec, place, (class, reader), self.rng.fork(n as u64));
+                pools.open_pool(spec, place, class, reader, self.rng.fork(n as u64));
             }
         }
     }
@@ -359,7 +361,7 @@ impl ScenarioBuilder<'_> {
         let parents = place.routes.iter().map(|route| route.parent).collect();
         let part = RoleConfig::DemandReader(kept.max_workers);
         let name = format!("pool-{}", spec.name);
-        let mut actor_spec = actor_spec(Role::User, (&place.site_name, &name), part, parents);
+        let mut actor_spec = actor_spec(Role::User, &place.site_name, &name, part, parents);
         actor_spec.latency_us = place.routes.first().map_or(0, |route| route.latency_us);
         let reader = self.world.add_actor(actor_spec, Span::millis(10));
         self.world.observer.set_kind(reader, class);
@@ -369,7 +371,8 @@ impl ScenarioBuilder<'_> {
 
 fn actor_spec(
     role: Role,
-    (site, name): (&str, &str),
+    site: &str,
+    name: &str,
     config: RoleConfig,
     parents: Vec<ActorId>,
 ) -> ActorSpec<RoleConfig> {

@@ -74,9 +74,10 @@ impl KeptPool {
     pub fn room(&self, now: Time) -> u32 {
         let jobs = self.pool.jobs.values();
         let connected = jobs.filter(|job| job.connected_ms.is_some()).count() as u32;
-        match self.pool.hold.is_on(wall_ms(now)) {
-            true => 0,
-            false => self.definition.max_workers.saturating_sub(connected),
+        if self.pool.hold.is_on(wall_ms(now)) {
+            0
+        } else {
+            self.definition.max_workers.saturating_sub(connected)
         }
     }
 
@@ -129,9 +130,10 @@ impl KeptPool {
             if !is_refused {
                 requests.submit.push(*job);
             }
-            let answer = match is_refused || self.happens(self.silence_chance) {
-                true => Err("no answer".to_owned()),
-                false => Ok(job.to_string().into()),
+            let answer = if is_refused || self.happens(self.silence_chance) {
+                Err("no answer".to_owned())
+            } else {
+                Ok(job.to_string().into())
             };
             self.pool.submitted(*job, answer);
         }
@@ -157,9 +159,10 @@ impl KeptPool {
             name: self.definition.job_name(job),
             id: job.to_string(),
             cluster: None,
-            state: match is_up {
-                true => ListedState::Running,
-                false => ListedState::Waiting,
+            state: if is_up {
+                ListedState::Running
+            } else {
+                ListedState::Waiting
             },
             reason: String::new(),
         });

@@ -257,7 +257,8 @@ impl RunMetrics {
     fn frame_received(
         &mut self,
         now: Time,
-        (from, to): (ActorId, ActorId),
+        from: ActorId,
+        to: ActorId,
         frame: &Frame,
         bytes: usize,
     ) {
@@ -321,13 +322,13 @@ impl RunMetrics {
         }
     }
 
-    fn content_fetched(&mut self, (actor, peer): (ActorId, ActorId), digest: Digest, bytes: u64) {
+    fn content_fetched(&mut self, actor: ActorId, peer: ActorId, digest: Digest, bytes: u64) {
         let (own, other) = (self.level_of(actor), self.level_of(peer));
         let kinds = (self.kind_of_actor[peer.0], self.kind_of_actor[actor.0]);
         self.traffic.count_file(kinds, bytes);
         let from_above = self.traffic.is_above(kinds);
         self.file_traffic
-            .file_arrived((digest, bytes), own, from_above);
+            .file_arrived(digest, bytes, own, from_above);
         let add = |(files, sum): &mut (u64, u64)| {
             *files += 1;
             *sum += bytes;
@@ -404,14 +405,14 @@ impl Observer for RunMetrics {
                 to,
                 frame,
                 bytes,
-            } => self.frame_received(now, (*from, *to), frame, *bytes),
+            } => self.frame_received(now, *from, *to, frame, *bytes),
             Observation::FetchEnded {
                 actor,
                 peer,
                 digest,
                 bytes,
                 result: muster_proto::machine::FetchResult::Stored,
-            } => self.content_fetched((*actor, *peer), *digest, *bytes),
+            } => self.content_fetched(*actor, *peer, *digest, *bytes),
             Observation::RunStarted {
                 actor,
                 run: run_spec,
@@ -436,7 +437,7 @@ impl Observer for RunMetrics {
                 );
                 let cores_milli = run_spec.resources.cores_milli;
                 self.attempts
-                    .run_started(now, run_spec.attempt, (cores_milli, groups));
+                    .run_started(now, run_spec.attempt, cores_milli, groups);
             }
             Observation::RunEnded {
                 attempt, result, ..

@@ -150,7 +150,8 @@ impl Pools {
         &mut self,
         spec: &PoolSpec,
         site: PoolSite,
-        (kind, reader): (u16, Option<ActorId>),
+        kind: u16,
+        reader: Option<ActorId>,
         mut rng: Rng,
     ) {
         let machines: Vec<f64> = (0..spec.machines)
@@ -281,7 +282,7 @@ impl Pools {
         let known = &mut self.pools[pool].pilots[pilot];
         let session = known.sessions;
         if known.is_up {
-            self.dismiss_worker((pool, pilot, session), LossCause::Removed, world);
+            self.dismiss_worker(pool, pilot, session, LossCause::Removed, world);
         }
         true
     }
@@ -324,7 +325,7 @@ impl Pools {
                 pilot,
                 session,
                 cause,
-            } => self.end_session((pool, pilot, session), cause, world),
+            } => self.end_session(pool, pilot, session, cause, world),
             PoolEvent::CloseForDay { pool } => {
                 if let Some(hours) = self.pools[pool].spec.hours {
                     self.close(pool, hours.next_open(now), world);
@@ -353,7 +354,7 @@ impl Pools {
         closed.closed_until = closed.closed_until.max(until);
         for pilot in 0..self.pools[pool].pilots.len() {
             let session = self.pools[pool].pilots[pilot].sessions;
-            self.end_session((pool, pilot, session), LossCause::Evicted, world);
+            self.end_session(pool, pilot, session, LossCause::Evicted, world);
         }
     }
 
@@ -370,9 +371,10 @@ impl Pools {
         kept.pilots.retain(|_, pilot| !pilots[*pilot].is_gone);
         let state = |(job, pilot): (&u64, &usize)| {
             let pilot = &pilots[*pilot];
-            let tasks = match pilot.is_up {
-                true => world.running(pilot.actor).count() as u32,
-                false => 0,
+            let tasks = if pilot.is_up {
+                world.running(pilot.actor).count() as u32
+            } else {
+                0
             };
             let is_up = pilot.is_up;
             (*job, PilotState { is_up, tasks })
@@ -590,7 +592,9 @@ impl Pools {
     /// Stops a worker, with a warning if its pool gives one.
     fn dismiss_worker(
         &mut self,
-        (pool, pilot, session): (usize, usize, u32),
+        pool: usize,
+        pilot: usize,
+        session: u32,
         cause: LossCause,
         world: &mut World<RoleMachine, RunMetrics>,
     ) {
@@ -606,13 +610,15 @@ impl Pools {
             };
             self.event_queue.schedule(world.now() + SHUTDOWN_TIME, end);
         } else {
-            self.end_session((pool, pilot, session), cause, world);
+            self.end_session(pool, pilot, session, cause, world);
         }
     }
 
     fn end_session(
         &mut self,
-        (pool, pilot, session): (usize, usize, u32),
+        pool: usize,
+        pilot: usize,
+        session: u32,
         cause: LossCause,
         world: &mut World<RoleMachine, RunMetrics>,
     ) {

@@ -152,9 +152,12 @@ mod tests {
 
     /// Tasks of so many milliseconds, one of which fails.
     fn work(lengths: &[u64], failing: usize) -> RecordedWork {
-        let result = |n| match n == failing {
-            true => Err(Failure::Exit(3)),
-            false => Ok(()),
+        let result = |n| {
+            if n == failing {
+                Err(Failure::Exit(3))
+            } else {
+                Ok(())
+            }
         };
         let ran = |(n, ms): (usize, &u64)| RunResult {
             measured: ResourceUsage {

@@ -17,9 +17,10 @@ impl DailyHours {
     /// Whether the pool has workers at this time.
     pub fn is_open(&self, now: Time) -> bool {
         let of_day = now.0 % DAY;
-        match self.opens < self.closes {
-            true => (self.opens..self.closes).contains(&of_day),
-            false => of_day >= self.opens || of_day < self.closes,
+        if self.opens < self.closes {
+            (self.opens..self.closes).contains(&of_day)
+        } else {
+            of_day >= self.opens || of_day < self.closes
         }
     }
 

@@ -105,9 +105,10 @@ pub fn read(text: &str, usual: &JobKind) -> Result<JobList, InvalidJobs> {
 /// Returns what is subtracted from all times of a list that begins at `first`: all of it if they are dates, nothing if they count
 /// from the start.
 pub(super) fn offset_of(first: Span) -> Span {
-    match first > Span::secs(365 * 86_400) {
-        true => first,
-        false => Span::ZERO,
+    if first > Span::secs(365 * 86_400) {
+        first
+    } else {
+        Span::ZERO
     }
 }
 

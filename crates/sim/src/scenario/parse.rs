@@ -224,15 +224,17 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
             .one_of("kind", &PoolKind::ALL)?
             .unwrap_or(PoolKind::Condor),
         site: keys.reference("site", ReferenceKind::Sites)?,
-        link: match keys.has("link") {
-            true => Some(link(keys.table("link")?, LinkSpec::default())?),
-            false => None,
+        link: if keys.has("link") {
+            Some(link(keys.table("link")?, LinkSpec::default())?)
+        } else {
+            None
         },
         machines,
         unused_share: keys.number("unused", 0.0..=UNUSED_MAX)?.unwrap_or(0.0),
-        speed: match keys.has("speed") {
-            true => Some(speed(keys.table("speed")?)?),
-            false => None,
+        speed: if keys.has("speed") {
+            Some(speed(keys.table("speed")?)?)
+        } else {
+            None
         },
         cores: keys.count("cores", 1..=CORES_MAX)?.unwrap_or(1),
         memory: keys.bytes("memory")?.unwrap_or(PoolSpec::MEMORY),
@@ -245,9 +247,10 @@ fn pool(mut keys: TableReader<'_, '_>) -> Result<PoolSpec, InvalidScenario> {
         walltime: keys.nonzero_duration("walltime")?,
         eviction_notice: keys.duration("notice")?,
         hours: keys.daily_hours("hours")?,
-        outages: match keys.has("outages") {
-            true => Some(outages(keys.table("outages")?)?),
-            false => None,
+        outages: if keys.has("outages") {
+            Some(outages(keys.table("outages")?)?)
+        } else {
+            None
         },
         hosts,
         returns_for: keys.dist("stays")?,
@@ -299,9 +302,10 @@ fn work(mut keys: TableReader<'_, '_>) -> Result<Vec<WorkSpec>, InvalidScenario>
     let cores = keys.count("cores", 1..=CORES_MAX)?.unwrap_or(1);
     let memory = keys.bytes("memory")?.unwrap_or_default();
     let has_list = keys.has("from");
-    let category = match has_list {
-        true => keys.name("category")?.unwrap_or_else(|| "jobs".to_owned()),
-        false => keys.require("category", TableReader::name)?,
+    let category = if has_list {
+        keys.name("category")?.unwrap_or_else(|| "jobs".to_owned())
+    } else {
+        keys.require("category", TableReader::name)?
     };
     let usual = JobKind {
         category: category.clone(),
@@ -309,12 +313,13 @@ fn work(mut keys: TableReader<'_, '_>) -> Result<Vec<WorkSpec>, InvalidScenario>
         memory_bytes: memory.0,
     };
     let list = keys.jobs("from", &usual)?.unwrap_or_default();
-    let (tasks, run_time) = match has_list {
-        true => (0, Dist::Fixed(Duration::default())),
-        false => (
+    let (tasks, run_time) = if has_list {
+        (0, Dist::Fixed(Duration::default()))
+    } else {
+        (
             keys.require("tasks", |keys, key| keys.count(key, 1..=TASKS_MAX))?,
             keys.require("run", TableReader::dist)?,
-        ),
+        )
     };
     let spec = WorkSpec {
         master: keys.reference("master", ReferenceKind::Masters)?,

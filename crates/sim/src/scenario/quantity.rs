@@ -75,12 +75,13 @@ impl FromStr for Duration {
 
     fn from_str(text: &str) -> Result<Self, InvalidQuantity> {
         let micros = parse_amount(text, quantity::parse_duration, Self::EXAMPLE, &TIME_UNITS)?;
-        match micros <= TIME_MICROS_MAX {
-            true => Ok(Self(Span(micros.round() as u64))),
-            false => Err(InvalidQuantity::TooGreat {
+        if micros <= TIME_MICROS_MAX {
+            Ok(Self(Span(micros.round() as u64)))
+        } else {
+            Err(InvalidQuantity::TooGreat {
                 most: "a century, 36500d",
                 found: text.to_owned(),
-            }),
+            })
         }
     }
 }
@@ -93,12 +94,13 @@ impl FromStr for Bytes {
             Ok(plain) => plain as f64,
             Err(_) => parse_amount(text, quantity::parse_size, Self::EXAMPLE, &SIZE_UNITS)?,
         };
-        match bytes <= SIZE_BYTES_MAX {
-            true => Ok(Self(bytes.round() as u64)),
-            false => Err(InvalidQuantity::TooGreat {
+        if bytes <= SIZE_BYTES_MAX {
+            Ok(Self(bytes.round() as u64))
+        } else {
+            Err(InvalidQuantity::TooGreat {
                 most: "1024PiB",
                 found: text.to_owned(),
-            }),
+            })
         }
     }
 }

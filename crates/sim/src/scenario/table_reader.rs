@@ -439,9 +439,10 @@ impl<'r, 'd> TableReader<'r, 'd> {
         let mut parts = parts.iter();
         let locations = std::mem::take(&mut self.reader.entry_locations);
         let repeated = locations.into_iter().flat_map(|entry| {
-            let count = match entry.0 == list {
-                true => parts.next().copied().unwrap_or(1),
-                false => 1,
+            let count = if entry.0 == list {
+                parts.next().copied().unwrap_or(1)
+            } else {
+                1
             };
             std::iter::repeat_n(entry, count)
         });
@@ -460,9 +461,10 @@ impl<'r, 'd> TableReader<'r, 'd> {
             }
         };
         Ok(TableReader {
-            title: match self.path.is_empty() {
-                true => format!("[{key}]"),
-                false => format!("`{key}` of {}", self.title),
+            title: if self.path.is_empty() {
+                format!("[{key}]")
+            } else {
+                format!("`{key}` of {}", self.title)
             },
             path: join_path(&self.path, key),
             reader: self.reader,

@@ -95,9 +95,10 @@ impl Validator<'_, '_> {
             for (list, kind) in all {
                 let at = counts.entry(list).or_default();
                 if let Some(other) = seen.iter().find(|other| names_collide(**other, kind)) {
-                    let what = match other.0 == kind.0 {
-                        true => format!("the name `{}` is taken already", kind.0),
-                        false => format!("one of `{}` may be called `{}` as well", other.0, kind.0),
+                    let what = if other.0 == kind.0 {
+                        format!("the name `{}` is taken already", kind.0)
+                    } else {
+                        format!("one of `{}` may be called `{}` as well", other.0, kind.0)
                     };
                     return Err(self.error_at(list, *at, what));
                 }
@@ -167,12 +168,13 @@ impl Validator<'_, '_> {
         if let Some((kind, count)) = many {
             return format!(", but `{kind}1` to `{kind}{count}`");
         }
-        match kinds
+        if kinds
             .iter()
             .any(|(kind, count)| *kind == name && *count == 0)
         {
-            true => ", for its count is 0".to_owned(),
-            false => format!("; {}", suggest(name, kinds.iter().map(|(kind, _)| *kind))),
+            ", for its count is 0".to_owned()
+        } else {
+            format!("; {}", suggest(name, kinds.iter().map(|(kind, _)| *kind)))
         }
     }
 
@@ -297,11 +299,12 @@ impl Validator<'_, '_> {
         let together = pools.iter().any(|pool| {
             pool.cores >= work.cores && pool.memory >= work.memory && pool.disk.0 >= bytes
         });
-        match together {
-            true => Ok(()),
-            false => Err(format!(
+        if together {
+            Ok(())
+        } else {
+            Err(format!(
                 "a task of work `{category}` wants cores, memory and disk that no one pool has together"
-            )),
+            ))
         }
     }
 

@@ -219,9 +219,12 @@ mod tests {
             let workload = Workload::new(kind, Some(20), 0);
             let model = Model::new(&workload, &HOST, |n| format!("site-{n}"));
             let [(_, toml), (trace, lengths)] = model.files();
-            let mut read = |file: &str| match file == trace {
-                true => Ok(lengths.to_owned()),
-                false => Err(format!("no trace is called {file}")),
+            let mut read = |file: &str| {
+                if file == trace {
+                    Ok(lengths.to_owned())
+                } else {
+                    Err(format!("no trace is called {file}"))
+                }
             };
             let scenario = Scenario::load(toml, &[], &mut read).expect("a scenario");
             assert_eq!(scenario.pools.len(), WORKERS as usize);

@@ -89,9 +89,10 @@ pub fn output_bytes(own_bytes: u64, length: Span) -> u64 {
 
 /// Returns the command of a task: it sleeps, and writes a unique output file if it has files.
 fn command(seconds: &str, has_files: bool) -> Argv {
-    let words = match has_files {
-        true => Argv::new(&["/bin/sh", "-c", SCRIPT, "task", seconds]),
-        false => Argv::new(&["/bin/sleep", seconds]),
+    let words = if has_files {
+        Argv::new(&["/bin/sh", "-c", SCRIPT, "task", seconds])
+    } else {
+        Argv::new(&["/bin/sleep", seconds])
     };
     words.expect("a few short words without NUL")
 }

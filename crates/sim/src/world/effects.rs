@@ -106,7 +106,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                         frame,
                         queued_at,
                     },
-                )) => self.transmit_frame(actor, (link, queued_at), frame),
+                )) => self.transmit_frame(actor, link, queued_at, frame),
                 Some((_, GatedEffect::DeleteContent(digest))) => self.remove_content(actor, digest),
                 None => return,
             }
@@ -124,7 +124,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                     queued_at: self.now,
                 },
             ),
-            None => self.transmit_frame(actor, (link, self.now), frame),
+            None => self.transmit_frame(actor, link, self.now, frame),
         }
     }
 
@@ -176,7 +176,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     }
 
     /// Sends a frame. It is lost if its link is gone.
-    fn transmit_frame(&mut self, actor: ActorId, (link, queued_at): (LinkId, Time), frame: Frame) {
+    fn transmit_frame(&mut self, actor: ActorId, link: LinkId, queued_at: Time, frame: Frame) {
         let Some(process) = &mut self.actors[actor.0].process else {
             return;
         };

@@ -63,7 +63,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             latency_us: actor_spec.latency_us,
             loss_ppm: actor_spec.loss_ppm,
         };
-        let conn = self.network.open_connection((actor, link), parent, route);
+        let conn = self.network.open_connection(actor, link, parent, route);
         self.send_packet(conn, Side::Dialer, Packet::Established);
         self.link_established(conn, Side::Dialer, link);
     }
@@ -178,10 +178,10 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             }
             (Some((_, Packet::EncodedFrame(bytes))), EndpointState::Open(link)) => {
                 let frame = self.decode_frame(&bytes);
-                self.deliver_frame((sender, receiver), link, frame, bytes.len());
+                self.deliver_frame(sender, receiver, link, frame, bytes.len());
             }
             (Some((_, Packet::PlainFrame(frame, bytes))), EndpointState::Open(link)) => {
-                self.deliver_frame((sender, receiver), link, *frame, bytes)
+                self.deliver_frame(sender, receiver, link, *frame, bytes)
             }
             (Some((_, Packet::Closed)), _) => {
                 self.close_endpoint(conn, from.other(), CloseMode::Silent)
@@ -247,7 +247,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
 
     fn deliver_frame(
         &mut self,
-        (from, to): (ActorId, ActorId),
+        from: ActorId,
+        to: ActorId,
         link: LinkId,
         frame: Frame,
         bytes: usize,
@@ -259,14 +260,15 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         let twice = self.config.duplicate_permille;
         let is_twice = twice > 0 && self.rng.permille(twice);
         if is_twice {
-            self.receive_frame((from, to), link, frame.clone(), bytes);
+            self.receive_frame(from, to, link, frame.clone(), bytes);
         }
-        self.receive_frame((from, to), link, frame, bytes);
+        self.receive_frame(from, to, link, frame, bytes);
     }
 
     fn receive_frame(
         &mut self,
-        (from, to): (ActorId, ActorId),
+        from: ActorId,
+        to: ActorId,
         link: LinkId,
         frame: Frame,
         bytes: usize,

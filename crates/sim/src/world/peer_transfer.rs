@@ -15,7 +15,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         &mut self,
         actor: ActorId,
         parent: ActorId,
-        (digest, bytes): (Digest, u64),
+        digest: Digest,
+        bytes: u64,
     ) -> Vec<ActorId> {
         let host = &self.actors[actor.0];
         let is_large = bytes >= self.config.peer_transfer_bytes_min;

@@ -32,7 +32,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
         };
         let parent = held.peer;
         let latency_us = latency_us.max(self.actors[parent.0].details.spec.latency_us);
-        let mut other_sources = self.choose_sources(actor, parent, (digest, bytes));
+        let mut other_sources = self.choose_sources(actor, parent, digest, bytes);
         let source = other_sources.pop().unwrap_or(parent);
         let trips = if self.is_pushed(actor, source, bytes) {
             // It has left together with the frame that names it.
@@ -415,7 +415,7 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
             // Everything that has arrived there has arrived here; the rest follows.
             return self.follow_source(peer, digest, again);
         }
-        let end = self.fetch_result_from((peer, peer_life), digest, bytes);
+        let end = self.fetch_result_from(peer, peer_life, digest, bytes);
         if end == FetchResult::Absent {
             self.handle_input(peer, Input::Missed { digest });
             // A child does not wait for its parent on behalf of that parent.
@@ -441,7 +441,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
     /// Returns the result of a transfer from a source in this incarnation.
     fn fetch_result_from(
         &mut self,
-        (peer, incarnation): (ActorId, u32),
+        peer: ActorId,
+        incarnation: u32,
         digest: Digest,
         bytes: u64,
     ) -> FetchResult {

@@ -207,15 +207,17 @@ impl ContentStore {
             .mode(0o600)
             .open(target)?;
         // A valid seal proves the contents, so the kernel may copy them. Another process may have set a new one meanwhile.
-        let copied = match source.is_sealed(digest) {
-            true => parallel_hash::copy(&source.file, &file, source.stamp.size).and_then(|()| {
+        let copied = if source.is_sealed(digest) {
+            parallel_hash::copy(&source.file, &file, source.stamp.size).and_then(|()| {
                 source.stamp = Stamp::of(&source.file.metadata()?);
-                match source.is_sealed(digest) {
-                    true => Ok(()),
-                    false => Err(source.changed_error()),
+                if source.is_sealed(digest) {
+                    Ok(())
+                } else {
+                    Err(source.changed_error())
                 }
-            }),
-            false => copy_verified(&mut source, &mut file, digest),
+            })
+        } else {
+            copy_verified(&mut source, &mut file, digest)
         };
         let copied = copied.and_then(|()| Ok(flush(&file, Durability::Unsynced)?));
         let copied = copied.and_then(|()| Ok(file.set_permissions(Permissions::from_mode(mode))?));

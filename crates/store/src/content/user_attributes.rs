@@ -81,9 +81,10 @@ pub(super) fn attribute_seal(file: &File, digest: Digest) -> Result<AttributeSea
     let metadata = file.metadata()?;
     let current = (metadata.mode() & 0o777, modified_ns(&metadata));
     let is_valid = seal_value(digest, &metadata, current).is_some_and(|wanted| found == wanted);
-    Ok(match is_valid {
-        true => AttributeSeal::Valid,
-        false => AttributeSeal::Broken,
+    Ok(if is_valid {
+        AttributeSeal::Valid
+    } else {
+        AttributeSeal::Broken
     })
 }
 

@@ -251,9 +251,12 @@ impl SegmentReader {
 
 /// Opens a file that the journal requires.
 pub(super) fn open_file(path: &Path) -> Result<File, JournalError> {
-    File::open(path).map_err(|error| match error.kind() == io::ErrorKind::NotFound {
-        true => JournalError::Missing { file: path.into() },
-        false => error.into(),
+    File::open(path).map_err(|error| {
+        if error.kind() == io::ErrorKind::NotFound {
+            JournalError::Missing { file: path.into() }
+        } else {
+            error.into()
+        }
     })
 }
 

@@ -115,8 +115,7 @@ impl Tunnel {
             Err(_) => return log_refusal(self.remote.ip(), &"the handshake took too long"),
         };
         let server = (*self.context.general).clone();
-        let Ok(endpoint) =
-            tunnel::endpoint((stream.into(), self.remote), self.config, Some(server))
+        let Ok(endpoint) = tunnel::endpoint(stream.into(), self.remote, self.config, Some(server))
         else {
             return;
         };

@@ -90,12 +90,8 @@ impl CertificateService {
         };
         let (mut sending, bytes) = timeout(TRANSFER_TIMEOUT, received).await.ok()??;
         if let Some(query) = TrustQuery::decode(&bytes) {
-            let answered = trust_exchange::answer(
-                (connection, sending),
-                &self.credentials,
-                query,
-                &self.lists,
-            );
+            let answered =
+                trust_exchange::answer(connection, sending, &self.credentials, query, &self.lists);
             timeout(TRANSFER_TIMEOUT, answered).await.ok();
             return Some(());
         }

@@ -159,14 +159,8 @@ pub(super) async fn dial_once(
         |dialled: &Result<Link, DialError>| !matches!(dialled, Err(DialError::NoAnswer { .. }));
     let dialled = tokio::select! {
         biased;
-        dialled = &mut udp => match is_final(&dialled) {
-            true => dialled,
-            false => tcp.await,
-        },
-        dialled = &mut tcp => match is_final(&dialled) {
-            true => dialled,
-            false => udp.await,
-        },
+        dialled = &mut udp => if is_final(&dialled) { dialled } else { tcp.await },
+        dialled = &mut tcp => if is_final(&dialled) { dialled } else { udp.await },
     };
     let reached = match &dialled {
         Ok(link) if link.carrier() == Carrier::Tcp => Reached::ByTcp,
@@ -245,7 +239,8 @@ impl Target<'_> {
             Ok(Ok(None)) | Err(_) => return Err(no_answer()),
         };
         let endpoint = tunnel::endpoint(
-            (stream.into(), address),
+            stream.into(),
+            address,
             quinn::EndpointConfig::default(),
             None,
         )
@@ -265,9 +260,10 @@ impl Target<'_> {
                     refusal,
                     CertificateError::UnknownIssuer | CertificateError::BadSignature
                 );
-                let reason = CloseReason::Rejected(match is_foreign {
-                    true => OTHER_FEDERATION.to_owned(),
-                    false => format!("invalid peer certificate: {refusal:?}"),
+                let reason = CloseReason::Rejected(if is_foreign {
+                    OTHER_FEDERATION.to_owned()
+                } else {
+                    format!("invalid peer certificate: {refusal:?}")
                 });
                 log_refusal(address.ip(), &reason);
                 reason

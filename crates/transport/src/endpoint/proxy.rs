@@ -133,9 +133,10 @@ impl Proxy {
         let has_port = host
             .rsplit_once(':')
             .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-        let address = match has_port {
-            true => host.to_owned(),
-            false => format!("{host}:{DEFAULT_PORT}"),
+        let address = if has_port {
+            host.to_owned()
+        } else {
+            format!("{host}:{DEFAULT_PORT}")
         };
         (!host.is_empty()).then_some(Proxy { address, login })
     }
@@ -166,12 +167,13 @@ impl Proxy {
         })?;
         let line = answer.lines().next().unwrap_or_default();
         let is_open = line.starts_with("HTTP/1.") && line.split(' ').nth(1) == Some("200");
-        match is_open {
-            true => Ok(stream),
-            false => Err(ProxyError::Refused {
+        if is_open {
+            Ok(stream)
+        } else {
+            Err(ProxyError::Refused {
                 proxy: self.address.clone(),
                 answer: line.chars().filter(|c| !c.is_control()).take(200).collect(),
-            }),
+            })
         }
     }
 

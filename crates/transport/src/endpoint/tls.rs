@@ -105,9 +105,10 @@ impl ResolvesServerCert for OwnCertificate {
         let protocols = [LinkKind::Certificates.alpn(), tunnel::ALPN];
         let is_introduced = { hello.alpn() }
             .is_some_and(|mut wanted| wanted.any(|protocol| protocols.contains(&protocol)));
-        Some(match is_introduced {
-            true => Arc::clone(&certificate.introduced),
-            false => Arc::clone(&certificate.certified),
+        Some(if is_introduced {
+            Arc::clone(&certificate.introduced)
+        } else {
+            Arc::clone(&certificate.certified)
         })
     }
 }

@@ -108,7 +108,8 @@ async fn compare(link: &Link, credentials: &Credentials) -> Option<u64> {
 
 /// Answers a query.
 pub(super) async fn answer(
-    (connection, mut sending): (&Connection, SendStream),
+    connection: &Connection,
+    mut sending: SendStream,
     own: &Credentials,
     query: TrustQuery,
     lists: &Semaphore,

@@ -39,7 +39,8 @@ const LENGTH_BYTES: usize = 2;
 
 /// Creates an endpoint for the one connection that a stream carries. `remote` is the peer's address, also behind a proxy.
 pub(super) fn endpoint(
-    (stream, remote): (TlsStream<TcpStream>, SocketAddr),
+    stream: TlsStream<TcpStream>,
+    remote: SocketAddr,
     mut config: EndpointConfig,
     server: Option<ServerConfig>,
 ) -> io::Result<Endpoint> {

@@ -159,9 +159,10 @@ pub(crate) fn trusted_by_token(
         .find(|authority| token.is_of(authority));
     let trusted = TrustedKeys::of(authority.ok_or(IdentityError::OtherAuthority)?);
     let trusted = trusted.map_err(IdentityError::Unusable)?;
-    match trusted.learn(trust) {
-        true => Ok(trusted),
-        false => Err(IdentityError::OtherAuthority),
+    if trusted.learn(trust) {
+        Ok(trusted)
+    } else {
+        Err(IdentityError::OtherAuthority)
     }
 }
 
@@ -369,9 +370,10 @@ impl Authority {
         };
         Ok(Certified {
             who,
-            holder: match is_renewal {
-                true => derived_by,
-                false => keys.first().copied(),
+            holder: if is_renewal {
+                derived_by
+            } else {
+                keys.first().copied()
             },
             life_ms,
             is_member: is_renewal && derived_by.is_none(),

@@ -76,9 +76,10 @@ impl<'a> Forecast<'a> {
         }
         while low + 1 < high {
             let middle = low.midpoint(high);
-            match is_enough(middle) {
-                true => high = middle,
-                false => low = middle,
+            if is_enough(middle) {
+                high = middle;
+            } else {
+                low = middle;
             }
         }
         high

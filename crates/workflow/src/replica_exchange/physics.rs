@@ -12,13 +12,14 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> 
         return faults;
     }
     for (cold, hot) in (0..pairs.len()).map(|rung| (rung, rung + 1)) {
-        faults.extend(fall(temperatures, energies, (cold, hot), -FALL_ERRORS_MAX));
+        faults.extend(fall(temperatures, energies, cold, hot, -FALL_ERRORS_MAX));
         faults.extend(stuck(temperatures, &pairs[cold], cold));
     }
     faults.extend(fall(
         temperatures,
         energies,
-        (0, pairs.len()),
+        0,
+        pairs.len(),
         RISE_ERRORS_MIN,
     ));
     faults
@@ -28,7 +29,8 @@ pub fn faults(temperatures: &[f64], energies: &[Statistics], pairs: &[Pair]) -> 
 fn fall(
     temperatures: &[f64],
     energies: &[Statistics],
-    (cold, hot): (usize, usize),
+    cold: usize,
+    hot: usize,
     errors_wanted: f64,
 ) -> Option<String> {
     let rise = energies[hot].mean() - energies[cold].mean();

@@ -57,7 +57,7 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
     for (case, output, change, whys) in cases {
         let dir = root.join("box");
         fs::create_dir(&dir).expect("a directory");
-        let seen = collect_while(&store, (&dir, protected.path()), output, change, whys);
+        let seen = collect_while(&store, &dir, protected.path(), output, change, whys);
         assert_eq!(
             seen,
             [true, true],
@@ -84,7 +84,8 @@ fn a_file_that_changes_while_it_is_collected_is_stored_whole_or_not_at_all() {
 /// occurred.
 fn collect_while(
     store: &ContentStore,
-    (dir, protected): (&Path, &Path),
+    dir: &Path,
+    protected: &Path,
     output: &str,
     change: Change,
     whys: &[MissingReason],

@@ -44,7 +44,7 @@ impl LocalStore {
             let (store, digest, path) = (Arc::clone(&self.0), *digest, path.clone());
             let sent_bytes = Arc::clone(sent_bytes);
             copies.push_back(spawn_blocking(move || {
-                if let Err(why) = copy_to_store(&store, (digest, &path), &sent_bytes) {
+                if let Err(why) = copy_to_store(&store, digest, &path, &sent_bytes) {
                     tracing::debug!(path = %path.display(), %why, "a file cannot be copied to the master's store; sending it");
                 }
             }));
@@ -104,7 +104,8 @@ async fn finish(copy: JoinHandle<()>) {
 
 fn copy_to_store(
     store: &ContentStore,
-    (digest, path): (Digest, &Path),
+    digest: Digest,
+    path: &Path,
     sent_bytes: &AtomicU64,
 ) -> io::Result<()> {
     let bytes = std::fs::metadata(path)?.len();

@@ -101,10 +101,7 @@ impl OutputDir {
     pub(crate) fn create_file(&self, file: &ResultFile) -> io::Result<TempFile> {
         let name = &file.target.name;
         let (dir, last) = self.locate(name)?;
-        let default = match file.target.executable {
-            true => 0o777,
-            false => 0o666,
-        };
+        let default = if file.target.executable { 0o777 } else { 0o666 };
         let (temp, temp_name) = create_temp_file(&dir, default)?;
         Ok(TempFile {
             dir: dir.into(),
@@ -161,7 +158,7 @@ impl OutputDir {
         let digest = Digest(*blake3::hash(target).as_bytes());
         let last = self
             .places
-            .choose((dir.as_fd(), &last), &path, (task, digest))?;
+            .choose(dir.as_fd(), &last, &path, (task, digest))?;
         let temp_name = random_name();
         rustix::fs::symlinkat(target, &dir, &temp_name)?;
         let renamed = renameat(&dir, &temp_name, &dir, &*last);
@@ -291,7 +288,7 @@ impl Draft for TempFile {
         let id = (self.task, Digest(*self.hasher.finalize().as_bytes()));
         let name = self
             .places
-            .choose((self.dir.as_fd(), self.name.as_bytes()), &self.path, id)?;
+            .choose(self.dir.as_fd(), self.name.as_bytes(), &self.path, id)?;
         Ok(renameat(&self.dir, &self.temp_name, &self.dir, &*name)?)
     }
 }

@@ -102,13 +102,14 @@ impl KnownVariables<'_> {
 
     /// Returns a word with a star for each unknown part, if the rest of it looks like a path.
     fn pattern_of(&mut self, word: &Word) -> Option<String> {
-        let text = match word.parts.contains(&DOLLAR) {
-            true => text_of(self.fill(word, &[vec![STAR]]).first()?),
+        let text = if word.parts.contains(&DOLLAR) {
+            text_of(self.fill(word, &[vec![STAR]]).first()?)
+        } else {
             // It follows the output of a command, as in `$(dirname x)/*.fq`.
-            false => format!(
+            format!(
                 "*{}",
                 Some(text_of(&word.parts)).filter(|it| it.starts_with('/'))?
-            ),
+            )
         };
         let is_path = text.contains(['.', '/']) && text.contains(char::is_alphanumeric);
         is_path.then(|| text.replace("**", "*"))
@@ -181,9 +182,12 @@ fn apply(operation: &str, value: &Value) -> Option<Value> {
         Some(operand) => (true, operand),
         None => (false, operand),
     };
-    let split = |at: &str, is_last: bool| match is_last {
-        true => text.rsplit_once(at),
-        false => text.split_once(at),
+    let split = |at: &str, is_last: bool| {
+        if is_last {
+            text.rsplit_once(at)
+        } else {
+            text.split_once(at)
+        }
     };
     let result = match (
         operator,
@@ -201,9 +205,10 @@ fn apply(operation: &str, value: &Value) -> Option<Value> {
         _ => return None,
     };
     // The values of a loop over a wildcard stay wildcards.
-    Some(match value.contains(&WordPart::Bare('*')) {
-        true => result.chars().map(WordPart::Bare).collect(),
-        false => quoted(result),
+    Some(if value.contains(&WordPart::Bare('*')) {
+        result.chars().map(WordPart::Bare).collect()
+    } else {
+        quoted(result)
     })
 }
 
@@ -254,9 +259,10 @@ mod tests {
                 "${v#*.}",
             ] {
                 let print = format!("printf '%s\\n' \"{word}\"");
-                let line = match start.starts_with("for") {
-                    true => format!("{start}; do {print}; done"),
-                    false => format!("{start}; {print}"),
+                let line = if start.starts_with("for") {
+                    format!("{start}; do {print}; done")
+                } else {
+                    format!("{start}; {print}")
                 };
                 let printed = Command::new("bash").args(["-c", &line]).output().unwrap();
                 let script = Script::read(&Vec::from_iter(line.chars().map(Token::Character)));

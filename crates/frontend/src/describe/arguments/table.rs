@@ -94,7 +94,7 @@ pub fn read_table(
     options: &TableOptions,
     used_names: &[&str],
 ) -> Result<(Group, Vec<String>), InvalidArguments> {
-    let (layout, warnings) = read((file, text), options, Purpose::Arguments(used_names))?;
+    let (layout, warnings) = read(file, text, options, Purpose::Arguments(used_names))?;
     let encode =
         |record: &Record, at: usize| os_text::encode(record.text(at).as_bytes()).into_owned();
     let column = |at| Column::Listed {
@@ -115,11 +115,7 @@ pub fn read_measurements(
     file: &str,
     text: &str,
 ) -> Result<(String, Vec<String>), InvalidArguments> {
-    let (layout, warnings) = read(
-        (file, text),
-        &TableOptions::default(),
-        Purpose::Measurements,
-    )?;
+    let (layout, warnings) = read(file, text, &TableOptions::default(), Purpose::Measurements)?;
     let mut plain = csv::WriterBuilder::new()
         .flexible(true)
         .from_writer(Vec::new());
@@ -132,7 +128,8 @@ pub fn read_measurements(
 }
 
 fn read(
-    (file, text): (&str, &str),
+    file: &str,
+    text: &str,
     options: &TableOptions,
     purpose: Purpose<'_>,
 ) -> Result<(Layout, Vec<String>), InvalidArguments> {

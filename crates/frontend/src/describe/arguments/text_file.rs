@@ -47,13 +47,14 @@ pub(super) fn decode_table(text: &str) -> Result<String, usize> {
     let is_high = |at: usize| bytes.get(at).is_some_and(|byte| !byte.is_ascii());
     let stands_alone = |at: usize| !is_high(at + 1) && (at == 0 || !is_high(at - 1));
     let is_latin = (0..bytes.len()).all(|at| !is_high(at) || stands_alone(at));
-    match is_latin {
-        true => Ok(WINDOWS_1252.decode(bytes).0.into_owned()),
-        false => Err(bytes[..valid_up_to]
+    if is_latin {
+        Ok(WINDOWS_1252.decode(bytes).0.into_owned())
+    } else {
+        Err(bytes[..valid_up_to]
             .iter()
             .filter(|byte| **byte == b'\n')
             .count()
-            + 1),
+            + 1)
     }
 }
 

@@ -79,7 +79,7 @@ impl LocalEntries {
             .unwrap_or_else(PoisonError::into_inner);
         if *known
             .entry(path)
-            .or_insert_with_key(|path| is_small(vec![path.clone()], (0, 0)))
+            .or_insert_with_key(|path| is_small(vec![path.clone()], 0, 0))
         {
             LocalEntry::GoesAlong
         } else {
@@ -98,7 +98,7 @@ pub(super) fn is_within_limit(paths: &[String]) -> bool {
         .map(|it| local_path(it))
         .partition(|it| it.is_dir());
     let bytes = files.iter().flat_map(fs::metadata).map(|it| it.len()).sum();
-    bytes <= DIRECTORY_BYTES_MAX && is_small(directories, (bytes, paths.len() as u64))
+    bytes <= DIRECTORY_BYTES_MAX && is_small(directories, bytes, paths.len() as u64)
 }
 
 /// Returns the words for an amount above the limit.
@@ -111,7 +111,7 @@ pub(super) fn describe_limit() -> String {
 
 /// Returns whether directories are within the limits, beside so many bytes and files. Counts no
 /// more than it has to.
-fn is_small(mut pending: Vec<PathBuf>, (mut bytes, mut files): (u64, u64)) -> bool {
+fn is_small(mut pending: Vec<PathBuf>, mut bytes: u64, mut files: u64) -> bool {
     while let Some(path) = pending.pop() {
         for entry in fs::read_dir(path).into_iter().flatten().flatten() {
             let Ok(found) = entry.metadata() else {

@@ -64,9 +64,10 @@ impl GeneratedFiles {
         }
         let mut now = blake3::Hasher::new();
         now.update_reader(File::open(path)?.take(bytes))?;
-        match now.finalize() == hasher.finalize() && contents.limit() == 0 {
-            true => Ok(copy_path),
-            false => Err(io::Error::other("it changes while it is read")),
+        if now.finalize() == hasher.finalize() && contents.limit() == 0 {
+            Ok(copy_path)
+        } else {
+            Err(io::Error::other("it changes while it is read"))
         }
     }
 

@@ -56,9 +56,10 @@ pub fn start(args: &StartArgs) -> Result<(), CommandError> {
         name: args.name.clone(),
         join: args.join.clone(),
         waits_to_be_added: args.wait,
-        known: match args.new {
-            true => Vec::new(),
-            false => known_replicas(&args.daemon.keys_dir()?),
+        known: if args.new {
+            Vec::new()
+        } else {
+            known_replicas(&args.daemon.keys_dir()?)
         },
         advertise: args.advertise.clone(),
         http: args.http,

@@ -34,12 +34,11 @@ impl StreamPaths {
     /// foreground job.
     pub fn of_this_process(scratch: &Path) -> Result<StreamPaths, CommandError> {
         let of = |number| format!("/proc/{}/fd/{number}", std::process::id());
-        let (stdin, pipe) = match io::stdin().is_terminal() || is_socket(io::stdin()) {
-            true => {
-                let (path, pipe) = forward_stdin(scratch)?;
-                (path, Some(pipe))
-            }
-            false => (of(0), None),
+        let (stdin, pipe) = if io::stdin().is_terminal() || is_socket(io::stdin()) {
+            let (path, pipe) = forward_stdin(scratch)?;
+            (path, Some(pipe))
+        } else {
+            (of(0), None)
         };
         let mut paths = vec![stdin];
         let mut relays = Vec::new();

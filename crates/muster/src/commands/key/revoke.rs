@@ -95,7 +95,7 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
             };
         }
         for (project, address) in spread.masters().filter(|_| !people.is_empty()) {
-            if let Err(error) = offer_to_cancel((project, address), &people, args).await {
+            if let Err(error) = offer_to_cancel(project, address, &people, args).await {
                 eprintln!("muster: their tasks in project {project} are not known: {error}");
                 code = if args.cancel_tasks {
                     ExitCode::Failed
@@ -109,7 +109,8 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
 }
 
 async fn offer_to_cancel(
-    (project, address): (&str, SocketAddr),
+    project: &str,
+    address: SocketAddr,
     people: &[&str],
     args: &RevokeArgs,
 ) -> Result<(), CommandError> {

@@ -211,9 +211,10 @@ impl MakeflowArgs {
 
     /// The number of times that a failed rule is tried again.
     fn retries(&self) -> u16 {
-        match self.retry {
-            true => self.retry_count.max(5),
-            false => self.retry_count,
+        if self.retry {
+            self.retry_count.max(5)
+        } else {
+            self.retry_count
         }
     }
 

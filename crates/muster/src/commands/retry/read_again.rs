@@ -73,8 +73,7 @@ impl Retry<'_> {
         };
         let (_marker, in_place) = args.tasks.mark_directory(MarkerLifetime::Queue)?.unzip();
         let mut spec = args.spec(in_place);
-        let Some(context) = self.context_of((submit, tasks[0].task), (&args, &spec), reading)?
-        else {
+        let Some(context) = self.context_of(submit, tasks[0].task, &args, &spec, reading)? else {
             return Ok(NewNumbers::new());
         };
         spec.settings.environment.clone_from(&context.environment);
@@ -95,8 +94,10 @@ impl Retry<'_> {
         ensemble.wait_for(dependencies)?;
         let submission = Submission::new(
             &args,
-            (&spec, &ensemble),
-            (self.name, context),
+            &spec,
+            &ensemble,
+            self.name,
+            context,
             submit.arguments.clone(),
         )?;
         let mut records = self.records.borrow_mut();
@@ -140,8 +141,10 @@ impl Retry<'_> {
     /// Returns what the arguments of the submit of `task` meant, unless that is unknown.
     fn context_of(
         &self,
-        (submit, task): (&RememberedSubmit, TaskId),
-        (args, spec): (&SubmitArgs, &EnsembleSpec),
+        submit: &RememberedSubmit,
+        task: TaskId,
+        args: &SubmitArgs,
+        spec: &EnsembleSpec,
         reading: Reading<'_>,
     ) -> Result<Option<SubmitContext>, CommandError> {
         Ok(match (&submit.context, reading) {
@@ -182,7 +185,7 @@ impl Retry<'_> {
                 }
             }
         };
-        let sent = submit_ensemble(self.client, (&ensemble, options), stop.subscribe(), sender);
+        let sent = submit_ensemble(self.client, &ensemble, options, stop.subscribe(), sender);
         tokio::join!(sent, drop_unreadable).0?;
         Ok(read)
     }

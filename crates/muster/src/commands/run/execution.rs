@@ -151,7 +151,8 @@ impl Execution<'_> {
         };
         let feeding = submit_windowed(
             client,
-            (&ensemble, options),
+            &ensemble,
+            options,
             stop.subscribe(),
             sender,
             self.window.subscribe(),

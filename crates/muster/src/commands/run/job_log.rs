@@ -92,9 +92,10 @@ impl JobLogPath {
         }
         let mut options = OpenOptions::new();
         options.create(true);
-        match is_named && resumed == Resumed::Nothing {
-            true => options.write(true).truncate(true),
-            false => options.append(true),
+        if is_named && resumed == Resumed::Nothing {
+            options.write(true).truncate(true)
+        } else {
+            options.append(true)
         };
         let mut file = options.open(&path).map_err(failed)?;
         if file.metadata().map_err(failed)?.len() == 0 {

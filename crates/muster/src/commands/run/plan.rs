@@ -48,8 +48,10 @@ impl Plan {
     /// The job log cannot be read, or another command is running some of the tasks.
     pub fn leave_out_kept(
         &mut self,
-        (ensemble, output_dir): (&mut Ensemble, &PlaceholderText),
-        (earlier, job_log): (&EarlierRuns, &JobLogPath),
+        ensemble: &mut Ensemble,
+        output_dir: &PlaceholderText,
+        earlier: &EarlierRuns,
+        job_log: &JobLogPath,
         resumed: Resumed,
     ) -> Result<(), FileError> {
         let logged = job_log.read(ensemble)?;
@@ -57,7 +59,7 @@ impl Plan {
         let (mut kept, mut changed) = (BTreeSet::new(), BTreeSet::new());
         for &at in BTreeSet::from_iter(recorded.keys().chain(logged.keys())) {
             let state =
-                match find_end(ensemble, at, (earlier, &recorded), (job_log, &logged)) {
+                match find_end(ensemble, at, earlier, &recorded, job_log, &logged) {
                     KnownEnd::Plain(EarlierTask::Succeeded)
                         if ensemble.lacks_output(at, output_dir) =>
                     {
@@ -144,8 +146,10 @@ enum KnownEnd<'a> {
 fn find_end<'a>(
     ensemble: &Ensemble,
     at: u64,
-    (earlier, recorded): (&EarlierRuns, &RecordedEnds<'a>),
-    (job_log, logged): (&JobLogPath, &LoggedEnds),
+    earlier: &EarlierRuns,
+    recorded: &RecordedEnds<'a>,
+    job_log: &JobLogPath,
+    logged: &LoggedEnds,
 ) -> KnownEnd<'a> {
     let entry = recorded.get(&at);
     let success = entry

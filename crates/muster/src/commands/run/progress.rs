@@ -45,12 +45,13 @@ impl Progress {
     /// Makes a display for standard error: bars if it is a terminal, lines if not.
     pub fn detect(clock: Clock) -> Progress {
         let dumb = env::var_os("TERM").is_some_and(|term| term == "dumb");
-        let style = match io::stderr().is_terminal() && !dumb {
-            true => Style::Bars {
+        let style = if io::stderr().is_terminal() && !dumb {
+            Style::Bars {
                 drawn: 0,
                 lines: Vec::new(),
-            },
-            false => Style::Lines,
+            }
+        } else {
+            Style::Lines
         };
         Progress::new(clock, style)
     }
@@ -97,9 +98,10 @@ impl Progress {
     pub fn show(&mut self, tally: &Tally, sent_bytes: u64) {
         let now = self.clock.now();
         let is_sending = std::mem::replace(&mut self.sent_bytes, sent_bytes) < sent_bytes;
-        let sent = match is_sending && sent_bytes >= SENT_SHOWN_MIN {
-            true => format!("  sending files: {}", amounts::bytes(sent_bytes as f64)),
-            false => String::new(),
+        let sent = if is_sending && sent_bytes >= SENT_SHOWN_MIN {
+            format!("  sending files: {}", amounts::bytes(sent_bytes as f64))
+        } else {
+            String::new()
         };
         let text = match &mut self.style {
             Style::Silent => return,

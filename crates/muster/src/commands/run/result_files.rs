@@ -37,21 +37,20 @@ impl ResultFiles {
         durability: Durability,
     ) -> Result<(), FileError> {
         let place = local_path(&ensemble.fill(&self.place, row));
-        let [stdout, stderr, number] = match self.place.has_placeholders() {
-            true => ["", ".err", ".seq"].map(|end| {
+        let [stdout, stderr, number] = if self.place.has_placeholders() {
+            ["", ".err", ".seq"].map(|end| {
                 let mut path = place.clone().into_os_string();
                 path.push(end);
                 PathBuf::from(path)
-            }),
-            false => {
-                let arguments = ensemble.named_arguments_of(row);
-                let parts = arguments.iter().flat_map(|(name, value)| [name, value]);
-                let number = ensemble.number_of(row);
-                let dir = parts.fold(place, |dir, part| {
-                    dir.join(local_path(&component(part, number)))
-                });
-                ["stdout", "stderr", "seq"].map(|name| dir.join(name))
-            }
+            })
+        } else {
+            let arguments = ensemble.named_arguments_of(row);
+            let parts = arguments.iter().flat_map(|(name, value)| [name, value]);
+            let number = ensemble.number_of(row);
+            let dir = parts.fold(place, |dir, part| {
+                dir.join(local_path(&component(part, number)))
+            });
+            ["stdout", "stderr", "seq"].map(|name| dir.join(name))
         };
         write_stream(&stdout, &written.stdout, durability)?;
         write_stream(&stderr, &written.stderr, durability)?;

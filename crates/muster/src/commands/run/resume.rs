@@ -39,8 +39,11 @@ pub struct Resumption {
 /// # Errors
 /// The master cannot be reached, or a file that all tasks need cannot be read.
 pub async fn begin(
-    (client, name): (&Client, &str),
-    (job_log, resumed, takes_up): (&JobLog, Resumed, bool),
+    client: &Client,
+    name: &str,
+    job_log: &JobLog,
+    resumed: Resumed,
+    takes_up: bool,
     mut ensemble: Ensemble,
 ) -> Result<(Ensemble, Resumption), CommandError> {
     let Some(key) = job_log.submit_key() else {

@@ -169,15 +169,17 @@ pub fn align(args: &AlignArgs) -> Result<ExitCode, CommandError> {
         .transpose()?;
     let extra = args.extra.as_deref().unwrap_or_default();
     let words = shlex::split(extra).unwrap_or_default();
-    let options = match args.extra.is_some() && program.is_none() {
-        true => KernelLine::parse_from(["sand_align_kernel".to_owned()].into_iter().chain(words))
+    let options = if args.extra.is_some() && program.is_none() {
+        KernelLine::parse_from(["sand_align_kernel".to_owned()].into_iter().chain(words))
             .args
-            .options(),
-        false => args.options.clone(),
+            .options()
+    } else {
+        args.options.clone()
     };
-    let words = match program.is_some() {
-        true => extra.to_owned(),
-        false => options.words(),
+    let words = if program.is_some() {
+        extra.to_owned()
+    } else {
+        options.words()
     };
     let options = AlignOptions {
         pairs: pairs.clone(),

@@ -31,9 +31,10 @@ pub fn remove(definition: &Definition) -> Result<(), CommandError> {
     }
     let before = read()?;
     let after = without(&before, definition);
-    match after == before {
-        true => Ok(()),
-        false => write(&after),
+    if after == before {
+        Ok(())
+    } else {
+        write(&after)
     }
 }
 
@@ -63,9 +64,10 @@ fn without(table: &str, definition: &Definition) -> String {
 fn read() -> Result<String, CommandError> {
     let output = Command::new("crontab").arg("-l").output();
     let output = output.map_err(DaemonError::System)?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Ok(String::new()),
+    if output.status.success() {
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    } else {
+        Ok(String::new())
     }
 }
 

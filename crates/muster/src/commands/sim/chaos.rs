@@ -46,9 +46,10 @@ pub fn run(args: &ChaosArgs) -> Result<ExitCode, CommandError> {
         run_and_print(seeds, args)?
     };
     let wall_s = clock.now().since(begun).as_secs_f64();
-    print(&match args.json {
-        true => as_json(&report, wall_s)?,
-        false => summary(&report, wall_s),
+    print(&if args.json {
+        as_json(&report, wall_s)?
+    } else {
+        summary(&report, wall_s)
     })?;
     Ok(if report.failures.is_empty() {
         ExitCode::Success

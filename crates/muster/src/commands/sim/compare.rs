@@ -63,9 +63,10 @@ pub fn run(args: &CompareArgs) -> Result<ExitCode, CommandError> {
         run.push(entry.side(args.seed, args.seeds)?);
     }
     let comparison = Comparison::new(run);
-    let text = match args.json {
-        true => comparison.json() + "\n",
-        false => comparison.text(),
+    let text = if args.json {
+        comparison.json() + "\n"
+    } else {
+        comparison.text()
     };
     print(&text)?;
     files.write(|| comparison.page(), Vec::new, Vec::new)?;

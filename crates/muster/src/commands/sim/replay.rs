@@ -58,11 +58,10 @@ pub fn run_time(args: &ReplayArgs) -> Result<ExitCode, CommandError> {
     let run_time = read_journal(&journal_dir(&args.journal))?;
     let statistics = RunStatistics::of(&run_time);
     let workers = AssumedWorkers::of(&run_time, args.workers_per_site, args.cores);
-    print(&match args.json {
-        true => statistics_line(&statistics, &run_time),
-        false => {
-            escape_lines(&(NO_TIMES.to_owned() + &statistics.text() + &assumptions(&workers, args)))
-        }
+    print(&if args.json {
+        statistics_line(&statistics, &run_time)
+    } else {
+        escape_lines(&(NO_TIMES.to_owned() + &statistics.text() + &assumptions(&workers, args)))
     })?;
     let mut reports = Vec::new();
     for set in &settings {

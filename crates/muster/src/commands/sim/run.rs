@@ -113,9 +113,10 @@ pub fn seeds(first: u64, count: u64) -> impl Iterator<Item = u64> {
 }
 
 fn report_run(args: &RunArgs, report: &RunReport) -> Result<ExitCode, CommandError> {
-    let text = match args.json {
-        true => json_line(report)?,
-        false => simulation::text(report),
+    let text = if args.json {
+        json_line(report)?
+    } else {
+        simulation::text(report)
     };
     print(&text)?;
     args.files.write(

@@ -92,15 +92,17 @@ pub fn run(args: &ValidateArgs) -> Result<ExitCode, CommandError> {
         let workload = Workload::new(kind, args.tasks, args.seed);
         eprintln!("muster: {}: {}", kind.name(), workload.description());
         let result = runtime.block_on(both(args, &scratch, &workload, &host))?;
-        print(&match args.json {
-            true => line(&result, &host)?,
-            false => result.text() + "\n",
+        print(&if args.json {
+            line(&result, &host)?
+        } else {
+            result.text() + "\n"
         })?;
         is_near &= result.is_near();
     }
-    Ok(match is_near {
-        true => ExitCode::Success,
-        false => ExitCode::Failed,
+    Ok(if is_near {
+        ExitCode::Success
+    } else {
+        ExitCode::Failed
     })
 }
 

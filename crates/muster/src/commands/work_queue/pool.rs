@@ -57,12 +57,10 @@ pub fn keep_pool(
     let mut definition = definition(
         args,
         sizes,
-        (
-            system,
-            &format!(
-                "{:06x}",
-                (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff
-            ),
+        system,
+        &format!(
+            "{:06x}",
+            (wall_ms() ^ u64::from(std::process::id()) << 8) & 0xff_ffff
         ),
     );
     if let Err(refusal) = definition.check_options() {
@@ -101,7 +99,8 @@ pub fn keep_pool(
 fn definition(
     args: &WorkQueueFactoryArgs,
     sizes: &FactorySizes,
-    (system, id): (BatchSystem, &str),
+    system: BatchSystem,
+    id: &str,
 ) -> Definition {
     let count = |workers: u64| u32::try_from(workers).unwrap_or(u32::MAX);
     let options = args.batch_options.as_deref().unwrap_or_default();
@@ -156,9 +155,10 @@ async fn address_for_nodes(address: SocketAddr, keys: &Path) -> SocketAddr {
     let Some(outside) = known.and_then(|known| known.parse().ok()) else {
         return address;
     };
-    match address.ip().is_loopback() && connect(outside, Role::Master, keys).await.is_ok() {
-        true => outside,
-        false => address,
+    if address.ip().is_loopback() && connect(outside, Role::Master, keys).await.is_ok() {
+        outside
+    } else {
+        address
     }
 }
 
@@ -178,7 +178,7 @@ async fn follow(
     {
         tokio::time::sleep(INTERVAL).await;
         sizes.follow(args.config_file.as_deref());
-        let wanted = self::definition(args, &sizes, (known.system.clone(), &known.id));
+        let wanted = self::definition(args, &sizes, known.system.clone(), &known.id);
         if wanted != known {
             dir.define(&wanted)?;
             known = wanted;

@@ -102,7 +102,7 @@ impl Connection {
                 self.check_standby(&host, master)
                     .await
                     .map_err(Failure::Refused)?;
-                return self.mirror(host, position, (sending, receiving)).await;
+                return self.mirror(host, position, sending, receiving).await;
             }
             (Request::Identify, Role::Foreman) => return self.identify(sending, receiving).await,
             (Request::Backup, Role::User) => return self.backup(sending).await,
@@ -252,7 +252,8 @@ impl Connection {
         &self,
         host: String,
         position: Option<MirrorPosition>,
-        (sending, receiving): (&mut SendStream, &mut RecvStream),
+        sending: &mut SendStream,
+        receiving: &mut RecvStream,
     ) -> Result<(), Failure> {
         let (context, link) = (&self.context, self.id);
         let (orders, mut ordered) = mpsc::unbounded_channel();

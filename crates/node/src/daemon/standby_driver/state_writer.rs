@@ -63,7 +63,7 @@ impl StateWriter {
     ) -> io::Result<()> {
         match item {
             Item::Settings(settings) => settings::save(&self.dir, &settings),
-            Item::File { digest, bytes } => self.store_file((digest, bytes), items, on_part),
+            Item::File { digest, bytes } => self.store_file(digest, bytes, items, on_part),
             Item::Forget(digest) => self
                 .store
                 .remove(digest)
@@ -114,7 +114,8 @@ impl StateWriter {
 
     fn store_file(
         &self,
-        (digest, bytes): (Digest, u64),
+        digest: Digest,
+        bytes: u64,
         items: &mut ItemReader<impl Read>,
         on_part: &dyn Fn(),
     ) -> io::Result<()> {

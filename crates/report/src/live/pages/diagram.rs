@@ -28,7 +28,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
     for ((from, to), (start, class, running)) in edges(federation, &corners, project_corner) {
         values.push([from.to_owned(), to.to_owned(), count(running)]);
         let is_silent = federation.sites[to].summary.is_silent;
-        elements.push(edge((start, corners[to]), &class, running, is_silent));
+        elements.push(edge(start, corners[to], &class, running, is_silent));
     }
     for (row, project) in federation.projects.iter().enumerate().take(BOXES_MAX) {
         let (phases, standby) = (project.phases(), &project.overview.status.standby);
@@ -55,7 +55,7 @@ pub(super) fn diagram(federation: &Federation<'_>, warnings: &BTreeSet<Warning>)
             is_warned(Subject::Project(project.name.clone())),
         );
         elements.push(node(corner, &lines, warned));
-        elements.push(rectangle(&hue(row), corner, (6.0, BOX_HEIGHT_PX)));
+        elements.push(rectangle(&hue(row), corner, 6.0, BOX_HEIGHT_PX));
     }
     for (name, corner) in &corners {
         let (site, warned) = (
@@ -147,7 +147,7 @@ fn edges<'a>(
     edges
 }
 
-fn edge((from, to): (Corner, Corner), class: &str, running: u64, is_silent: bool) -> Markup {
+fn edge(from: Corner, to: Corner, class: &str, running: u64, is_silent: bool) -> Markup {
     let (x0, y0) = (from.0 + BOX_WIDTH_PX, from.1 + BOX_HEIGHT_PX / 2.0);
     // Two sites of the last column are joined on their right.
     let x1 = if from.0 < to.0 { to.0 } else { x0 };
@@ -178,7 +178,7 @@ fn site_node(corner: Corner, site: &Site<'_>, is_warned: bool) -> Markup {
         format!("{} {noun}, {used} of {all} cores", count(summary.workers))
     };
     let (width, mut left, top) = (BOX_WIDTH_PX - 32.0, corner.0 + 16.0, corner.1 + 53.0);
-    let track = rectangle("track", (left, top), (width, 10.0));
+    let track = rectangle("track", (left, top), width, 10.0);
     let end = left + width;
     let parts = site.shares.iter().map(|part| {
         let part_width = (width * share(part.load.cores_milli as f64, summary.cores_milli as f64))
@@ -187,7 +187,8 @@ fn site_node(corner: Corner, site: &Site<'_>, is_warned: bool) -> Markup {
         rectangle(
             &hue(part.project),
             (left - part_width, top),
-            (part_width, 10.0),
+            part_width,
+            10.0,
         )
     });
     all([
@@ -206,10 +207,11 @@ fn replica_row(replicas: &[(String, Option<&str>)]) -> Markup {
             "node warned"
         };
         all([
-            rectangle(class, (left, top), (184.0, 52.0)),
-            label((left + 12.0, top + 22.0), "direct", &shorten(name, 20)),
+            rectangle(class, (left, top), 184.0, 52.0),
+            label(left + 12.0, top + 22.0, "direct", &shorten(name, 20)),
             label(
-                (left + 12.0, top + 41.0),
+                left + 12.0,
+                top + 41.0,
                 "tick",
                 role.unwrap_or("not reached"),
             ),
@@ -229,27 +231,29 @@ fn node(corner: Corner, lines: &[String], is_warned: bool) -> Markup {
             ("tick", 36)
         };
         label(
-            (corner.0 + 16.0, corner.1 + 23.0 + 20.0 * row as f64),
+            corner.0 + 16.0,
+            corner.1 + 23.0 + 20.0 * row as f64,
             class,
             &shorten(line, letters),
         )
     });
     let mark = is_warned.then(|| {
         label(
-            (corner.0 + BOX_WIDTH_PX - 18.0, corner.1 + 23.0),
+            corner.0 + BOX_WIDTH_PX - 18.0,
+            corner.1 + 23.0,
             "warning",
             "!",
         )
     });
-    let frame = rectangle(class, corner, (BOX_WIDTH_PX, BOX_HEIGHT_PX));
+    let frame = rectangle(class, corner, BOX_WIDTH_PX, BOX_HEIGHT_PX);
     all([frame].into_iter().chain(lines).chain(mark))
 }
 
 fn heading((left, top): Corner, words: &str) -> Markup {
-    label((left, top - 10.0), "tick", words)
+    label(left, top - 10.0, "tick", words)
 }
 
-fn label((x, y): (f64, f64), class: &str, words: &str) -> Markup {
+fn label(x: f64, y: f64, class: &str, words: &str) -> Markup {
     tag("text")
         .with("class", class)
         .at("x", x)
@@ -257,7 +261,7 @@ fn label((x, y): (f64, f64), class: &str, words: &str) -> Markup {
         .text(words)
 }
 
-fn rectangle(class: &str, (x, y): Corner, (width, height): (f64, f64)) -> Markup {
+fn rectangle(class: &str, (x, y): Corner, width: f64, height: f64) -> Markup {
     let shape = tag("rect").with("class", class).at("x", x).at("y", y);
     shape
         .at("width", width)

@@ -164,7 +164,8 @@ impl TaskChoice {
             search_form(
                 "tasks",
                 &kept,
-                ("Site, worker, category, command or error", &self.words),
+                "Site, worker, category, command or error",
+                &self.words,
             ),
             limits.unwrap_or_default(),
         ])

@@ -72,7 +72,8 @@ pub fn workers(choice: &WorkerChoice, page: &WorkerPage) -> Markup {
         search_form(
             "workers",
             &[("site", &choice.site)],
-            ("Site, name, host or batch job", &choice.words),
+            "Site, name, host or batch job",
+            &choice.words,
         ),
         all(page.notes.iter().map(|note| alert(note))),
         table.html(),

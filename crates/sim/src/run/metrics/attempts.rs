@@ -247,7 +247,8 @@ impl AttemptMetrics {
         &mut self,
         now: Time,
         attempt: AttemptId,
-        (cores_milli, groups): (u32, RunGroups),
+        cores_milli: u32,
+        groups: RunGroups,
     ) {
         let run = RunUnderWay {
             since: now,
@@ -299,9 +300,10 @@ impl AttemptMetrics {
                 && let Some(open) = self.find_attempt(attempt)
             {
                 let is_returned = *loss == Loss::Evicted && open.groups.is_none();
-                let cause = match is_returned {
-                    true => LossCause::Returned,
-                    false => LossCause::Reported(*loss),
+                let cause = if is_returned {
+                    LossCause::Returned
+                } else {
+                    LossCause::Reported(*loss)
                 };
                 open.cause = open.cause.or(leaves).or(Some(cause));
             }

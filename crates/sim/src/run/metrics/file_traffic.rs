@@ -44,7 +44,8 @@ impl FileTraffic {
     /// Counts a file that arrived at an actor of this `level`.
     pub fn file_arrived(
         &mut self,
-        (digest, bytes): (Digest, u64),
+        digest: Digest,
+        bytes: u64,
         level: ActorLevel,
         from_above: bool,
     ) {

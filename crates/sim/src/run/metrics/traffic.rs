@@ -51,9 +51,10 @@ impl Traffic {
     pub fn count_message(&mut self, (from, to): (u16, u16), bytes: usize) {
         let down = from <= to;
         let pair = self.link_report(from, to);
-        let (messages, sum) = match down {
-            true => (&mut pair.messages_down, &mut pair.bytes_down),
-            false => (&mut pair.messages_up, &mut pair.bytes_up),
+        let (messages, sum) = if down {
+            (&mut pair.messages_down, &mut pair.bytes_down)
+        } else {
+            (&mut pair.messages_up, &mut pair.bytes_up)
         };
         *messages += 1;
         *sum += bytes as u64;
@@ -62,9 +63,10 @@ impl Traffic {
     pub fn count_file(&mut self, (from, to): (u16, u16), bytes: u64) {
         let down = from <= to;
         let pair = self.link_report(from, to);
-        match down {
-            true => pair.files_down += bytes,
-            false => pair.files_up += bytes,
+        if down {
+            pair.files_down += bytes;
+        } else {
+            pair.files_up += bytes;
         }
     }
 

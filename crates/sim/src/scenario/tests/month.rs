@@ -137,14 +137,14 @@ impl<'s> Month<'s> {
             }
             Due::Done { pilot, run } if self.pilots[pilot].runs == run => {
                 let (task, since) = self.pilots[pilot].task.take().unwrap();
-                match self
+                if self
                     .rng
                     .permille((self.work.failure_probability * 1e3) as u64)
                 {
-                    true => self.again.push(task),
-                    false => self
-                        .minutes
-                        .push(self.now.since(since).as_secs_f64() / 60.0),
+                    self.again.push(task)
+                } else {
+                    self.minutes
+                        .push(self.now.since(since).as_secs_f64() / 60.0)
                 }
                 self.assign(pilot);
             }

@@ -58,9 +58,10 @@ fn a_crash_at_any_step_leaves_the_old_records_or_the_new() {
             "only the removal of leftovers may fail unnoticed"
         );
         let records = replayed(dir.path());
-        match records == numbered(&NEW, 5) {
-            true => seen[1] += 1,
-            false => seen[0] += usize::from(records == numbered(&OLD, 1)),
+        if records == numbered(&NEW, 5) {
+            seen[1] += 1;
+        } else {
+            seen[0] += usize::from(records == numbered(&OLD, 1));
         }
         assert_eq!(
             seen[0] + seen[1],

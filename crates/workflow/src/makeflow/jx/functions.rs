@@ -155,9 +155,10 @@ impl Evaluator<'_> {
 /// Says why there is no result.
 fn mismatch(name: &str, values: &[Value]) -> String {
     let kinds: Vec<&str> = values.iter().map(kind_of).collect();
-    match FUNCTIONS.contains(&name) {
-        true => format!("{name} cannot take {}", kinds.join(", ")),
-        false => format!("there is no function {name}: {}", FUNCTIONS.join(", ")),
+    if FUNCTIONS.contains(&name) {
+        format!("{name} cannot take {}", kinds.join(", "))
+    } else {
+        format!("there is no function {name}: {}", FUNCTIONS.join(", "))
     }
 }
 

@@ -74,9 +74,10 @@ pub(super) fn parse(text: &str) -> Result<Expression, SyntaxError> {
     };
     let expression = parser.expression()?;
     parser.skip();
-    match parser.at == text.len() {
-        true => Ok(expression),
-        false => Err(parser.error("nothing more is expected here")),
+    if parser.at == text.len() {
+        Ok(expression)
+    } else {
+        Err(parser.error("nothing more is expected here"))
     }
 }
 
@@ -145,9 +146,10 @@ impl Parser<'_> {
     }
 
     fn expect(&mut self, token: &str) -> Result<(), SyntaxError> {
-        match self.take(token) {
-            true => Ok(()),
-            false => Err(self.error(&format!("{token:?} is expected here"))),
+        if self.take(token) {
+            Ok(())
+        } else {
+            Err(self.error(&format!("{token:?} is expected here")))
         }
     }
 
@@ -308,9 +310,10 @@ impl Parser<'_> {
                     "null" => return Ok(Expression::Value(Value::Null)),
                     _ => {}
                 }
-                match self.take("(") {
-                    true => Ok(Expression::Call(at, name, self.arguments()?)),
-                    false => Ok(Expression::Name(at, name)),
+                if self.take("(") {
+                    Ok(Expression::Call(at, name, self.arguments()?))
+                } else {
+                    Ok(Expression::Name(at, name))
                 }
             }
             _ => Err(self.error("a value is expected here")),
