@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::daemon::Daemon;
-use crate::fixture::Fixture;
+use crate::fixture::{Fixture, finished};
 use crate::wait::{SOON, until_true};
 
 /// A length that no file of Muster's own has.
@@ -164,6 +164,19 @@ fn a_resume_repeats_a_task_whose_output_a_power_cut_has_damaged() {
         fixture.run(line, SOON).ended_with(0);
         assert_eq!(fixture.read("out"), "whole\n");
     }
+}
+
+#[test]
+fn the_temporary_directory_of_a_task_outlasts_a_logout() {
+    let fixture = Fixture::new();
+    let runtime = tempfile::tempdir_in("/tmp").expect("a directory");
+    let line = format!(
+        "run 'rm -r {}; touch $TMPDIR/part'",
+        runtime.path().display()
+    );
+    let mut command = fixture.muster(line);
+    command.env("XDG_RUNTIME_DIR", runtime.path());
+    finished(command, SOON).ended_with(0);
 }
 
 fn await_outcomes(fixture: &Fixture, count: u64) {

@@ -16,7 +16,8 @@ impl ShortLink {
     /// Finds a short path for `target`; its own if no link can be made.
     pub fn create(target: &Path) -> Self {
         let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
-        let bases = runtime.into_iter().chain([PathBuf::from("/tmp")]);
+        // The runtime directory comes last, because systemd removes it at the last logout.
+        let bases = [PathBuf::from("/tmp")].into_iter().chain(runtime);
         let mut bases = bases.filter(|base| base.is_absolute() && length(base) <= BASE_BYTES_MAX);
         let link = if length(target) > TARGET_BYTES_MAX {
             bases.find_map(|base| create_link(&base, target).ok())
