@@ -250,10 +250,7 @@ fn a_task_whose_input_exceeds_the_disk_of_a_worker_runs_at_another() {
     let _large = Daemon::worker(&fixture, "large", &address, 1);
     let ran = running.finish(LONG).ended_with(0);
     assert_eq!(ran.stdout, fixture.sum_of("in"));
-    assert!(
-        ran.stderr.contains("lost before: worker's disk full"),
-        "{ran:?}"
-    );
+    assert!(ran.stderr.contains("1 retried"), "{ran:?}");
 }
 
 /// W4, X11: the program ignores write errors, and its outputs together exceed the worker's disk.
@@ -367,7 +364,7 @@ fn a_local_rule_that_fills_its_disk_fails() {
     let Some(_disk) = Disk::mount_or_skip(fixture.work(), 4) else {
         return;
     };
-    fixture.write("Makeflow", "a:\n\tyes > a; true\n");
+    fixture.write("Makeflow", "a:\n\tyes > a 2>&1; true\n");
 
     let ran = fixture.run("makeflow", SOON).ended_with(1);
 

@@ -48,6 +48,17 @@ impl FullDiskTime {
         })
     }
 
+    fn neighbours(&self) -> impl Iterator<Item = PathBuf> {
+        let device = self.dir.metadata().map(|it| it.dev()).ok();
+        let stores = fs::read_dir(&self.neighbours)
+            .into_iter()
+            .flatten()
+            .flatten();
+        stores
+            .map(|it| it.path())
+            .filter(move |store| store.metadata().is_ok_and(|it| Some(it.dev()) == device))
+    }
+
     fn set(&self, error: &io::Error) {
         // By this host's clock, with which it is compared. A file server may have another time.
         let now = UNIX_EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default();
@@ -59,17 +70,14 @@ impl FullDiskTime {
         let _ = self.file.set_times(times);
         // A store that refuses an input by itself has not filled the disk.
         if error.raw_os_error().is_some() {
-            let device = |file: &File| file.metadata().map(|it| it.dev()).ok();
             let mut options = OpenOptions::new();
             options
                 .write(true)
                 .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits() as i32);
-            let stores = fs::read_dir(&self.neighbours)
-                .into_iter()
-                .flatten()
-                .flatten();
-            let notes = stores.flat_map(|store| options.open(store.path().join(FILE_NAME)));
-            for note in notes.filter(|it| device(it) == device(&self.file)) {
+            for note in self
+                .neighbours()
+                .flat_map(|store| options.open(store.join(FILE_NAME)))
+            {
                 let _ = note.set_times(times);
             }
         }
@@ -81,6 +89,11 @@ impl ContentStore {
     pub(crate) fn set_neighbours(&self, dir: &Path) -> io::Result<()> {
         fs::remove_file(&self.full_disk.neighbours).ok();
         std::os::unix::fs::symlink(std::path::absolute(dir)?, &self.full_disk.neighbours)
+    }
+
+    /// Lists the directories of the stores that share this one's host and disk.
+    pub fn neighbours(&self) -> impl Iterator<Item = PathBuf> {
+        self.full_disk.neighbours()
     }
 
     /// Returns the free space of the disk, without a probe.

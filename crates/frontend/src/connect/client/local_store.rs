@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::thread;
 
+use muster_node::driver::CLEAN_REQUEST_FILE;
 use muster_proto::Digest;
 use muster_store::ContentStore;
 use muster_store::content::{BUFFER_BYTES, READ_BYTES};
@@ -114,6 +115,10 @@ fn copy_to_store(
         return Ok(());
     }
     if !store.admits_input(bytes) {
+        // Caches on the master's disk make room while the master waits for it.
+        for neighbour in store.neighbours() {
+            std::fs::File::create_new(neighbour.join(CLEAN_REQUEST_FILE)).ok();
+        }
         return Err(io::ErrorKind::StorageFull.into());
     }
     let piece = bytes.min(READ_BYTES as u64);

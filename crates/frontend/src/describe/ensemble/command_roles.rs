@@ -38,14 +38,17 @@ impl Ensemble {
             INTERPRETERS
                 .contains(&name.trim_end_matches(|it: char| it.is_ascii_digit() || it == '.'))
         };
-        let mut words = self.command_pattern.shared_words();
-        words.retain(|it| !it.text.starts_with('-'));
+        let words = self
+            .command
+            .iter()
+            .flat_map(|it| it.split(|c: char| c.is_whitespace() || ";&|<>()'\"".contains(c)));
+        let words = Vec::from_iter(words.filter(|it| !it.is_empty() && !it.starts_with('-')));
         local_path(path)
             .metadata()
             .is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0)
             || words
                 .windows(2)
-                .any(|it| is_interpreter(&it[0].text) && it[1].text == path)
+                .any(|it| is_interpreter(it[0]) && it[1] == path)
     }
 
     /// Returns the exported variables that the command reads, and the functions of bash that it calls.
