@@ -87,6 +87,13 @@ pub fn parse_span(text: &str) -> Result<Span, InvalidValue> {
     Ok(Span((micros.round() as u64).max(1)))
 }
 
+/// Formats a count with a noun whose plural ends in `s`: `1 task`, `2 tasks`.
+pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    let ending = if count == "1" { "" } else { "s" };
+    format!("{count} {noun}{ending}")
+}
+
 /// The reason why a text is no quantity.
 #[derive(Clone, Debug, PartialEq)]
 pub enum QuantityError {
@@ -250,6 +257,13 @@ fn rate_factor(unit: &str) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_count_of_one_has_the_singular() {
+        assert_eq!(counted(0, "task"), "0 tasks");
+        assert_eq!(counted(1, "task"), "1 task");
+        assert_eq!(counted(21, "task"), "21 tasks");
+    }
 
     #[test]
     fn a_letter_is_a_power_of_1024_unless_a_plain_b_follows() {
