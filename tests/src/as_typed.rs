@@ -133,7 +133,7 @@ fn u1_wildcards_send_what_they_match_except_outputs() {
         printed("--dry-run --files --output {}.all --output-dir out 'cat {}_* > {}.all' ::: s2");
     assert_eq!(
         shown,
-        "bash -c 'cat s2_* > s2.all'\n  # goes along: s2_L1.fq\n  # comes back: s2.all to out/\n"
+        "bash -c 'cat s2_* > s2.all'\n  # sent: s2_L1.fq\n  # returned: s2.all to out/\n"
     );
 }
 
@@ -346,7 +346,7 @@ fn u1_a_missing_program_is_reported_once_with_the_nearest_name() {
             panic!("{ran:?}");
         };
         assert!(
-            line.contains(&format!(" {name}: command not found on ")),
+            line.contains(&format!(" tasks 1-30: {name}: command not found on ")),
             "{line}"
         );
         assert!(

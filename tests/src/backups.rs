@@ -35,7 +35,7 @@ fn a_backup_of_a_running_master_has_its_open_tasks_its_results_and_its_history()
         [3, 1, 1, 2]
     );
     assert!(
-        said.contains("3 submitted, the last is 3; 1 open, 2 ended, 1 with results"),
+        said.contains("3 submitted, the last is 3; 1 open, 2 ended, 1 with undelivered results"),
         "{said}"
     );
     let master = owner.start(

@@ -68,7 +68,7 @@ fn a_campus_joins_and_is_shut_out() {
     let submit = format!("submit --master {address} --keys {keys} true");
     let refused = home.fixture.run(submit, SOON).ended_with(1);
     assert!(
-        refused.stderr.contains("may not do this"),
+        refused.stderr.contains("role does not allow"),
         "{}",
         refused.stderr
     );
@@ -207,7 +207,7 @@ fn people_may_do_what_their_role_says() {
     let spared = run("dave", &format!("cancel {of_carol}")).ended_with(0);
     assert_eq!(spared.stdout, "0\n");
     assert!(
-        spared.stderr.contains("only tasks of their own"),
+        spared.stderr.contains("only their own tasks"),
         "{}",
         spared.stderr
     );

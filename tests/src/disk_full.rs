@@ -306,7 +306,7 @@ fn a_task_in_place_that_fills_its_disk_fails() {
 
     let ran = finished(command, SOON).ended_with(1);
 
-    assert!(ran.stderr.contains("may be cut short"), "{ran:?}");
+    assert!(ran.stderr.contains("may be truncated"), "{ran:?}");
 }
 
 /// W4, X11: the master, the foreman and two workers of a run share one disk.
@@ -368,7 +368,7 @@ fn a_local_rule_that_fills_its_disk_fails() {
 
     let ran = fixture.run("makeflow", SOON).ended_with(1);
 
-    assert!(ran.stderr.contains("may be cut short"), "{ran:?}");
+    assert!(ran.stderr.contains("may be truncated"), "{ran:?}");
 }
 
 /// X11: the intermediate files of a workflow together exceed the site's disk.

@@ -412,7 +412,7 @@ fn a_small_file_overtakes_large_ones() {
 fn an_invalid_link_rate_is_refused() {
     let fixture = Fixture::new();
     for (rate, why) in [
-        ("3", "the least is 16K a second"),
+        ("3", "the minimum is 16K per second"),
         ("fast", "a size is a number"),
     ] {
         let ran = fixture.run(format!("master --project p --link-rate {rate}"), SOON);

@@ -142,10 +142,7 @@ fn the_files_of_a_failed_task_with_a_checkpoint_reach_its_repeat_together_or_not
         let ran = fixture.run(line, SOON).ended_with(0);
 
         assert_eq!(fixture.read("trace"), "1\n2\n3\n4\n", "{named}");
-        assert_eq!(
-            ran.stderr.contains("state does not go along"),
-            is_trace_deleted
-        );
+        assert_eq!(ran.stderr.contains("state is not sent"), is_trace_deleted);
     }
 }
 
@@ -273,7 +270,7 @@ fn a_stopped_project_is_named_with_its_waiting_tasks() {
         let mut command = fixture.muster(line);
         command.env("MUSTER_STATE", &state);
         let said = finished(command, SOON).stderr;
-        assert!(said.contains("p (3 waiting task(s))"), "{said}");
+        assert!(said.contains("p (3 waiting tasks)"), "{said}");
         assert!(said.contains("muster master --project p"), "{said}");
     }
 }

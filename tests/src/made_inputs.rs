@@ -33,7 +33,7 @@ fn directories_single_files_of_many_and_new_names_arrive_after_the_user_has_wait
     assert_eq!(ran.stdout, "3\n600\n98\n99\none\ntwo\nwarm\n5\n");
     let missing = submit(&fixture, "--input-from 1:d/601", "true").ended_with(1);
     assert!(
-        missing.stderr.contains("could not have its input d/601"),
+        missing.stderr.contains("could not get its input d/601"),
         "{missing:?}"
     );
 }
@@ -106,7 +106,8 @@ fn an_output_that_has_left_the_cache_is_named() {
     let gone = submit(&fixture, "--input-from 1:a", "cat a").ended_with(1);
 
     assert!(
-        gone.stderr.contains("does not have the output a of t1"),
+        gone.stderr
+            .contains("output a of t1, which the master does not have"),
         "{gone:?}"
     );
     assert_eq!(

@@ -29,7 +29,9 @@ fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
         "{revoked:?}"
     );
     assert!(
-        revoked.stderr.contains("2 task(s) in project fold"),
+        revoked
+            .stderr
+            .contains("2 unfinished tasks in project fold"),
         "{revoked:?}"
     );
     assert!(
@@ -40,7 +42,7 @@ fn a_revocation_reaches_a_colleagues_master_and_cancels_tasks_on_request() {
     assert!(
         owner
             .output("key revoke eve --cancel-tasks")
-            .contains("cancelled 2 task(s)")
+            .contains("cancelled 2 tasks")
     );
     assert_eq!(bob.status("fold").unwrap()["tasks"]["waiting"], 1);
 }
@@ -206,7 +208,10 @@ fn the_list_shows_who_a_rotation_has_shut_out() {
     home.invite(&hosts.host("carol"), "--role submitter --name carol");
     home.output("key rotate");
     home.output("key rotate --finish --yes");
-    assert!(home.output("key list").contains("shut out by a rotation"));
+    assert!(
+        home.output("key list")
+            .contains("revoked by a key rotation")
+    );
 }
 
 #[test]

@@ -84,7 +84,7 @@ fn a_step_gets_files_of_all_earlier_steps_and_those_that_input_names() {
 fn a_step_that_cannot_get_the_new_file_is_warned_of() {
     for (options, second, warning) in [
         ("--in-place", "cat a.mid", "t1 runs in place"),
-        ("", "--input a.mid=in cat in", "t1 makes it anew"),
+        ("", "--input a.mid=in cat in", "t1 will write a new one"),
     ] {
         let fixture = Fixture::new();
         let _daemons = start(&fixture);

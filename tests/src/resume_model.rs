@@ -112,7 +112,7 @@ fn u2_a_success_that_only_a_job_log_knows_is_checked_for_its_outputs() {
         .ended_with(0);
 
     assert!(
-        ran.stderr.contains("1 task(s) are kept although"),
+        ran.stderr.contains("1 task kept without a check"),
         "{ran:?}"
     );
     assert_eq!([fixture.read("a"), fixture.read("b")], ["kept", ""]);

@@ -243,6 +243,25 @@ fn the_name_and_the_address_of_a_master_have_one_last_submit() {
 }
 
 #[test]
+fn equal_failures_are_reported_once_with_their_count_and_numbers() {
+    let fixture = Fixture::new();
+    let _daemons = start(&fixture);
+    let tasks = "--array 1-30 'echo {}; echo no licence >&2; exit 3'";
+    run(&fixture, &format!("submit {tasks}"), 0);
+
+    for line in ["wait last", &format!("run {tasks}")] {
+        let ran = run(&fixture, line, 1);
+
+        let report = " 30 tasks failed in the same way (tasks 1-30).";
+        for text in [report, "exit code 3", "| no licence"] {
+            assert_eq!(ran.stderr.matches(text).count(), 1, "{text}: {ran:?}");
+        }
+        let own_lines = ran.stderr.lines().filter(|it| *it == "no licence");
+        assert_eq!((ran.stdout.lines().count(), own_lines.count()), (30, 30));
+    }
+}
+
+#[test]
 fn an_output_that_could_not_be_placed_fails_each_wait() {
     let fixture = Fixture::new();
     let _daemons = start(&fixture);
@@ -338,7 +357,8 @@ fn a_wait_ends_with_its_failures_and_a_stopped_project_is_named() {
         kill $!; wait; $MUSTER status";
     let ran = crate::fixture::finished(crate::exec::script(&fixture, text), SOON);
     assert!(
-        ran.stderr.contains("muster master --project lab starts it"),
+        ran.stderr
+            .contains("`muster master --project lab` starts the master"),
         "{ran:?}"
     );
 }

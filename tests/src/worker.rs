@@ -182,7 +182,9 @@ fn a_task_that_takes_too_much_memory_ends_alone_with_both_numbers() {
     let ended = fixture.run(line, LONG);
     assert_eq!(ended.code, Some(1), "{ended:?}");
     assert!(
-        ended.stderr.contains("of memory, more than its 100 MiB"),
+        ended
+            .stderr
+            .contains("of memory, more than its limit of 100 MiB"),
         "{ended:?}"
     );
     let stories = (1..=4).map(|task| {

@@ -226,7 +226,7 @@ impl<'a> Federation<'a> {
             .iter()
             .for_each(|person| drop(person.output("projects")));
         let finished = self.owner.run("key rotate --finish").ended_with(0);
-        assert!(!finished.stderr.contains("shuts them out"), "{finished:?}");
+        assert!(!finished.stderr.contains("revokes them"), "{finished:?}");
     }
 
     fn revoke(&mut self) {

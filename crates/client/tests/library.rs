@@ -102,7 +102,10 @@ fn an_invalid_task_is_refused_and_has_no_outcome() {
             new().option("after", Some("1-99999999999")),
             "is not in this queue",
         ),
-        (Task::shell("echo").arg("word"), "takes no arguments"),
+        (
+            Task::shell("echo").arg("word"),
+            "takes no separate arguments",
+        ),
         (Task::default(), "needs a command"),
     ] {
         let error = queue.submit(task).unwrap_err().to_string();

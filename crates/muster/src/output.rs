@@ -3,6 +3,7 @@
 mod catalog_item;
 mod confirm;
 mod duration;
+mod failure_reports;
 mod missing_part;
 mod on_done;
 mod outcome_json;
@@ -18,6 +19,7 @@ mod unmatched_patterns;
 pub use catalog_item::item_json;
 pub use confirm::confirm;
 pub use duration::{format_minutes, local_time};
+pub use failure_reports::FailureReports;
 pub use missing_part::MissingPart;
 pub use muster_proto::text::shell::quote_line as shell_quote;
 pub use on_done::run_on_done;

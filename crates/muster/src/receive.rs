@@ -94,7 +94,8 @@ async fn complete(
     if !losses.earlier.is_empty() {
         let tasks = describe_tasks(&Vec::from_iter(losses.earlier.ranges()));
         eprintln!(
-            " warning: the project was created again; no result has come for {tasks} of the former one"
+            " warning: the project was created again; no result has come for {tasks} of the \
+             former project"
         );
     }
     LastWait {

@@ -12,8 +12,8 @@ use muster_transport::keys::JoinedHost;
 /// The directory has an authority that is in use.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this host has keys of its own in {}, and processes that use them. With --replace they are kept aside, and the new ones take their \
-     place; or choose another directory by --keys",
+    "this host has keys of its own in {}, and processes that use them. Add --replace to move the \
+     old keys aside and install the new ones, or choose another directory with --keys",
     .0.display()
 )]
 struct HasKeys(PathBuf);

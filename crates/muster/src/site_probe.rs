@@ -40,7 +40,7 @@ pub fn probe_site(
     let word = |name: &str| outcome[name].as_str().unwrap_or_default().to_owned();
     Ok(match (ran.status.success(), word("site") == site) {
         (true, true) => Ok(word("worker")),
-        (true, false) => Err("it has no free worker".to_owned()),
+        (true, false) => Err("the site has no free worker".to_owned()),
         (false, _) => {
             let text = String::from_utf8_lossy(&ran.stderr);
             Err(match text.lines().last() {

@@ -1,6 +1,7 @@
 //! Sends an ensemble to a running master, with what later commands need to know of it. `submit`
 //! sends all its rows, and `retry` some of them again.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,9 +22,10 @@ use muster_frontend::submit::submit_ensemble::{
     SUBMITTED_PARTS_MAX, SubmitOptions, SubmittedPart, submit_ensemble,
 };
 use muster_frontend::submit::task_rows::TaskRows;
-use muster_frontend::{Client, FileError};
+use muster_frontend::{Client, FileError, to_ranges};
 use muster_proto::diagnostic::CommandError;
 use muster_proto::task::InPlace;
+use muster_proto::task_set::describe_tasks;
 use muster_proto::{TaskId, os_text};
 use muster_report::escape::escape_control;
 use tokio::sync::{mpsc, watch};
@@ -41,7 +43,8 @@ pub struct SubmitArgs {
     pub after: AfterArgs,
     #[command(flatten)]
     pub master: MasterAddressArgs,
-    /// Submit one more task, which runs this command at a worker when the others have ended, however they have
+    /// Submit one more task, which runs this command at a worker when the others have ended,
+    /// whatever their outcome
     #[arg(long, value_name = "COMMAND")]
     pub on_done: Option<String>,
     /// Wait for the tasks to end, as muster wait does
@@ -252,12 +255,14 @@ async fn submit_rows(
     let record = async {
         while let Some(part) = fed.recv().await {
             unreadable += part.unreadable.len();
+            let mut by_error = BTreeMap::<&str, Vec<TaskId>>::new();
             for (row, error) in &part.unreadable {
-                eprintln!(
-                    " task {} is not submitted: {}",
-                    ensemble.number_of(*row),
-                    escape_control(error)
-                );
+                let number = TaskId(ensemble.number_of(*row));
+                by_error.entry(error).or_default().push(number);
+            }
+            for (error, tasks) in by_error {
+                let tasks = describe_tasks(&to_ranges(tasks));
+                eprintln!(" {tasks}: not submitted: {}", escape_control(error));
             }
             if let Err(error) = record(part) {
                 recorded = Err(error);

@@ -51,7 +51,7 @@ enum HideKeys {
 /// The kernel does not offer what was asked for.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this worker does not start: {option} needs {means}, which this kernel does not offer to you"
+    "this worker cannot start: {option} needs {means}, which this kernel does not offer to you"
 )]
 struct Unavailable {
     option: &'static str,

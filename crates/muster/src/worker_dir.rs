@@ -29,7 +29,7 @@ impl JobDir {
             match JobDir::below(&base) {
                 Ok(dir) => return Ok(dir),
                 Err(error) => tracing::warn!(
-                    "{error}; this worker uses another directory than MUSTER_SCRATCH"
+                    "{error}; this worker ignores MUSTER_SCRATCH and uses another directory"
                 ),
             }
         }
@@ -41,7 +41,8 @@ impl JobDir {
         }
         let base = dirs::state()?;
         tracing::warn!(
-            "this node has no disk with room for temporary files, so the worker uses {}; `pool add --scratch` or MUSTER_SCRATCH names another place",
+            "this node has no disk with room for temporary files, so the worker uses {}; name \
+             another directory with `pool add --scratch` or MUSTER_SCRATCH",
             base.display()
         );
         dirs::create_private(&base).map_err(|source| FileError::new(&base, source))?;

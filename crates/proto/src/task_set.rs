@@ -143,6 +143,23 @@ pub fn format_ranges(ranges: &[TaskRange]) -> String {
     Vec::from_iter(ranges.iter().map(text)).join(",")
 }
 
+/// Describes tasks in a message, such as `task 5` or `tasks 1-3,7`. Many ranges are cut.
+pub fn describe_tasks(ranges: &[TaskRange]) -> String {
+    let (named, others) = ranges.split_at(ranges.len().min(RANGES_NAMED_MAX));
+    let others: u64 = others
+        .iter()
+        .map(|(first, last)| last.0 - first.0 + 1)
+        .sum();
+    match (named, others) {
+        ([(first, last)], _) if first == last => format!("task {}", first.0),
+        (_, 0) => format!("tasks {}", format_ranges(named)),
+        (_, _) => format!("tasks {} and {others} more", format_ranges(named)),
+    }
+}
+
+/// Ranges that one message names.
+const RANGES_NAMED_MAX: usize = 20;
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -80,7 +80,7 @@ def test_values_are_formatted(federation: Federation, quiet) -> None:
         federation.map("echo {t:.2f}", t=["warm"])
     with pytest.raises(ValueError, match=r"\{p\[0\]\} is not filled"):
         federation.map("echo {p[0]}", p=[("a", "b")])
-    with pytest.raises(ValueError, match="runs no Perl"):
+    with pytest.raises(ValueError, match="the only Perl"):
         federation.map("echo {t} {= $_=uc =}", t=["warm"])
 
 

@@ -162,7 +162,7 @@ def test_a_program_has_its_grace_time(federation: Federation) -> None:
 def test_a_missing_output_is_a_failure_that_says_which(federation: Federation) -> None:
     federation.submit("true", outputs=["nothing"])
     result = federation.wait(20)
-    assert result is not None and result.status == "output_missing" and result.error == "did not leave nothing"
+    assert result is not None and result.status == "output_missing" and result.error == "did not leave its output nothing"
     assert result.exit_code == 0
 
 

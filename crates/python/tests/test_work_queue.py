@@ -370,7 +370,7 @@ def test_blocked_hosts_get_no_tasks(working: WorkQueue) -> None:
     working.blacklist_clear()
     assert ran(working, Task("true")).result == 0
     assert working.stats.workers_blocked == 7
-    with pytest.raises(ValueError, match="no name of a host"):
+    with pytest.raises(ValueError, match="not a host name"):
         working.block_host("a" * 300)
 
 

@@ -2,9 +2,8 @@
 
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::outcome::{Failure, Outcome, OutcomeKind};
+use muster_proto::text::failure_text::describe_failed_run;
 pub use muster_proto::text::failure_text::describe_failure;
-
-use crate::escape::escape_control;
 
 /// Describes the outcome of a task, as the predicate of a sentence about the task.
 pub fn describe_outcome(outcome: &Outcome) -> String {
@@ -12,11 +11,7 @@ pub fn describe_outcome(outcome: &Outcome) -> String {
         OutcomeKind::Ran { ran, .. } => match &ran.result {
             Ok(()) => "succeeded".to_owned(),
             Err(failure @ Failure::Cancelled) => describe_failure(failure),
-            Err(failure) => format!(
-                "{} (on {})",
-                describe_failure(failure),
-                escape_control(&ran.worker)
-            ),
+            Err(failure) => describe_failed_run(failure, ran),
         },
         OutcomeKind::GivenUp(failure) => describe_failure(failure),
         OutcomeKind::Cancelled => "was cancelled".to_owned(),

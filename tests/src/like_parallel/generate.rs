@@ -138,8 +138,8 @@ const WORDS: [&str; 7] = [
 
 /// Commands that Muster does not read as GNU parallel does, and words of its message.
 const DIFFERENT: [(&str, &str); 9] = [
-    ("echo {= $_=uc =}", "runs no Perl"),
-    ("echo {= s/(?<=s)1/2/ =}", "runs no Perl"),
+    ("echo {= $_=uc =}", "the only Perl"),
+    ("echo {= s/(?<=s)1/2/ =}", "the only Perl"),
     ("echo {1} {7}", "{7} stands for no argument"),
     ("echo {1} out_{7}.txt", "{7} stays text"),
     ("echo {1} '[0-9]{1}'", "regular expression"),

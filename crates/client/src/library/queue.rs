@@ -236,7 +236,7 @@ fn check_fit(task: &Resources, worker: &Resources) -> Result<(), Error> {
 fn start_local(options: LocalOptions, cores: u32) -> Result<QueueHandle, CallError> {
     if !(1..=CORES_MAX).contains(&cores) {
         return Err(CallError::invalid(format!(
-            "a local queue has 1 to {CORES_MAX} cores"
+            "a local queue must have 1 to {CORES_MAX} cores"
         )));
     }
     let binary = match &options.program {

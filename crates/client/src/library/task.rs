@@ -401,7 +401,7 @@ impl Task {
     pub fn add_word(&mut self, word: String) -> Result<(), CallError> {
         if self.line.is_some() {
             return Err(CallError::invalid(
-                "a line for the shell takes no arguments",
+                "a shell command line takes no separate arguments; put them into the line",
             ));
         }
         self.body.command.push(word);
@@ -449,7 +449,7 @@ impl Task {
                 let parts = parts.filter(|(task, _)| task.parse::<u64>().is_ok());
                 let (task, output) = parts.ok_or_else(|| {
                     CallError::invalid(format!(
-                        "{name} is TASK:OUTPUT[=NAME], such as 17:result.dat"
+                        "{name} must be TASK:OUTPUT[=NAME], such as 17:result.dat"
                     ))
                 })?;
                 let (output, input) = if let OptionValue::Named(input, _) = value {

@@ -50,9 +50,7 @@ pub enum BadAddress {
         text: String,
     },
     /// No name server or file of this computer knows the host.
-    #[error(
-        "this computer finds no address of host {host:?}: check its name, or give its IP address"
-    )]
+    #[error("cannot resolve host {host:?}: check its name, or give its IP address")]
     UnknownHost {
         /// Its name.
         host: String,

@@ -18,6 +18,7 @@ use muster_proto::limits::BATCH_MAX;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task::FileRef;
 use muster_proto::task_set::TaskSet;
+use muster_proto::text::quantity::counted;
 use muster_proto::wire::{
     CancelTasks, CancelWaiting, Delivered, Demand, DrainChange, DrainWindow, Drains, Explain,
     ExplainSubject, Follow, Frame, FrameKind, OptionChanges, Outcomes, OutputChunk, OutputSource,
@@ -218,11 +219,11 @@ impl Client {
         let first = tasks.next()?;
         let others = match tasks.count() {
             0 => String::new(),
-            count => format!(" and {count} other task(s)"),
+            count => format!(" and {}", counted(count, "other task")),
         };
         Some(format!(
-            "the master was restored and has run {first}{others} again, with other bytes; the \
-             outputs differ from those that you have received, and later tasks have read the new ones"
+            "the master was restored and has run {first}{others} again; the new outputs differ \
+             from those that you have received, and later tasks have read the new ones"
         ))
     }
 

@@ -12,6 +12,7 @@ use muster_node::daemon::{StoppedMaster, host_name};
 use muster_proto::Role;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::peer::is_name;
+use muster_proto::text::quantity::counted;
 use muster_transport::identity::Credentials;
 use muster_transport::keys::{Keys, block_on};
 
@@ -305,7 +306,8 @@ pub enum NoMaster {
     },
     /// The master runs on another host and accepts no connections from this one.
     #[error(
-        "the master of project {name} runs on {host} and listens there only: start it with --listen 0.0.0.0:PORT"
+        "the master of project {name} runs on {host} and accepts only local connections: start it \
+         with --listen 0.0.0.0:PORT"
     )]
     OnOtherHost {
         /// The project.
@@ -315,7 +317,7 @@ pub enum NoMaster {
     },
     /// No project was named, and not exactly one master runs on this host.
     #[error(
-        "which project? Give --project NAME or --master ADDR:PORT{}",
+        "no project is specified: give --project NAME or --master ADDR:PORT{}",
         known_projects(known)
     )]
     Ambiguous {
@@ -324,7 +326,8 @@ pub enum NoMaster {
     },
     /// Neither the catalog nor the masters of this host's token have this project.
     #[error(
-        "no master of project {name} runs on this host, or is known by the token with which it has joined: give --master ADDR:PORT or --catalog ADDR:PORT"
+        "no master of project {name} runs on this host, and the token with which this host joined \
+         names none: give --master ADDR:PORT or --catalog ADDR:PORT"
     )]
     NotInFederation {
         /// The project.
@@ -332,7 +335,8 @@ pub enum NoMaster {
     },
     /// The catalog does not know this project.
     #[error(
-        "no project {name} is registered with the catalog; muster projects lists those that are"
+        "no project {name} is registered with the catalog; `muster projects` lists the registered \
+         ones"
     )]
     NotRegistered {
         /// The project.
@@ -368,7 +372,7 @@ fn known_projects(known: &[String]) -> String {
             "; no master of yours runs on this host{}",
             stopped_projects()
         ),
-        known => format!("; there are {}", known.join(", ")),
+        known => format!("; the projects are {}", known.join(", ")),
     }
 }
 
@@ -387,7 +391,7 @@ fn stopped_projects() -> String {
         _ => "NAME",
     };
     format!(
-        ". Stopped: {}; muster master --project {name} starts it with the tasks that it had",
+        ". Stopped: {}; `muster master --project {name}` starts the master again with its tasks",
         Vec::from_iter(names.iter().map(|name| with_waiting_tasks(name))).join(", ")
     )
 }
@@ -399,11 +403,18 @@ fn with_waiting_tasks(name: &str) -> String {
         Some(StoppedMaster {
             open_tasks,
             undelivered: 0,
-        }) => format!("{name} ({open_tasks} waiting task(s))"),
+        }) => format!(
+            "{name} ({tasks})",
+            tasks = counted(open_tasks, "waiting task")
+        ),
         Some(StoppedMaster {
             open_tasks,
             undelivered,
-        }) => format!("{name} ({open_tasks} waiting task(s), {undelivered} result(s) to fetch)"),
+        }) => format!(
+            "{name} ({tasks}, {results} to fetch)",
+            tasks = counted(open_tasks, "waiting task"),
+            results = counted(undelivered, "result")
+        ),
         None => name.to_owned(),
     }
 }

@@ -114,8 +114,8 @@ impl CommandFiles {
             .for_each(|it| search.warn_of_directory(it));
         if row != sandbox_row && command.loses_directory(row, sandbox_row) {
             self.warn(format!(
-                "a file from another directory is in the sandbox itself, so {{//}} and dirname do \
-                 not give its directory: use {{= s:/[^/]*$:: =}} or add {}",
+                "a file from another directory is placed at the top of the sandbox, so {{//}} and \
+                 dirname do not give its directory: use {{= s:/[^/]*$:: =}} or add {}",
                 self.syntax.in_place()
             ));
         }
@@ -246,7 +246,7 @@ impl Search<'_, '_> {
         } else if self.lacks_any(&paths) {
             let (limit, syntax) = (local_entries::describe_limit(), self.files.syntax);
             self.files.warn(format!(
-                "the files that {} matches are {limit} and do not go along: add {} or {}",
+                "the files that {} matches are {limit}, so they are not sent: add {} or {}",
                 shown(given),
                 syntax.input(given),
                 syntax.in_place()
@@ -264,7 +264,7 @@ impl Search<'_, '_> {
         let syntax = self.files.syntax;
         if !(self.declared.inputs)().overlaps(path) && !(self.declared.outputs)().has_name(path) {
             self.files.warn(format!(
-                "{} has {} and does not go along: add {} or {}",
+                "{} has {}, so it does not go along as an input: add {} or {}",
                 shown(path),
                 local_entries::describe_limit(),
                 syntax.input(path),
@@ -286,7 +286,7 @@ impl Search<'_, '_> {
         if let Some(path) = paths.first() {
             let syntax = self.files.syntax;
             self.files.warn(format!(
-                "the command computes a name like {}, and such files do not go along: add {} or {}",
+                "the command computes a name like {}, and such files are not sent: add {} or {}",
                 shown(path),
                 syntax.input(pattern),
                 syntax.in_place()
@@ -305,8 +305,8 @@ impl Search<'_, '_> {
         paths.retain(|path| !(self.declared.outputs)().covers(path));
         if self.lacks_any(&paths) {
             self.files.warn(
-                "no shell expands the * in a command of several words, and the files that it matches \
-                 do not go along: quote the whole command as one word, or send them as inputs"
+                "no shell expands the * in a command of several words, and the files that it \
+                 matches are not sent: quote the whole command as one word, or send them as inputs"
                     .to_owned(),
             );
         }
@@ -319,7 +319,7 @@ impl Search<'_, '_> {
         let syntax = self.files.syntax;
         if self.lacks_any(&paths) {
             self.files.warn(format!(
-                "{subject} only the files that go along, not all of this directory: add {} or {}",
+                "{subject} only the files that are sent, not all of this directory: add {} or {}",
                 syntax.input("*"),
                 syntax.in_place()
             ));

@@ -84,7 +84,15 @@ pub enum EmbeddedError {
         source: io::Error,
     },
     /// A child ended or did not become ready in time.
-    #[error("the embedded federation cannot start: {name} did not start; it says in {}: {}", log.display(), if log_end.trim().is_empty() { "nothing, so that disk or quota may be full; MUSTER_SCRATCH names another" } else { log_end })]
+    #[error(
+        "the embedded federation cannot start: {name} did not start; its log {} says: {}",
+        log.display(),
+        if log_end.trim().is_empty() {
+            "nothing, so the disk or quota may be full; set MUSTER_SCRATCH to another disk"
+        } else {
+            log_end
+        }
+    )]
     NotReady {
         /// The child's name.
         name: String,

@@ -33,7 +33,8 @@ pub fn find_program(bundled: &[PathBuf]) -> io::Result<PathBuf> {
 pub fn check_program(program: &Path, origin: &str) -> io::Result<PathBuf> {
     if !is_executable(program) {
         let program = program.display();
-        let message = format!("{origin} names {program}, which is not there or cannot be executed");
+        let message =
+            format!("{origin} names {program}, which does not exist or cannot be executed");
         return Err(io::Error::new(io::ErrorKind::NotFound, message));
     }
     path::absolute(program)

@@ -38,7 +38,7 @@ pub enum CallError {
     #[error(transparent)]
     Failed(#[from] QueueFailed),
     /// The threads of a queue do not exist in a forked process.
-    #[error("this queue was made before a fork; a forked process makes its own")]
+    #[error("this queue was created before a fork; create a new queue in the forked process")]
     Forked,
 }
 

@@ -124,7 +124,7 @@ impl CheckedOptions {
         }
         for (name, url) in &self.options.url {
             if parse_url(url).is_none() {
-                return Err(CallError::invalid(format!("{url:?} is no URL")));
+                return Err(CallError::invalid(format!("{url:?} is not a URL")));
             }
             add(
                 InputSource::Path(local_path(url)),

@@ -83,8 +83,8 @@ impl OutcomeReceiver {
             let mut task = EndedTask::with_outcome(record, outcome, files);
             if let Some(producer) = client.find_diverged(outcome.task, &task.record.producers) {
                 task.error.get_or_insert(TaskError::InputUnreadable(format!(
-                    "after a restore, the output of {producer} has other bytes than the results \
-                     that this program has received; submit the task again"
+                    "after a restore, the output of {producer} differs from the results that this \
+                     program has received; submit the task again"
                 )));
             }
             let replaced = self.note_written(&task);

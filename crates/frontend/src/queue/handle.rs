@@ -385,7 +385,7 @@ impl Drop for QueueHandle {
 fn check_counts(task: &NewTask) -> Result<(), CallError> {
     if task.inputs.len() > FILES_PER_TASK_MAX {
         return Err(CallError::invalid(format!(
-            "a task has at most {FILES_PER_TASK_MAX} inputs; pack them into an archive"
+            "a task may have at most {FILES_PER_TASK_MAX} inputs; pack them into an archive"
         )));
     }
     // Consecutive numbers need not have consecutive ids, so each task counts.
@@ -395,7 +395,7 @@ fn check_counts(task: &NewTask) -> Result<(), CallError> {
     });
     if counts.sum::<u64>() > FILES_PER_TASK_MAX as u64 {
         return Err(CallError::invalid(format!(
-            "a task waits for at most {FILES_PER_TASK_MAX} others"
+            "a task may wait for at most {FILES_PER_TASK_MAX} others"
         )));
     }
     Ok(())

@@ -96,7 +96,7 @@ pub(super) fn parse_outputs(
 ) -> Result<(Vec<OutputFile>, Vec<OutputDestination>), CallError> {
     if outputs.len() > FILES_PER_TASK_MAX {
         return Err(CallError::invalid(format!(
-            "a task has at most {FILES_PER_TASK_MAX} outputs; name a directory"
+            "a task may have at most {FILES_PER_TASK_MAX} outputs; name a directory"
         )));
     }
     let parse = |NewOutput {
@@ -160,7 +160,7 @@ pub fn cores_milli(cores: f64) -> Result<u32, CallError> {
     if (0.0..=1e6).contains(&cores) {
         Ok((cores * 1e3).round() as u32)
     } else {
-        Err(CallError::invalid("cores is from 0 to a million"))
+        Err(CallError::invalid("cores must be from 0 to a million"))
     }
 }
 
@@ -181,7 +181,8 @@ pub fn parse_command(list: &[String]) -> Result<Argv, CallError> {
     if list.first().is_none_or(String::is_empty) {
         return Err(CallError::invalid("a task needs a command"));
     }
-    Argv::new(list).map_err(|why| CallError::invalid(format!("{why}; give it a file instead")))
+    Argv::new(list)
+        .map_err(|why| CallError::invalid(format!("{why}; pass long arguments in a file")))
 }
 
 /// Checks the limits for which a master would close the connection.
@@ -195,7 +196,8 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
         || template.policy.preferred.len() > PREFERRED_MAX
     {
         return Err(CallError::invalid(format!(
-            "a task has at most {ENVIRONMENT_MAX} variables and {PREFERRED_MAX} preferred hosts"
+            "a task may have at most {ENVIRONMENT_MAX} variables and {PREFERRED_MAX} preferred \
+             hosts"
         )));
     }
     if pairs
@@ -203,7 +205,7 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
         .any(|(name, value)| is_long(name) || is_long(value))
     {
         return Err(CallError::invalid(format!(
-            "a variable has at most {TEXT_BYTES_MAX} bytes; give longer texts as files"
+            "a variable may have at most {TEXT_BYTES_MAX} bytes; give longer texts as files"
         )));
     }
     for (name, value) in pairs {
@@ -213,7 +215,8 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
             || value.contains('\0')
         {
             return Err(CallError::invalid(format!(
-                "{name:?} cannot be set: a variable's name has no '=' or control character, and its value no NUL"
+                "{name:?} cannot be set: a variable's name must have no '=' or control character, \
+                 and its value no NUL"
             )));
         }
     }
@@ -225,13 +228,13 @@ pub fn check_template(template: &Template) -> Result<(), CallError> {
     for (kind, name, bytes_max) in hosts.chain([("category", &template.category, NAME_BYTES_MAX)]) {
         if name.len() > bytes_max || name.contains(char::is_control) {
             return Err(CallError::invalid(format!(
-                "the name of a {kind} has at most {bytes_max} bytes and no control character"
+                "the name of a {kind} may have at most {bytes_max} bytes and no control character"
             )));
         }
     }
     if template.features.iter().any(is_long) {
         return Err(CallError::invalid(format!(
-            "a feature has at most {TEXT_BYTES_MAX} bytes"
+            "a feature may have at most {TEXT_BYTES_MAX} bytes"
         )));
     }
     if template.weight() > BODY_BYTES_MAX / 2 {

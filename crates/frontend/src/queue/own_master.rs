@@ -129,7 +129,9 @@ impl MasterSettings {
             _ if self.keys.as_deref().is_some_and(|own| own != keys) => Vec::new(),
             (given, _) => given.to_vec(),
         };
-        let mut master = Err(CallError::invalid("there is no port between these"));
+        let mut master = Err(CallError::invalid(
+            "the range of ports is empty: the first must not exceed the last",
+        ));
         for port in self.ports.0..=self.ports.1 {
             let started = EmbeddedMaster::start(EmbeddedMasterOptions {
                 project: self.project.clone(),
@@ -186,7 +188,8 @@ fn state_subdirectory(name: &str) -> Result<PathBuf, CallError> {
 pub(super) fn check_project(project: &str) -> Result<(), CallError> {
     if !is_name(project) {
         return Err(CallError::invalid(format!(
-            "{project:?} is no name of a project: 1 to 64 of A-Z a-z 0-9 . _ -, beginning with neither - nor ."
+            "{project:?} is not a valid project name: use 1 to 64 of A-Z a-z 0-9 . _ -, beginning \
+             with neither - nor ."
         )));
     }
     Ok(())

@@ -235,7 +235,9 @@ impl QueueSession<'_> {
     fn check_key(&self, task: &PendingTask, keys: &mut TaskKeys) -> Option<&'static str> {
         let key = work_key(task)?;
         if !self.client.keeps_submits() {
-            return Some("the master is of an earlier release, which keeps no keys of tasks");
+            return Some(
+                "the master is of an earlier release, which does not support task keys: upgrade it",
+            );
         }
         let is_free = keys.claim(&key, task.number, |other| self.state.has_open_task(other));
         (!is_free).then_some("another open task of this queue has the same key")

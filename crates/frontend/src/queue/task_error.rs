@@ -1,9 +1,10 @@
 //! Why a task of a queue has not succeeded. Only Python and C get it as a word, a code and a detail.
 
-use std::{fmt, io};
+use std::fmt;
 
 use muster_proto::outcome::{ArchiveFault, Failure, Resource};
 use muster_proto::task::GO_ON;
+use muster_proto::text::failure_text::describe_cause;
 
 /// Why a task has not succeeded. It prints as words that follow "the task".
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -100,60 +101,25 @@ impl TaskError {
 
 impl fmt::Display for TaskError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (code, detail) = (self.code(), self.detail());
         match self {
-            TaskError::Failed(Failure::Exit(_) | Failure::NoCheckpoint(_)) => {
-                write!(f, "ended with exit code {code}")
-            }
-            TaskError::Failed(Failure::Signal(_)) => write!(f, "was ended by signal {code}"),
-            TaskError::Failed(Failure::Cancelled) => write!(f, "was cancelled"),
-            TaskError::Failed(Failure::TimeLimit) => write!(f, "ran longer than its limit"),
-            TaskError::Failed(Failure::NotFound | Failure::NoInterpreter(_)) => {
-                write!(f, "names a program that is not there")
-            }
-            TaskError::Failed(Failure::NotExecutable) => {
-                write!(f, "names a program that cannot be executed")
-            }
-            TaskError::Failed(Failure::CannotStart(_)) => write!(
+            TaskError::Failed(failure) => f.write_str(&describe_cause(failure)),
+            TaskError::InputUnreadable(cause) => write!(f, "could not get an input: {cause}"),
+            TaskError::PredecessorNotSubmitted(number) => write!(
                 f,
-                "could not be started: {}",
-                io::Error::from_raw_os_error(code)
+                "did not run, because its predecessor, task {number}, was not submitted"
             ),
-            TaskError::Failed(Failure::InputMissing(_) | Failure::OutputGone(..))
-            | TaskError::InputUnreadable(_) => {
-                write!(f, "has an input that could not be had: {detail}")
-            }
-            TaskError::Failed(Failure::OutputMissing(_) | Failure::OutputUnchanged(_)) => {
-                write!(f, "did not leave {detail}")
-            }
-            TaskError::Failed(Failure::Dependency(_)) | TaskError::PredecessorNotSubmitted(_) => {
-                write!(
-                    f,
-                    "did not run, because {detail} ended otherwise than it needs"
-                )
-            }
-            TaskError::Failed(Failure::TooMuchOutput) => write!(f, "wrote more than it may"),
-            TaskError::Failed(Failure::LostTooOften) => write!(f, "was lost too often"),
-            TaskError::Failed(
-                Failure::Exhausted { .. } | Failure::NoRoom(_) | Failure::DirectoryFull,
-            ) => write!(f, "occupied {detail}"),
-            TaskError::Failed(Failure::BadArchive { .. }) => {
-                write!(f, "has an input that cannot be unpacked: {detail}")
-            }
-            TaskError::Refused(_) => write!(f, "was not taken: {detail}"),
+            TaskError::Refused(cause) => write!(f, "was refused: {cause}"),
             TaskError::ResultTaken => {
-                write!(
-                    f,
-                    "has ended, and another command has taken its result or reused its key"
-                )
+                f.write_str("has ended, and another command has taken its result or reused its key")
             }
-            TaskError::NotDownloaded { .. } => {
-                write!(f, "has an output that could not be written here: {detail}")
+            TaskError::NotDownloaded { cause, .. } => {
+                write!(f, "has an output that could not be written here: {cause}")
             }
         }
     }
 }
 
+/// Returns the released `detail` of Python and C, which programs may read. It is not a message.
 fn detail_of(failure: &Failure) -> String {
     match failure {
         Failure::InputMissing(name)

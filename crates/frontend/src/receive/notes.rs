@@ -12,11 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
-use muster_proto::os_text;
 use muster_proto::outcome::RunResult;
 use muster_proto::task::OutputLocation;
+use muster_proto::task_set::{TaskSet, describe_tasks};
 use muster_proto::text::escape::escape_control;
+use muster_proto::text::quantity::counted;
 use muster_proto::text::shell::single_quote;
+use muster_proto::{TaskId, os_text};
 
 use crate::StreamContents;
 use crate::describe::sandbox_path::local_path;
@@ -71,6 +73,8 @@ pub struct RunNotes {
 struct Occurrences {
     tasks: u64,
     names: BTreeSet<String>,
+    /// The numbers of the tasks, if the front end has told them.
+    numbers: TaskSet,
 }
 
 impl RunNotes {
@@ -117,6 +121,13 @@ impl RunNotes {
         Some(missing)
     }
 
+    /// Makes the warning about a missing program name the task for which [`RunNotes::add`] found it.
+    pub fn name_task(&mut self, missing: &MissingProgram, task: TaskId) {
+        if let Some(occurrences) = self.missing_programs.get_mut(&missing.name) {
+            occurrences.numbers.insert(task);
+        }
+    }
+
     /// Adds the messages in the logs that a task has returned to `output_dir`, as after `2> x.log`.
     pub fn add_logs(
         &mut self,
@@ -146,15 +157,20 @@ impl RunNotes {
         let programs = self.missing_programs.iter().map(|(name, workers)| {
             let advice = missing_program::advice(name);
             let (name, tasks) = (shown(name), workers.tasks());
+            let numbers = match &Vec::from_iter(workers.numbers.ranges())[..] {
+                [] => String::new(),
+                ranges => format!("{}: ", describe_tasks(ranges)),
+            };
             format!(
-                "{name}: command not found on {}.{advice} ({tasks})",
+                "{numbers}{name}: command not found on {}.{advice} ({tasks})",
                 workers.names()
             )
         });
         let without_bash = (self.without_bash.tasks > 0).then(|| {
             format!(
-                "{} ran in sh, where a line for bash can mean something else: worker {} has no \
-                 bash, or it, its foreman or the master is of an earlier release",
+                "{} ran in sh instead of bash, which can change the meaning of the command: \
+                 worker {} has no bash, or the worker, its foreman or the master is of an earlier \
+                 release",
                 self.without_bash.tasks(),
                 self.without_bash.names()
             )
@@ -195,11 +211,7 @@ impl Occurrences {
     }
 
     fn tasks(&self) -> String {
-        format!(
-            "{} task{}",
-            self.tasks,
-            if self.tasks == 1 { "" } else { "s" }
-        )
+        counted(self.tasks, "task")
     }
 
     fn names(&self) -> String {

@@ -79,7 +79,7 @@ const GENERATION_RESULTS_MAX: usize = 100_000;
 #[derive(Clone, Debug, Default)]
 pub struct ResultNotes {
     /// Results beside a file of the same name, and why.
-    pub apart: Vec<(PathBuf, ApartReason)>,
+    pub apart: Vec<RenamedResult>,
     /// Results that could not be placed.
     pub unplaced: Vec<UnplacedResult>,
     /// Sockets, pipes, devices, and links that lead out of a task's directory.
@@ -88,11 +88,24 @@ pub struct ResultNotes {
     pub lower_limits: BTreeSet<(String, String, u64)>,
 }
 
+/// A result that has another name than its own.
+#[derive(Clone, Debug)]
+pub struct RenamedResult {
+    /// Its task.
+    pub task: TaskId,
+    /// The path that it should have had.
+    pub wanted: PathBuf,
+    /// The path that it has.
+    pub path: PathBuf,
+    /// Why it has that path.
+    pub reason: ApartReason,
+}
+
 /// The reason why a result has another name than its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApartReason {
-    /// Another task has returned a file of this name.
-    SameName,
+    /// This other task has returned a file of the same name.
+    SameName(TaskId),
     /// The user has changed the file of this name since the command began, or since the submit.
     ChangedMeanwhile,
     /// The file of this name is the result of a later run.
@@ -197,7 +210,7 @@ impl ResultPlaces {
                 _ if other.task == task || other.digest == digest => None,
                 Some((it, next)) if it.gives_way_to(next) => None,
                 Some((it, next)) if it.is_outdated_by(next) => Some(Conflict::Moves(it.task)),
-                Some(_) | None => Some(Conflict::Stays(ApartReason::SameName)),
+                Some(_) | None => Some(Conflict::Stays(ApartReason::SameName(other.task))),
             },
             None => {
                 let origin = TaskOrigin {
@@ -216,6 +229,7 @@ impl ResultPlaces {
             None => None,
         };
         let mut name = name.to_vec();
+        let wanted = path;
         let mut path = path.to_owned();
         if reason.is_some() {
             name = name_apart(&name, task);
@@ -230,7 +244,12 @@ impl ResultPlaces {
             },
         );
         if let Some(reason) = reason.filter(|_| before.is_none()) {
-            placed.notes.apart.push((path.clone(), reason));
+            placed.notes.apart.push(RenamedResult {
+                task,
+                wanted: wanted.to_owned(),
+                path: path.clone(),
+                reason,
+            });
         }
         placed
             .files
@@ -257,10 +276,12 @@ impl Placed {
     ) -> io::Result<()> {
         let apart = name_apart(name, task);
         match rustix::fs::renameat(dir, name, dir, &*apart) {
-            Ok(()) => self.notes.apart.push((
-                path.with_file_name(OsStr::from_bytes(&apart)),
-                ApartReason::LaterRun,
-            )),
+            Ok(()) => self.notes.apart.push(RenamedResult {
+                task,
+                wanted: path.to_owned(),
+                path: path.with_file_name(OsStr::from_bytes(&apart)),
+                reason: ApartReason::LaterRun,
+            }),
             Err(rustix::io::Errno::NOENT) => {}
             Err(error) => return Err(error.into()),
         }

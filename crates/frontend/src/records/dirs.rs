@@ -61,7 +61,7 @@ pub fn scratch() -> Result<Option<PathBuf>, FileError> {
     let explain = |error: std::io::Error| {
         std::io::Error::new(
             error.kind(),
-            format!("{error}; MUSTER_SCRATCH names this place"),
+            format!("{error}; this directory comes from MUSTER_SCRATCH"),
         )
     };
     muster_store::claim_private(&dir).map_err(|error| FileError::new(&dir, explain(error)))?;

@@ -46,7 +46,7 @@ pub fn note_job_log(scratch: &Scratch, job_log: &Path) {
         fs::write(path, job_log.as_os_str().as_bytes())
     };
     if let Err(error) = std::path::absolute(job_log).and_then(note) {
-        tracing::debug!(%error, "the job log of this run is not noted");
+        tracing::debug!(%error, "cannot record the path of this run's job log");
     }
 }
 

@@ -39,13 +39,13 @@ pub(super) fn of_parameter(name: &str) -> Option<&'static str> {
         | "proportional-resources"
         | "proportional-whole-tasks"
         | "ramp-down-heuristic"
-        | "resource-submit-multiplier" => "resources are as they are asked for",
+        | "resource-submit-multiplier" => "tasks get exactly the resources that they ask for",
         "attempt-schedule-depth" => "all waiting tasks are considered",
         "hungry-minimum-factor" => "hungry() goes by the tasks that workers hold",
         "monitor-interval" => "there is no resource monitor",
         "wait-for-workers" => "tasks begin as soon as there is a worker",
         "wait-retrieve-many" | "max-retrievals" | "worker-retrievals" => {
-            "results come as they are there"
+            "results are returned as soon as they arrive"
         }
         _ => return None,
     })

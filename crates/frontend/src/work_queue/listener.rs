@@ -85,7 +85,7 @@ impl Listener {
     /// Starts no tasks at a host, worker or site for some seconds; below 1: until it is unblocked.
     pub fn block(&mut self, name: String, seconds: f64) -> Result<(), CallError> {
         if name.is_empty() || name.len() > HOST_BYTES_MAX || name.contains(char::is_control) {
-            return Err(CallError::invalid(format!("{name:?} is no name of a host")));
+            return Err(CallError::invalid(format!("{name:?} is not a host name")));
         }
         let begins_ms = wall_ms();
         let ends_ms = if seconds >= 1.0 {
@@ -148,7 +148,7 @@ fn ports_of_environment() -> Result<(u16, u16), CallError> {
         let found = names.iter().find_map(|name| Some((name, variable(name)?)));
         let parsed = found.map(|(name, text)| {
             text.parse()
-                .map_err(|_| CallError::invalid(format!("{name}: a port is from 0 to 65535")))
+                .map_err(|_| CallError::invalid(format!("{name}: a port must be from 0 to 65535")))
         });
         parsed.transpose()
     };

@@ -122,7 +122,12 @@ impl SharedManager {
             let mut manager = self.lock()?;
             for path in manager.open_inputs.take_changed() {
                 let path = escape_control(&path.to_string_lossy());
-                writeln!(io::stderr(), "work_queue: warning: {path} changed after submit; its task has the earlier contents, so close it before").ok();
+                writeln!(
+                    io::stderr(),
+                    "work_queue: warning: {path} changed after submit; its task has the earlier \
+                     contents, so close the file before you submit the task"
+                )
+                .ok();
             }
             if manager.logs.is_stats_due() {
                 manager.log_stats();
@@ -247,7 +252,7 @@ impl Manager {
             .any(|category| !category.counters.is_empty())
         {
             return Err(CallError::invalid(
-                "name, password and catalog come before the first task",
+                "set the name, password and catalog before the first task",
             ));
         }
         self.listener.restart(change)

@@ -48,7 +48,7 @@ impl Manager {
                 rows.collect()
             }
             _ => Err(CallError::invalid(
-                "a status is of the queue, or of its tasks, workers or categories",
+                "ask for the status of the queue, or of its tasks, workers or categories",
             )),
         }
     }

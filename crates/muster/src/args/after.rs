@@ -15,10 +15,11 @@ pub struct AfterArgs {
     /// Run after these tasks have succeeded, such as last or 1-10; if one fails, the new ones fail as well
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after: Option<String>,
-    /// Run each after the task with the same place among these has succeeded
+    /// Run each new task after its counterpart among these has succeeded: first after first, and so
+    /// on
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after_each: Option<String>,
-    /// Run after these tasks have ended, however
+    /// Run after these tasks have ended, whatever their outcome
     #[arg(long, value_name = "TASKS", help_heading = HEADING)]
     after_end: Option<String>,
     /// Run after these tasks have failed
@@ -36,7 +37,7 @@ fn parse_output(text: &str) -> Result<(u64, DependencyKind), String> {
         .split_once(':')
         .ok_or("write TASK:NAME, such as 17:result.dat")?;
     let task = task.strip_prefix('t').unwrap_or(task).parse();
-    let task = task.map_err(|_| format!("{text:?} begins with no task"))?;
+    let task = task.map_err(|_| format!("{text:?} does not begin with a task number"))?;
     let path = |text| RelPath::new(text).map_err(|error| error.to_string());
     let (output, name) = muster_frontend::describe::sandbox_path::split_made_input(name);
     Ok((task, DependencyKind::of_output(path(output)?, path(name)?)))

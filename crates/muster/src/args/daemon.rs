@@ -174,7 +174,7 @@ impl LinkArgs {
 fn parse_rate(text: &str) -> Result<LinkRate, String> {
     let least = LinkRate::MIN / 1024;
     let bytes = parse_size(text).map_err(|error| error.to_string())?;
-    LinkRate::new(bytes).ok_or_else(|| format!("the least is {least}K a second"))
+    LinkRate::new(bytes).ok_or_else(|| format!("the minimum is {least}K per second"))
 }
 
 /// The way in which a master or foreman registers with the catalog.
@@ -222,7 +222,8 @@ pub fn exit_with_parent(parent: Option<u32>) -> Result<(), DaemonError> {
 /// No option names the master or foreman to take work from.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "from whom is work to be taken? Give --catalog ADDR:PORT, set MUSTER_CATALOG, or give {option}"
+    "no master or foreman to take work from: give --catalog ADDR:PORT, set MUSTER_CATALOG, or \
+     give {option}"
 )]
 pub struct NoParent {
     /// The option that names one.

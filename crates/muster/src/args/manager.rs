@@ -10,13 +10,13 @@ use muster_proto::task::{Algorithm, Policy};
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Workers that connect to this command")]
 pub struct ManagerListenArgs {
-    /// Port on which it listens
+    /// Port on which this command listens
     #[arg(short, long, value_name = "PORT", default_value_t = 9123)]
     pub port: u16,
     /// Listen on any port, and write it to this file
     #[arg(short = 'Z', long, alias = "random-port", value_name = "FILE")]
     pub port_file: Option<PathBuf>,
-    /// Name under which workers find it
+    /// Project name under which workers find this command
     #[arg(short = 'N', long = "project-name", value_name = "NAME", value_parser = crate::args::values::parse_name)]
     pub name: Option<String>,
     /// File with a password that workers need as well
@@ -46,7 +46,7 @@ pub struct ManagerListenArgs {
         value_name = "NAME"
     )]
     pub schedule: Option<String>,
-    /// Greater ones run first
+    /// Priority of the jobs; greater numbers run first
     #[arg(
         short = 'P',
         long,

@@ -43,7 +43,10 @@ impl RunName {
         RecordedRun::read(state, number)?.ok_or_else(|| {
             not_found(
                 state,
-                format!("run {number} has no record here; muster runs lists those that have"),
+                format!(
+                    "run {number} has no record on this computer; `muster runs` lists the \
+                     recorded runs"
+                ),
             )
         })
     }
@@ -82,7 +85,7 @@ impl RecordedRunArgs {
         let number = text.strip_prefix('t').unwrap_or(text).parse().ok();
         let Some(end) = number.and_then(|number| run.last_end(number)) else {
             let cause = format!(
-                "run {0} has no ended task {text}; muster runs {0} lists its tasks",
+                "run {0} has no ended task {text}; `muster runs {0}` lists its tasks",
                 run.number
             );
             return Err(not_found(&state, cause).into());

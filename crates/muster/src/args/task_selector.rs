@@ -7,7 +7,8 @@ use muster_proto::TaskId;
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::numbering::Numbering;
-use muster_proto::task_set::{TaskSet, format_ranges};
+use muster_proto::task_set::TaskSet;
+pub use muster_proto::task_set::describe_tasks;
 
 use super::MasterAddressArgs;
 
@@ -191,8 +192,8 @@ fn warn_of_restores(selected: &TaskSet, numbering: &Numbering) {
             let last = issued.last.0;
             if last < range.1.0 && numbering.is_skipped(TaskId(last + 1)) {
                 eprintln!(
-                    " warning: the master was started on a copy that ends with task {last}; \
-                     any task that was submitted between the copy and that start is lost"
+                    " warning: the master was restored from a copy that ends with task {last}; \
+                     any task that was submitted between the copy and the restore is lost"
                 );
             }
         }
@@ -236,7 +237,8 @@ pub enum BadSelector {
     },
     /// The text selects more separate tasks and ranges than a frame holds.
     #[error(
-        "a selection has at most {RANGES_MAX} separate numbers and ranges; each step of a range counts"
+        "a selection may have at most {RANGES_MAX} separate numbers and ranges, and each number \
+         of a range such as 1-10:2 counts; select fewer tasks at a time"
     )]
     TooManyRanges,
     /// The text selects several tasks where one is wanted.
@@ -275,11 +277,12 @@ pub enum BadSelector {
         name: String,
     },
     /// Tasks of a command's own federation cannot wait for those of a master.
-    #[error("only tasks of a running master can be waited for: name its project by --on")]
+    #[error("only tasks of a running master can be waited for: name its project with --on")]
     NoMaster,
     /// The last submit has not ended, and the master has no task of it.
     #[error(
-        "the master has no task of the last submit: that has just begun or was interrupted, or the master has lost them"
+        "the master has no task of the last submit: the submit has just begun or was interrupted, \
+         or the master has lost its tasks"
     )]
     EmptyLast,
     /// There is no last submit.
@@ -326,25 +329,10 @@ fn parse_task(text: &str) -> Option<TaskId> {
     (number > 0).then_some(TaskId(number))
 }
 
-/// Describes tasks in a message, such as `task 5` or `tasks 1-3,7`. Many ranges are cut.
-pub fn describe_tasks(ranges: &[TaskRange]) -> String {
-    let (named, others) = ranges.split_at(ranges.len().min(RANGES_NAMED_MAX));
-    let others: u64 = others
-        .iter()
-        .map(|(first, last)| last.0 - first.0 + 1)
-        .sum();
-    match (named, others) {
-        ([(first, last)], _) if first == last => format!("task {}", first.0),
-        (_, 0) => format!("tasks {}", format_ranges(named)),
-        (_, _) => format!("tasks {} and {others} more", format_ranges(named)),
-    }
-}
-
-/// Ranges that one message names.
-const RANGES_NAMED_MAX: usize = 20;
-
 #[cfg(test)]
 mod tests {
+    use muster_proto::task_set::format_ranges;
+
     use super::*;
 
     #[test]

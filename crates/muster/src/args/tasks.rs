@@ -134,7 +134,7 @@ pub struct TaskArgs {
     /// Output file that stays at the task's site for later tasks; `wait --json` prints the --input by which they get it
     #[arg(long, value_name = "NAME", value_parser = os_text_parser(), help_heading = "Files")]
     output_at_site: Vec<String>,
-    /// Files by which the task goes on after an interruption, such as 'state*.chk'
+    /// Files from which the task continues after an interruption, such as 'state*.chk'
     ///
     /// They are saved when the task is told to exit (SIGTERM), and when the program ends with code 85. The next attempt finds
     /// them wherever it runs, with all declared outputs and what the task has printed.
@@ -195,7 +195,7 @@ pub struct TaskArgs {
     /// Tasks at once: a number, or a part of this host's cores such as 50% [default: as many as fit]
     #[arg(short, short_alias = 'P', long, value_name = "N|P%", value_parser = parse_jobs, help_heading = "Scheduling")]
     pub jobs: Option<u32>,
-    /// Least time between the starts of two tasks
+    /// Minimum time between the starts of two tasks
     #[arg(long, value_name = "TIME", value_parser = parse_time, help_heading = "Scheduling")]
     delay: Option<Span>,
     /// Run only on workers with this feature, given to them by `muster worker --feature`; may be repeated. Workers on this
@@ -258,7 +258,8 @@ pub struct TaskArgs {
 /// This directory cannot be marked for workers.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "tasks cannot run in place here: no directory above this one, nor your state directory, can be written on its disk: {0}"
+    "tasks cannot run in place here: workers recognise this file system by a marker file, which \
+     can be written neither to a directory above this one nor to your state directory: {0}"
 )]
 pub struct NoMarker(#[source] pub std::io::Error);
 
@@ -391,7 +392,7 @@ fn parse_header(text: &str) -> Result<Header, String> {
         ("none", _) | (_, Ok(0)) => Ok(Header::Absent),
         (_, Ok(line)) => Ok(Header::Line(line)),
         (_, Err(_)) => {
-            Err("it is : for the first entry, the number of a table's line, or none".to_owned())
+            Err("expected : for the first entry, the number of a table's line, or none".to_owned())
         }
     }
 }

@@ -9,7 +9,8 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use crate::args::PlaceArgs;
 use crate::output::{TerminalReporter, print};
 
-/// Compare each file of one set with each of another, by any program; the same command goes on after an interruption
+/// Compare each file of one set with each of another, by any program; the same command resumes
+/// after an interruption
 #[derive(Args, Debug)]
 pub struct AllPairsArgs {
     /// File with the path of a member on each line

@@ -42,7 +42,8 @@ pub fn cancel(args: &CancelArgs) -> Result<ExitCode, CommandError> {
     })?;
     if count == 0 && is_limited {
         eprintln!(
-            "muster: a submitter can cancel only tasks of their own, and none of these is one that has not ended"
+            "muster: nothing was cancelled: a submitter can cancel only their own tasks, and none \
+             of yours in this selection is waiting or running"
         );
     }
     print(&format!("{count}\n"))
@@ -72,10 +73,10 @@ async fn confirm_others(
         return Ok(all);
     }
     eprintln!(
-        " this includes tasks of other people: {}",
+        " `all` includes tasks of other people: {}",
         describe_tasks(&others)
     );
-    let answer = spawn_blocking(|| confirm("Cancel theirs too?")).await;
+    let answer = spawn_blocking(|| confirm("Cancel those tasks too?")).await;
     Ok(if matches!(answer, Ok(None | Some(true))) {
         all
     } else {

@@ -17,8 +17,9 @@ use date::parse_date;
 
 /// Start no tasks at a host, worker or site, for a time or until undrain
 ///
-/// Tasks that run there go on. Before a drain begins, only tasks start there that will have ended by then: by their --time-limit or,
-/// without one, by twice the usual time of their category. Without names, it lists the drains.
+/// Running tasks continue. Before a drain begins, a task starts there only if it will end in time,
+/// judged by its --time-limit or, without one, by twice the usual time of its category. Without
+/// names, it lists the drains.
 #[derive(Args, Debug)]
 pub struct DrainArgs {
     /// Hosts, workers or sites
@@ -80,7 +81,7 @@ fn change(
     let master = master.with_runs();
     let windows = master.with_client(async |client| Ok(client.drain(change, windows).await?))?;
     let Some(windows) = windows else {
-        eprintln!(" this master's release cannot drain hosts");
+        eprintln!(" the master is of an earlier release, which cannot drain hosts: upgrade it");
         return Ok(ExitCode::Failed);
     };
     print(&table(&windows, wall_ms()))

@@ -22,7 +22,7 @@ use crate::runtime::runtime;
 pub struct EventsArgs {
     #[command(flatten)]
     source: EventSource,
-    /// Go on with new events until interrupted
+    /// Keep printing new events until interrupted
     #[arg(short, long)]
     follow: bool,
     /// Events are JSON in any case
@@ -61,7 +61,8 @@ async fn print_served(
         };
         if lines.is_restart {
             eprintln!(
-                " warning: the log no longer has the last event that was printed; it is printed from its beginning"
+                " warning: the event log no longer has the last event that was printed; printing \
+                 the log from its beginning"
             );
         }
         let mut out = io::stdout();

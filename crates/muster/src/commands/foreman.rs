@@ -135,7 +135,7 @@ fn parse_data(text: &str) -> Result<(String, PathBuf), String> {
     if dir.is_dir() {
         Ok((parse_name(name)?, dir))
     } else {
-        Err(format!("{} is no directory", dir.display()))
+        Err(format!("{} is not a directory", dir.display()))
     }
 }
 
@@ -152,6 +152,6 @@ fn parse_file_source(text: &str) -> Result<UrlPolicy, String> {
     match text {
         "url" => Ok(UrlPolicy::Download),
         "parent" | "superior" => Ok(UrlPolicy::Ignore),
-        _ => Err("it is `url` or `parent`".to_owned()),
+        _ => Err("expected `url` or `parent`".to_owned()),
     }
 }

@@ -32,7 +32,7 @@ pub struct JoinArgs {
     /// Name of this host or of yourself, if the invitation has none [default: made of the host's name, or your login name]
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
-    /// Keep the keys that this host has aside, even if they are in use
+    /// Move the existing keys of this host aside, even if they are in use
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -48,8 +48,9 @@ enum CannotJoin {
     #[error(transparent)]
     Token(#[from] InvalidToken),
     #[error(
-        "others on this host can see the words of a command, and the shell keeps them: run `muster join` without the token and paste it \
-         when asked, or use --token-file. Whoever has seen this one can use it, so ask for another"
+        "others on this host can see a command's arguments, and the shell's history keeps them: \
+         run `muster join` without the token and paste it when asked, or use --token-file. Anyone \
+         who has seen this token can use it, so ask for another"
     )]
     Visible,
 }

@@ -9,6 +9,7 @@ use muster_foreman as foreman;
 use muster_master as master;
 use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::machine::{InvalidRecord, Record};
+use muster_proto::text::quantity::counted;
 use muster_store::journal;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -43,8 +44,11 @@ pub fn run(command: &Journal) -> Result<ExitCode, CommandError> {
 fn verify(dir: &Path) -> Result<ExitCode, CommandError> {
     let report = journal::verify(dir)?;
     let mut line = format!(
-        "{} records in {} file(s), {} bytes, the last is {}",
-        report.records, report.segments, report.bytes, report.last.0
+        "{} records in {}, {} bytes, the last is {}",
+        report.records,
+        counted(report.segments, "file"),
+        report.bytes,
+        report.last.0
     );
     if let Some(torn) = report.torn {
         line += &format!(

@@ -18,7 +18,7 @@ use crate::args::values::{parse_name, parse_span};
 use crate::args::{CatalogAddressArgs, KeysArgs};
 use crate::output::{format_minutes, print};
 
-/// Invite hosts and people to a federation, list them, and shut them out
+/// Invite hosts and people to a federation, list them, and revoke their keys
 #[derive(Subcommand, Debug)]
 pub enum KeyCommand {
     Invite(Box<InviteArgs>),
@@ -77,7 +77,8 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
     let addresses = [&replicas[..], &others].concat();
     if addresses.is_empty() {
         eprintln!(
-            "muster: no master of yours runs on this host, so the other one could not join: start one, or give --address ADDR:PORT"
+            "muster: no master of yours runs on this host, so the invited host would have no \
+             address to join at: start a master, or give --address ADDR:PORT"
         );
         return Ok(ExitCode::Usage);
     }
@@ -111,8 +112,8 @@ fn invite(args: &InviteArgs) -> Result<ExitCode, CommandError> {
     };
     let valid = format_minutes(args.valid.0 / 1_000);
     eprintln!(
-        "On the other host, run `muster join` and paste this token when it asks. It can be used {times} within {valid}, for {}, and \
-         whoever has it can do so: send it as you would a password.",
+        "On the other host, run `muster join` and paste this token when it asks. It can be used \
+         {times} within {valid}, for {}, by anyone who has it: send it as you would a password.",
         described(&invitation)
     );
     if addresses.iter().all(|address| address.starts_with("127.")) {
@@ -134,7 +135,7 @@ fn parse_role(text: &str) -> Result<Role, String> {
     match text {
         "owner" => Ok(Role::User),
         text => text.parse().map_err(|_| {
-            "it is foreman, worker, master, catalog, owner, submitter or observer".to_owned()
+            "expected foreman, worker, master, catalog, owner, submitter or observer".to_owned()
         }),
     }
 }

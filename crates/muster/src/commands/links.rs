@@ -43,7 +43,10 @@ pub fn links(args: &LinksArgs) -> Result<ExitCode, CommandError> {
                 fs::remove_file(&link).map_err(|source| FileError::new(&link, source))?;
             }
             Ok(_) | Err(_) if fs::symlink_metadata(&link).is_ok() => {
-                let error = io::Error::other("it is there already, and no link to muster");
+                let error = io::Error::other(
+                    "the file exists and is not a link to muster; remove it, or choose another \
+                     directory",
+                );
                 return Err(FileError::new(link, error).into());
             }
             Ok(_) | Err(_) => {}

@@ -19,13 +19,14 @@ use muster_proto::outcome::{CapturedStream, Outcome, OutcomeKind, RunResult};
 use muster_proto::task::FileRef;
 use muster_proto::wire::{OutputChunk, OutputSource, OutputUnavailable};
 use muster_proto::{AttemptNo, RelPath, TaskId};
+use muster_report::escape::escape_control;
 use tokio::time::sleep;
 
 use crate::args::{
     BadSelector, MasterAddressArgs, RECONNECT_TIMEOUT, RecordedRunArgs, TaskSelector,
     existing_tasks,
 };
-use crate::output::{print, stdout_error};
+use crate::output::{local_time, print, stdout_error};
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
@@ -121,29 +122,32 @@ fn print_recorded(
     (run, end): (u64, &TaskEntry),
     from: u64,
 ) -> Result<(), CommandError> {
-    let no_output = |why| CommandError::from(NoOutput { task, why });
+    let no_output = |why: String| CommandError::from(NoOutput { task, why });
+    let delivered = local_time(end.delivered_ms);
     let stream = match source {
         OutputSource::Stdout => 0,
         OutputSource::Stderr => 1,
         OutputSource::File(_) => {
-            return Err(no_output(
-                "its files were delivered; muster runs RUN --json lists them",
-            ));
+            return Err(no_output(format!(
+                "its files were delivered on {delivered}; `muster runs {run} --json` lists them"
+            )));
         }
     };
     let Some(place) = &end.streams else {
         return Ok(());
     };
     let Some(kept) = place.read(&dirs::state()?) else {
-        return Err(no_output(
-            "it was removed to make room for the output of later tasks",
-        ));
+        return Err(no_output(format!(
+            "its output was delivered on {delivered}, and the copy in the record of run {run} \
+             was removed to make room for later tasks"
+        )));
     };
     let (kept, written) = (&kept[stream], place.written[stream]);
     let start = written - kept.len() as u64;
     if start > from {
         eprintln!(
-            "muster: {task} wrote {written} bytes; the record of run {run} has the last {}",
+            "muster: {task} wrote {written} bytes; the record of run {run} has only the last {} \
+             bytes",
             kept.len()
         );
     }
@@ -203,10 +207,15 @@ impl Reader<'_> {
                 }
                 Err(OutputUnavailable::Waiting | OutputUnavailable::NoFile) if follow => {}
                 Err(OutputUnavailable::Waiting) => {
-                    return Err(self.no_output("it does not run yet; --follow waits for it"));
+                    return Err(
+                        self.no_output("it has not started yet; add --follow to wait for it")
+                    );
                 }
                 Err(OutputUnavailable::NoFile) => {
-                    return Err(self.no_output("it has no such file that can be read"));
+                    return Err(self.no_output(&format!(
+                        "its sandbox has no readable {}",
+                        self.source_name()
+                    )));
                 }
             }
             sleep(POLL_INTERVAL).await;
@@ -262,11 +271,17 @@ impl Reader<'_> {
             };
         };
         let OutcomeKind::Ran { attempt_no, ran } = &outcome.kind else {
-            return Err(self.no_output("it has ended without a run"));
+            return Err(self.no_output(
+                "it was cancelled or given up before a worker returned any; `muster explain` \
+                 shows why",
+            ));
         };
         self.switch_attempt(*attempt_no);
         let Some(written) = self.complete_output(ran) else {
-            return Err(self.no_output("it has ended, and brought no file of that name back"));
+            return Err(self.no_output(&format!(
+                "it has ended without returning the {}; only files that --output names are kept",
+                self.source_name()
+            )));
         };
         match written {
             CompleteOutput::Inline(bytes) => {
@@ -330,10 +345,18 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn no_output(&self, why: &'static str) -> CommandError {
+    fn source_name(&self) -> String {
+        match &self.source {
+            OutputSource::Stdout => "standard output".to_owned(),
+            OutputSource::Stderr => "standard error".to_owned(),
+            OutputSource::File(name) => format!("file {}", escape_control(name.as_str())),
+        }
+    }
+
+    fn no_output(&self, why: &str) -> CommandError {
         NoOutput {
             task: self.task,
-            why,
+            why: why.to_owned(),
         }
         .into()
     }
@@ -344,7 +367,7 @@ impl Reader<'_> {
 #[error("{task} has no output to show: {why}")]
 struct NoOutput {
     task: TaskId,
-    why: &'static str,
+    why: String,
 }
 
 impl Diagnostic for NoOutput {

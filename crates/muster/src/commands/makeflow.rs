@@ -8,6 +8,7 @@ mod viz;
 use muster_engine::makeflow::{clean, run};
 use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::text::quantity::counted;
 
 use crate::output::TerminalReporter;
 
@@ -26,6 +27,6 @@ pub fn makeflow(args: &MakeflowArgs) -> Result<ExitCode, CommandError> {
         return run(&options, &TerminalReporter::default());
     };
     let count = clean(&options, what.into())?;
-    eprintln!("muster: removed {count} file(s)");
+    eprintln!("muster: removed {files}", files = counted(count, "file"));
     Ok(ExitCode::Success)
 }

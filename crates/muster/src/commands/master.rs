@@ -167,8 +167,8 @@ fn serve_pages(project: &str, keys: &Path, address: SocketAddr) -> Result<(), Co
             thread::park_timeout(WEB_WAIT);
             match web.status() {
                 Ok(status) if status.code() == Some(ExitCode::Unreachable as i32) => {}
-                Ok(status) => return tracing::warn!(%status, "the pages are not served any more"),
-                Err(error) => return tracing::warn!(%error, "the pages cannot be served"),
+                Ok(status) => return tracing::warn!(%status, "the web server has exited"),
+                Err(error) => return tracing::warn!(%error, "the web server cannot start"),
             }
         }
     });

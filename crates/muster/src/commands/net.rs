@@ -150,7 +150,7 @@ async fn check_way(
             steps.add(
                 "route",
                 false,
-                format!("this host has no way there: {error}"),
+                format!("this host has no route to {address}: {error}"),
             );
             return Ok(());
         }
@@ -280,8 +280,9 @@ fn explain_dial_error(address: SocketAddr, error: &DialError, steps: &mut Steps)
     match error {
         DialError::NoAnswer { .. } => {
             let text = format!(
-                "nothing answers, by TCP neither. Either no process of Muster listens at port {port} of {ip} (there, `ss -lun` lists \
-                 ports), or a firewall drops the packets. {}",
+                "nothing answers by UDP or TCP. Either no process of Muster listens at port \
+                 {port} of {ip} (there, `ss -lun` lists ports), or a firewall drops the packets. \
+                 {}",
                 request_for(address)
             );
             steps.add("UDP", false, text);

@@ -34,7 +34,7 @@ pub enum PoolCommand {
     Show(list::ShowArgs),
     /// Start no more workers; those that run stay
     Pause(PoolArgs),
-    /// Go on after a pause or a refusal, and forget the limits that were learned from workers
+    /// Resume after a pause or a refusal, and forget the limits that were learned from workers
     Resume(PoolArgs),
     Remove(RemoveArgs),
     /// Ask the batch system whether it would take a job, and show its answer
@@ -178,7 +178,8 @@ fn note_missing_foreman(site: &Site) {
     if is_missing {
         let name = &site.name;
         eprintln!(
-            "muster: no foreman of site {name} runs on this host, so its pools rest; start it with `muster foreman --site {name}`"
+            "muster: no foreman of site {name} runs on this host, so its pools start no workers; \
+             start it with `muster foreman --site {name}`"
         );
     }
 }
@@ -219,7 +220,7 @@ fn try_pool(args: &PoolArgs) -> Result<ExitCode, CommandError> {
     let (site, dir) = args.find()?;
     let answers = ask_for_job(&site, &dir, &dir.definition()?)?;
     if answers.is_empty() {
-        return print("there is no way to try this system without a job\n");
+        return print("this batch system cannot test a job without submitting it\n");
     }
     let is_refused = answers.iter().any(|ran| ran.code != Some(0));
     let answers: Vec<String> = answers.iter().map(describe).collect();
@@ -257,13 +258,13 @@ fn ask_for_job(
 /// A pool cannot be added or found.
 #[derive(Debug, thiserror::Error)]
 enum PoolError {
-    #[error("there is no pool {0}; `muster pool list` names those that there are")]
+    #[error("there is no pool {0}; `muster pool list` lists the pools")]
     Unknown(String),
-    #[error("several sites have a pool {0}: say which by --site")]
+    #[error("several sites have a pool {0}: choose one with --site")]
     Ambiguous(String),
-    #[error("there is a pool {0}; give this one another name by --name, or remove the other")]
+    #[error("there is a pool {0} already; choose another name with --name, or remove that pool")]
     Exists(String),
-    #[error("which site? Give --site NAME; there are {0}")]
+    #[error("no site is specified: give --site NAME; the sites are {0}")]
     NoSite(String),
     #[error(
         "no foreman has run on this host that could keep the pool: start it with `muster foreman --site {0}`, or `muster service install foreman --site {0}`"
@@ -271,7 +272,7 @@ enum PoolError {
     NoForeman(String),
     #[error("{0}")]
     BadOption(String),
-    #[error("the batch system would take no job of this pool, which is not added:\n{0}")]
+    #[error("the pool is not added, because the batch system would refuse its jobs:\n{0}")]
     Refused(String),
     #[error("pool {pool} has no job {job}; `muster pool log {pool}` lists the last ones")]
     NoJob { pool: String, job: String },

@@ -125,7 +125,7 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
     let mut selection = runtime.block_on(selection)?;
     let count = selection.tasks.len() as u64;
     if count == 0 {
-        eprintln!(" no tasks to repeat");
+        eprintln!(" no tasks to retry");
     }
     runtime.block_on(client.check_room(QueueSize::of(count, 0)))?;
     let selected: TaskSet = selection.tasks.keys().map(|task| (*task, *task)).collect();
@@ -295,7 +295,7 @@ impl Retry<'_> {
                 Some(Err(error)) => {
                     let tasks = describe_tasks(&to_ranges(group.iter().map(|it| it.task)));
                     eprintln!(
-                        " {tasks}: the files cannot be read again: {}",
+                        " {tasks}: cannot read the input files again: {}",
                         escape_control(&error.to_string())
                     );
                 }
@@ -344,8 +344,8 @@ impl Retry<'_> {
         );
         if !kept.is_empty() {
             eprintln!(
-                " {}: with the files that the master has kept",
-                format_ranges(&kept)
+                " {}: using the input files that the master has kept",
+                describe_tasks(&kept)
             );
         }
         Ok(retried)
@@ -396,10 +396,11 @@ impl Retry<'_> {
     /// whether all run again.
     fn report(&self, mut tasks: Records, retried: &NewNumbers) -> Result<bool, CommandError> {
         let (mut before, mut new) = (BTreeSet::new(), BTreeSet::new());
+        let mut already = Vec::new();
         for (task, again) in retried {
             let record = tasks.remove(task);
             if record.and_then(|record| record.retried_as) == Some(*again) {
-                eprintln!(" {task} runs again as {again} already");
+                already.push((*task, *again));
                 continue;
             }
             // A task may have failed at once, before its predecessor was submitted again.
@@ -408,11 +409,20 @@ impl Retry<'_> {
             }
             new.insert(*again);
         }
+        if !already.is_empty() {
+            let (earlier, again): (Vec<_>, BTreeSet<_>) = already.into_iter().unzip();
+            eprintln!(
+                " {}: already retried as {}",
+                describe_tasks(&to_ranges(earlier)),
+                describe_tasks(&to_ranges(again))
+            );
+        }
         let partial = tasks.values().filter(|record| record.is_partial);
         let partial = to_ranges(partial.map(|record| record.task));
         if !partial.is_empty() {
             eprintln!(
-                " {}: the master has kept neither command nor files",
+                " {}: not retried, because the master has kept neither command nor files; use \
+                 `muster submit`",
                 describe_tasks(&partial)
             );
         }
@@ -420,16 +430,22 @@ impl Retry<'_> {
             let command = escape_control(&shell_quote(&record.command));
             let inputs = match &record.inputs[..] {
                 [] => String::new(),
-                inputs => format!("; its files were {}", escape_control(&inputs.join(", "))),
+                inputs => format!(
+                    "; its input files were {}",
+                    escape_control(&inputs.join(", "))
+                ),
             };
-            eprintln!(" {task} is not kept any more: submit it again, as {command}{inputs}");
+            eprintln!(" the master no longer keeps {task}: submit it again, as {command}{inputs}");
         }
         if !new.is_empty() {
             let (before, new) = (to_ranges(before), to_ranges(new));
             LastSubmit::write(self.client, (self.name, self.client.master_id()), &new)?;
-            let new = format_ranges(&new);
-            eprintln!(" {new} run again what {} ran", format_ranges(&before));
-            print(&format!("{new}\n"))?;
+            eprintln!(
+                " retrying {} as {}",
+                describe_tasks(&before),
+                describe_tasks(&new)
+            );
+            print(&format!("{}\n", format_ranges(&new)))?;
         }
         Ok(tasks.is_empty())
     }
@@ -438,7 +454,8 @@ impl Retry<'_> {
 /// The master is of an earlier release, which repeats tasks only as they were.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the master is of an earlier release, which takes no other options for a retry: restart it with this one"
+    "the master is of an earlier release, which cannot change options in a retry: restart the \
+     master with this release"
 )]
 struct NoChanges;
 

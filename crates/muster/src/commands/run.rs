@@ -148,7 +148,7 @@ pub struct RunArgs {
     /// Print the command lines without running them
     #[arg(long)]
     dry_run: bool,
-    /// With --dry-run: also print the files that go along and come back
+    /// With --dry-run: also print the files that are sent and returned
     #[arg(long, requires = "dry_run")]
     files: bool,
     /// Show no progress and no summary
@@ -315,7 +315,9 @@ fn print_summary(
     (notes, result_notes): (&RunNotes, &ResultNotes),
     elapsed: Span,
 ) {
-    let _written = io::stderr().lock().write_all(tally.failures().as_bytes());
+    let _written = io::stderr()
+        .lock()
+        .write_all(tally.reports.describe().as_bytes());
     print_warnings(notes.warnings());
     if args.quiet {
         return;
@@ -327,7 +329,7 @@ fn print_summary(
         eprintln!("{}", missing.advice());
     }
     if tally.failed > 0 && args.tasks.keep_failed.is_some() {
-        eprintln!(" muster shell TASK opens the directory of a failed task");
+        eprintln!(" `muster shell TASK` opens the directory of a failed task");
     }
     let (ended, total) = (tally.ok + tally.failed, tally.total);
     let stopped = match end {

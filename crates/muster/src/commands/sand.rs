@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use muster_engine::sand;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::text::quantity::counted;
 
 use align::{AlignArgs, AlignKernelArgs};
 use filter::{FilterArgs, FilterKernelArgs};
@@ -31,7 +32,7 @@ pub struct CompressArgs {
     input: Option<PathBuf>,
     /// The packed reads [default: standard output]
     output: Option<PathBuf>,
-    /// Do not say how many there are
+    /// Do not print the number of reads
     #[arg(short, long)]
     quiet: bool,
     /// Keep only the first part of names with commas, as Celera's gatekeeper writes them
@@ -59,7 +60,9 @@ fn compress(args: &CompressArgs) -> Result<ExitCode, CommandError> {
         sand::compress(args.input.as_deref(), args.output.as_deref(), name_part)?;
     if renamed > 0 {
         eprintln!(
-            "muster: warning: {renamed} read(s) have the name of an earlier one up to the first space, and got /2, /3 and so on behind it"
+            "muster: warning: {reads} had the name of an earlier read, up to the first space; /2, \
+             /3 and so on were appended",
+            reads = counted(renamed, "read")
         );
     }
     if !args.quiet {

@@ -228,7 +228,8 @@ fn program_of(command: &Command) -> String {
 /// This host has nothing that keeps a service running.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this host has neither systemd for users nor crontab: start the command by hand, or ask who runs the host for one of them"
+    "this host has neither systemd for users nor crontab: start the command by hand, or ask the \
+     host's administrator to enable one of them"
 )]
 struct NoManager;
 

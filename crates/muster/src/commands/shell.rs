@@ -150,7 +150,7 @@ struct NoDirectory {
 fn elsewhere(task: TaskId, host: Option<&str>) -> String {
     host.map_or_else(String::new, |host| {
         format!(
-            "; it was last at {host}: try ssh -t {host} muster shell {}",
+            "; it last ran on {host}: try ssh -t {host} muster shell {}",
             task.0
         )
     })

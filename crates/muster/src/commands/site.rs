@@ -65,7 +65,7 @@ struct SiteArgs {
 /// The site cannot be told.
 #[derive(Debug, thiserror::Error)]
 enum NoSite {
-    #[error("which site? Give --site; there are {}", .0.join(", "))]
+    #[error("no site is specified: give --site; the sites are {}", .0.join(", "))]
     Several(Vec<String>),
     #[error("no foreman of yours has run on this host; give its --state-dir")]
     None,

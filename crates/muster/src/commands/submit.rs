@@ -196,13 +196,16 @@ async fn submit_last(
         ..TaskBody::default()
     };
     let submitted = client.submit(&template, vec![last]).await?;
-    eprintln!(" {} runs when they have ended", format_ranges(&submitted));
+    eprintln!(
+        " task {} runs the command of --on-done when the other tasks have ended",
+        format_ranges(&submitted)
+    );
     Ok(())
 }
 
 /// The command of `--on-done` is too long.
 #[derive(Debug, thiserror::Error)]
-#[error("the command of --on-done is too long")]
+#[error("the command of --on-done is too long; put it into a script")]
 struct LongCommand;
 
 impl Diagnostic for LongCommand {

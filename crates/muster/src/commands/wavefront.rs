@@ -10,7 +10,8 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use crate::args::PlaceArgs;
 use crate::output::TerminalReporter;
 
-/// Compute a table in which each cell depends on its left, lower and diagonal neighbours; the same command goes on after an interruption
+/// Compute a table in which each cell depends on its left, lower and diagonal neighbours; the same
+/// command resumes after an interruption
 #[derive(Args, Debug)]
 pub struct WavefrontArgs {
     /// The program: it gets X, Y and three files with the neighbours' values, and prints the cell's value
@@ -48,7 +49,8 @@ fn parse_start(text: &str) -> Result<[usize; 2], String> {
         .map(|number| number.parse().ok().filter(|number| *number > 0));
     let numbers: Option<Vec<usize>> = numbers.collect();
     let numbers = numbers.and_then(|numbers| numbers.try_into().ok());
-    numbers.ok_or_else(|| "two numbers from 1 on, with a comma between them".to_owned())
+    numbers
+        .ok_or_else(|| "expected two numbers of at least 1, with a comma between them".to_owned())
 }
 
 /// Computes the table.

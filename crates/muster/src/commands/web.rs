@@ -24,7 +24,7 @@ use crate::runtime::{Interrupt, runtime};
 pub struct WebArgs {
     #[command(flatten)]
     master: MasterAddressArgs,
-    /// Address of the pages; others than your own computer's are not encrypted
+    /// Address to serve the pages at; connections from other computers are not encrypted
     #[arg(long, value_name = "ADDR:PORT", default_value_t = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0))]
     listen: SocketAddr,
     /// The token, instead of a new one, so that links stay valid

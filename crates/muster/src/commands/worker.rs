@@ -370,7 +370,7 @@ fn parse_file_source(text: &str) -> Result<FileSource, String> {
     match text {
         "site" => Ok(FileSource::SitePeers),
         "parent" | "superior" => Ok(FileSource::Parent),
-        _ => Err("it is `site` or `parent`".to_owned()),
+        _ => Err("expected `site` or `parent`".to_owned()),
     }
 }
 

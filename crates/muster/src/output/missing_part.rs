@@ -33,13 +33,16 @@ impl MissingPart {
     pub fn advice(&self) -> String {
         match self {
             MissingPart::Module(name) => format!(
-                " the worker's Python has no module {name}: --input sends a file or directory of yours, --software a packed environment"
+                " the worker's Python has no module {name}: send your own module with --input, or \
+                 a packed environment with --software"
             ),
             MissingPart::Library(name) => format!(
-                " the worker has no library {name}: --software sends a packed environment or an image that has it"
+                " the worker has no library {name}: use --software to send a packed environment \
+                 or an image that has it"
             ),
             MissingPart::File => {
-                " a task has the files that its command names; --input sends others, --in-place runs it in this directory"
+                " a task gets only the files that its command names; send others with --input, or \
+                 run in this directory with --in-place"
                     .to_owned()
             }
         }

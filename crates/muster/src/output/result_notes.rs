@@ -1,18 +1,20 @@
 //! Tells the user which results are not where they were expected, and what was not brought back.
 
 use std::fmt::Write as _;
-use std::path::{Path, PathBuf};
+use std::mem::discriminant;
+use std::path::Path;
 
 use muster_frontend::receive::download::KeptResults;
-use muster_frontend::receive::result_places::{ApartReason, ResultNotes};
-use muster_report::amounts::counted;
+use muster_frontend::receive::result_places::{ApartReason, RenamedResult, ResultNotes};
+use muster_proto::TaskId;
+use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
 /// Describes results that could not be placed. This is said in any case.
 pub fn describe_unplaced(kept: &KeptResults) -> String {
     let mut text = String::new();
     if let Some((path, error)) = &kept.first {
-        let count = counted(kept.count, "result", "results");
+        let count = counted(kept.count, "result");
         let _ = writeln!(
             text,
             " {count} could not be placed ({}: {error}); kept in {}",
@@ -35,28 +37,25 @@ pub fn describe_unplaced(kept: &KeptResults) -> String {
 /// Describes the other notes, a line for each kind.
 pub fn describe_notes(notes: &ResultNotes) -> String {
     let mut text = String::new();
-    for (reason, why) in [
-        (ApartReason::SameName, "had the name of another and"),
-        (
-            ApartReason::LaterRun,
-            "would have replaced that of a later run and",
-        ),
-        (
-            ApartReason::OtherDirectory,
-            "would have replaced that of another directory's run and",
-        ),
-        (
-            ApartReason::ChangedMeanwhile,
-            "would have replaced what changed meanwhile and",
-        ),
-    ] {
-        let apart = notes.apart.iter().filter(|(_, found)| *found == reason);
-        let paths: Vec<&PathBuf> = apart.map(|(path, _)| path).collect();
-        if !paths.is_empty() {
-            let count = counted(paths.len() as u32, "result", "results");
-            let names = list(paths.iter().map(|path| shown(path)), paths.len());
-            let _ = writeln!(text, " {count} {why} got another: {names}");
+    let mut by_reason: Vec<Vec<&RenamedResult>> = Vec::new();
+    for result in &notes.apart {
+        let kind = discriminant(&result.reason);
+        match by_reason
+            .iter_mut()
+            .find(|it| discriminant(&it[0].reason) == kind)
+        {
+            Some(group) => group.push(result),
+            None => by_reason.push(vec![result]),
         }
+    }
+    for group in by_reason {
+        text += &describe_renamed(group[0]);
+        if let others @ [_, ..] = &group[1..] {
+            let count = counted(others.len(), "more result");
+            let names = list(others.iter().map(|it| shown(&it.path)), others.len());
+            let _ = write!(text, " ({count} renamed for the same reason: {names})");
+        }
+        text.push('\n');
     }
     for (worker, limit, value) in notes.lower_limits.iter().take(NAMES_SHOWN_MAX) {
         let (worker, limit) = (escape_control(worker), escape_control(limit));
@@ -74,6 +73,23 @@ pub fn describe_notes(notes: &ResultNotes) -> String {
         );
     }
     text
+}
+
+fn describe_renamed(result: &RenamedResult) -> String {
+    let (task, wanted, path) = (result.task.0, shown(&result.wanted), shown(&result.path));
+    let why = match result.reason {
+        ApartReason::SameName(TaskId(other)) => {
+            format!("tasks {other} and {task} both returned {wanted}")
+        }
+        ApartReason::LaterRun => format!("{wanted} is the result of a later run"),
+        ApartReason::OtherDirectory => {
+            format!("{wanted} is the result of a run in another directory")
+        }
+        ApartReason::ChangedMeanwhile => {
+            format!("{wanted} was changed here after task {task} was submitted")
+        }
+    };
+    format!(" {why}; the file of task {task} is saved as {path}")
 }
 
 /// Lists the first names.
@@ -100,11 +116,18 @@ mod tests {
         let notes = ResultNotes {
             left_out: names(&["s.sock"]),
             lower_limits: [("w1".to_owned(), "open files".to_owned(), 256)].into(),
-            apart: vec![("./run.log.t2".into(), ApartReason::SameName)],
+            apart: vec![RenamedResult {
+                task: TaskId(2),
+                wanted: "./run.log".into(),
+                path: "./run.log.t2".into(),
+                reason: ApartReason::SameName(TaskId(1)),
+            }],
             ..ResultNotes::default()
         };
         let told = describe_notes(&notes);
-        assert!(told.contains("got another: run.log.t2\n"), "{told}");
+        let renamed =
+            " tasks 1 and 2 both returned run.log; the file of task 2 is saved as run.log.t2\n";
+        assert!(told.starts_with(renamed), "{told}");
         assert!(told.contains("s.sock"), "{told}");
         assert!(
             told.contains("worker w1 the limit of open files is 256,"),

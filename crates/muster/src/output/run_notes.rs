@@ -24,7 +24,8 @@ pub fn hint_at_expanded_input(spec: &EnsembleSpec, ensemble: &Ensemble) -> Optio
     let is_data = found.is_file() && found.permissions().mode() & 0o111 == 0;
     (is_data && !spec.options.input.is_empty()).then(|| {
         format!(
-            "{program} became the program; if the shell has expanded a pattern of --input, put that in quotes"
+            "{program} was taken as the program, but is not executable; if the shell has expanded \
+             a pattern of --input, put the pattern in quotes"
         )
     })
 }

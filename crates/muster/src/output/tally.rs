@@ -1,14 +1,14 @@
-//! Counts outcomes, and keeps the first failures for the summary.
+//! Counts outcomes, and collects the failures for the summary.
 
 use std::collections::BTreeMap;
 
 use muster_proto::outcome::{Loss, Outcome, OutcomeKind};
+use muster_proto::text::quantity::counted;
 use muster_proto::wire::{LinkStatus, StatusReply};
-use muster_proto::{Role, Span};
+use muster_proto::{Role, Span, TaskId};
 use muster_report::escape::escape_control;
-use muster_report::outcome::describe_outcome;
 
-use crate::output::{MissingPart, shell_quote};
+use crate::output::{FailureReports, MissingPart};
 
 /// The outcomes so far.
 #[derive(Debug)]
@@ -23,10 +23,8 @@ pub struct Tally {
     pub cancelled: u64,
     /// Tasks of more than one attempt.
     pub retried: u64,
-    /// The first failures, each described in a few lines.
-    failures: Vec<String>,
-    /// The failures that a warning describes.
-    described_elsewhere: u64,
+    /// The failures that no warning describes.
+    pub reports: FailureReports,
     /// What the first failed task that says so did not find.
     missing: Option<MissingPart>,
     sites: BTreeMap<String, Site>,
@@ -55,8 +53,7 @@ impl Tally {
             failed: 0,
             cancelled: 0,
             retried: 0,
-            failures: Vec::new(),
-            described_elsewhere: 0,
+            reports: FailureReports::default(),
             missing: None,
             sites: BTreeMap::new(),
             losses: Vec::new(),
@@ -84,26 +81,19 @@ impl Tally {
         }
         self.failed += 1;
         let Some(command) = command else {
-            self.described_elsewhere += 1;
             return;
         };
         if let OutcomeKind::Ran { ran, .. } = &outcome.kind {
             let said = String::from_utf8_lossy(&ran.stderr.tail);
             self.missing = self.missing.take().or_else(|| MissingPart::find(&said));
         }
-        if self.failures.len() < FAILURES_SHOWN_MAX {
-            self.failures.push(describe(outcome, &command()));
-        }
+        self.reports.add(outcome, command);
     }
 
     /// Counts a task whose files cannot be read. `row` is counted from 0.
     pub fn count_unreadable(&mut self, row: u64, error: &str) {
         self.failed += 1;
-        if self.failures.len() < FAILURES_SHOWN_MAX {
-            let error = escape_control(error);
-            self.failures
-                .push(format!(" task {} did not start: {error}\n", row + 1));
-        }
+        self.reports.add_unreadable(TaskId(row + 1), error);
     }
 
     /// Returns the number of tasks with an outcome.
@@ -137,7 +127,13 @@ impl Tally {
             .notes
             .first()
             .map_or("every worker is busy", String::as_str);
-        (self.waiting > 0).then(|| format!(" {} tasks wait: {}", self.waiting, escape_control(why)))
+        (self.waiting > 0).then(|| {
+            format!(
+                " {} waiting: {}",
+                counted(self.waiting, "task"),
+                escape_control(why)
+            )
+        })
     }
 
     /// Sets the number of tasks that run at `site`.
@@ -148,17 +144,6 @@ impl Tally {
     /// Iterates over the sites by name.
     pub fn sites(&self) -> impl Iterator<Item = (&str, &Site)> {
         self.sites.iter().map(|(name, site)| (name.as_str(), site))
-    }
-
-    /// Describes the first failures, and counts the others.
-    pub fn failures(&self) -> String {
-        let mut text: String = self.failures.concat();
-        let more =
-            (self.failed - self.described_elsewhere).saturating_sub(self.failures.len() as u64);
-        if more > 0 {
-            text += &format!(" and {more} more\n");
-        }
-        text
     }
 
     /// Returns what the first failed task that says so did not find.
@@ -192,50 +177,14 @@ fn describe_loss(cause: &str) -> String {
     known.map_or_else(|| escape_control(cause), |(loss, _)| loss.to_string())
 }
 
-/// Describes a failed task: command line, cause, and the end of its standard error.
-fn describe(outcome: &Outcome, words: &[String]) -> String {
-    let mut command = shell_quote(words);
-    if let Some((end, _)) = command.char_indices().nth(COMMAND_CHARS_MAX) {
-        command.truncate(end);
-        command += " ...";
-    }
-    let stderr = match &outcome.kind {
-        OutcomeKind::Ran { ran, .. } => last_lines(&ran.stderr.tail, STDERR_LINES_MAX, "   | "),
-        OutcomeKind::GivenUp(_) | OutcomeKind::Cancelled => String::new(),
-    };
-    format!(
-        " {} {}: {command}\n{stderr}",
-        outcome.task,
-        describe_outcome(outcome)
-    )
-}
-
-/// Returns the last non-empty lines of a stream, escaped and indented.
-fn last_lines(bytes: &[u8], lines_max: usize, indent: &str) -> String {
-    let text = String::from_utf8_lossy(bytes);
-    let lines: Vec<&str> = text
-        .lines()
-        .filter(|line| !line.trim().is_empty())
-        .collect();
-    let last = &lines[lines.len().saturating_sub(lines_max)..];
-    last.iter()
-        .map(|line| format!("{indent}{}\n", escape_control(line)))
-        .collect()
-}
-
-/// Failures that are described one by one.
-const FAILURES_SHOWN_MAX: usize = 20;
-const STDERR_LINES_MAX: usize = 3;
-const COMMAND_CHARS_MAX: usize = 160;
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use muster_proto::outcome::{CapturedStream, Failure, RunResult};
-    use muster_proto::{AttemptNo, Epoch, TaskId};
+    use muster_proto::{AttemptNo, Epoch};
 
     use super::*;
 
-    fn outcome(task: u64, check: OutcomeKind, attempts: u32) -> Outcome {
+    pub fn outcome(task: u64, check: OutcomeKind, attempts: u32) -> Outcome {
         let task = TaskId(task);
         let site = "site-a".to_owned();
         Outcome {
@@ -248,7 +197,7 @@ mod tests {
         }
     }
 
-    fn ran(result: Result<(), Failure>, stderr: &str) -> OutcomeKind {
+    pub fn ran(result: Result<(), Failure>, stderr: &str) -> OutcomeKind {
         let stderr = CapturedStream {
             bytes: stderr.len() as u64,
             tail: stderr.into(),
@@ -302,26 +251,18 @@ mod tests {
     fn the_first_failures_are_told_with_the_end_of_what_they_said() {
         let mut tally = Tally::new(30);
         let words = || vec!["sim".to_owned(), "a b".to_owned()];
-        let failed = ran(Err(Failure::Exit(3)), "reading\nno \u{1b}[31mforce field\n");
+        let said = "reading\nno \u{1b}[31mforce field\n";
         for task in 1..=25 {
-            tally.count(&outcome(task, failed.clone(), 1), Some(words));
+            let failed = ran(Err(Failure::Exit(2 + task as i32)), said);
+            tally.count(&outcome(task, failed, 1), Some(words));
         }
-        let told = tally.failures();
+        let told = tally.reports.describe();
         let first = " t1 ended with exit code 3 (on w1): sim 'a b'\n   | reading\n   | no \\u{1b}[31mforce field\n";
         assert!(told.starts_with(first), "{told}");
         assert!(
-            told.ends_with(" and 5 more\n") && !told.contains("t21 "),
+            told.ends_with(" 5 more tasks failed in other ways: tasks 21-25\n")
+                && !told.contains("t21 "),
             "{told}"
         );
-    }
-
-    #[test]
-    fn the_end_of_a_stream_is_shown_without_blank_lines() {
-        assert_eq!(
-            last_lines(b"1\n2\n\n3\x07\n\n", 2, "  "),
-            "  2\n  3\\u{7}\n"
-        );
-        assert_eq!(last_lines(b"", 2, "  "), "");
-        assert_eq!(last_lines(b"\xff", 2, ""), "\u{fffd}\n");
     }
 }

@@ -56,11 +56,11 @@ pub async fn await_ends(
             KnownState::Cancelled => (ExitCode::Cancelled, "cancelled"),
             KnownState::Open | KnownState::Forgotten => (
                 ExitCode::Failed,
-                "ended, and the master no longer knows how",
+                "ended, and the master no longer has the outcome",
             ),
         };
         let why = if is_own {
-            "no result waits at the master"
+            "the result was delivered or discarded earlier"
         } else {
             "submitted by another person, so no result is taken"
         };

@@ -26,7 +26,6 @@ use muster_proto::task::OutputLocation;
 use muster_proto::task_set::TaskSet;
 use muster_proto::{MasterId, TaskId, Time, os_text};
 use muster_report::escape::escape_control;
-use muster_report::outcome::describe_outcome;
 use muster_transport::clock::Clock;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -68,6 +67,9 @@ pub struct Receiver<'a> {
     received: TaskSet,
     /// The tasks whose results it has selected at its start.
     watched: TaskSet,
+    /// The unsuccessful tasks whose retries this wait takes too, and those retries.
+    superseded: TaskSet,
+    retries: TaskSet,
     /// The exit code for the received outcomes.
     exit: ExitCode,
 }
@@ -81,6 +83,8 @@ impl<'a> Receiver<'a> {
     ) -> Result<Receiver<'a>, CommandError> {
         let clock = Clock::start();
         let mut records = RecordedTasks::open(selection.master)?;
+        let mut tally = Tally::new(0);
+        tally.reports.name_sites();
         Ok(Receiver {
             args,
             client,
@@ -96,11 +100,13 @@ impl<'a> Receiver<'a> {
             all_of: selection.all_of.is_some().then_some(selection.master),
             patterns: BTreeMap::new(),
             notes: RunNotes::default(),
-            tally: Tally::new(0),
+            tally,
             started: clock.now(),
             clock,
             received: TaskSet::default(),
             watched: selection.watched.clone(),
+            superseded: TaskSet::default(),
+            retries: TaskSet::default(),
             exit: ExitCode::Success,
         })
     }
@@ -165,9 +171,19 @@ impl<'a> Receiver<'a> {
     /// Prints the notes about the results, and remembers that the user has them.
     pub fn finish(self) {
         let (tally, is_for_people) = (&self.tally, !self.args.json);
-        // The line of a single task has not scrolled away.
-        if is_for_people && tally.done() > 1 {
-            eprint!("{}", tally.failures());
+        if is_for_people {
+            // The standard error of a single task has not scrolled away.
+            let is_single = tally.done() == 1 && self.superseded.is_empty();
+            if is_single {
+                eprint!("{}", tally.reports.headlines());
+            } else {
+                eprint!("{}", tally.reports.describe());
+            }
+        }
+        if !self.superseded.is_empty() {
+            let [failed, retries] = [&self.superseded, &self.retries]
+                .map(|tasks| describe_tasks(&Vec::from_iter(tasks.ranges())));
+            eprintln!(" {failed}: retried as {retries}; only the retry counts for the exit code");
         }
         print_warnings(self.notes.warnings());
         self.notes
@@ -256,30 +272,39 @@ impl<'a> Receiver<'a> {
     ) -> io::Result<()> {
         let command = record.map(|it| &it.command[..]);
         let line = command.map(shell_quote);
+        let words = || command.unwrap_or_default().to_vec();
         if let Some(repeat) = record
             .and_then(|it| it.retried_as)
             .filter(|it| !outcome.is_done() && self.watched.contains(*it))
         {
-            self.print(outcome, written, line.as_deref())?;
-            eprintln!(
-                " {repeat} repeats {}, and counts in its place",
-                outcome.task
-            );
-            return Ok(());
+            self.superseded.insert(outcome.task);
+            self.retries.insert(repeat);
+            self.tally.reports.add(outcome, words);
+            return self.print(outcome, written, line.as_deref());
         }
         if outcome.is_cancelled() {
             self.note_exit(ExitCode::Cancelled);
+            self.tally.reports.add(outcome, words);
         } else if !outcome.is_done() {
             self.note_exit(ExitCode::Failed);
+            self.announce_first_failure(outcome.task);
         }
         let lacks_program = self.add_notes(outcome, output_dir, &written, command);
-        let words = || command.unwrap_or_default().to_vec();
         self.tally.count(outcome, (!lacks_program).then_some(words));
         if lacks_program && !self.args.json {
             // A warning says it once for all tasks.
             return written.stdout.write_to(&mut io::stdout().lock());
         }
         self.print(outcome, written, line.as_deref())
+    }
+
+    /// Tells a user at a terminal at once that a task has failed, since the reports come at the end.
+    fn announce_first_failure(&self, task: TaskId) {
+        let awaits_others = self.watched.ranges().any(|range| range != (task, task));
+        if self.tally.failed == 0 && awaits_others && !self.args.json && io::stderr().is_terminal()
+        {
+            eprintln!(" {task} has failed; all failures are reported when the wait ends");
+        }
     }
 
     /// Keeps the results that could not be placed elsewhere, and says so.
@@ -337,8 +362,11 @@ impl<'a> Receiver<'a> {
             command: command.unwrap_or_default(),
         };
         self.notes.add_logs(ran, || output_dir.to_owned(), &task);
-        let missing = self.notes.add(ran, &written.stderr, &task);
-        missing.is_some_and(|missing| missing.is_whole_failure)
+        let Some(missing) = self.notes.add(ran, &written.stderr, &task) else {
+            return false;
+        };
+        self.notes.name_task(&missing, outcome.task);
+        missing.is_whole_failure
     }
 
     /// Returns the output directories that were given to `submit`, unless this command has one.
@@ -526,18 +554,6 @@ impl<'a> Receiver<'a> {
         written.stderr.write_to(&mut err)?;
         if let Some(mixed) = &outcome.mixed_input {
             writeln!(err, " warning for {}: {mixed}", outcome.task)?;
-        }
-        if !outcome.is_done() {
-            let site = escape_control(&outcome.site);
-            let at = if site.is_empty() { "" } else { " at " };
-            let command = command.map(|command| format!(": {}", escape_control(command)));
-            writeln!(
-                err,
-                " {} {}{at}{site}{}",
-                outcome.task,
-                describe_outcome(outcome),
-                command.unwrap_or_default()
-            )?;
         }
         Ok(())
     }

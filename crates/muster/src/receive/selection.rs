@@ -115,7 +115,8 @@ impl Selection {
         if !self.uncategorized.is_empty() {
             let tasks = describe_tasks(&Vec::from_iter(self.uncategorized.ranges()));
             eprintln!(
-                " the event log has dropped the category of {tasks}: wait for these numbers, or for all"
+                " the event log no longer has the category of {tasks}: wait for them by number, \
+                 or use `muster wait all`"
             );
             exit = ExitCode::Failed;
         }

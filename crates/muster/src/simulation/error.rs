@@ -50,7 +50,8 @@ pub enum SimError {
     },
     /// There is one thing to compare, or none.
     #[error(
-        "{name} alone is nothing to compare: name another scenario or a saved report, or give a --set with several values"
+        "there is nothing to compare {name} with: name another scenario or a saved report, or \
+         give a --set with several values"
     )]
     Alone {
         /// The one.
@@ -86,7 +87,7 @@ impl Diagnostic for SimError {
 
 fn nearest(near: &[String]) -> String {
     match near {
-        [] => "none is near it".to_owned(),
+        [] => "no scenario has a similar name".to_owned(),
         [one] => format!("the nearest is {one}"),
         several => format!("the nearest are {}", several.join(", ")),
     }

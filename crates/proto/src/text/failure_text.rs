@@ -1,89 +1,156 @@
-//! Describes failures of tasks in words.
+//! Describes failures of tasks in words, for the command line and for all libraries.
+//!
+//! A cause is the predicate of a sentence about the task. The advice names options of the command
+//! line, so libraries leave it out.
 
 use std::io;
 
+use crate::limits::{FILES_PER_TASK_MAX, OUTPUT_BYTES_MAX, STREAM_BYTES_MAX};
 use crate::os_text;
-use crate::outcome::{ArchiveFault, Failure, Resource};
+use crate::outcome::{ArchiveFault, Failure, Resource, RunResult};
+use crate::path::RelPath;
+use crate::task::GO_ON;
 use crate::text::escape::escape_control;
 
-/// Describes why a run failed, as the predicate of a sentence about its task.
+/// Describes why a task failed, and what to do about it on the command line.
 pub fn describe_failure(failure: &Failure) -> String {
+    with_advice(describe_cause(failure), failure)
+}
+
+/// Like [`describe_failure`], with what only the result of the run tells, such as the worker.
+pub fn describe_failed_run(failure: &Failure, ran: &RunResult) -> String {
+    let streams = [("output", &ran.stdout), ("error", &ran.stderr)];
+    let too_long = streams.iter().find(|(_, it)| it.bytes > STREAM_BYTES_MAX);
+    let cause = match (failure, too_long) {
+        (Failure::TooMuchOutput, Some((name, stream))) => describe_long_stream(name, stream.bytes),
+        _ => describe_cause(failure),
+    };
+    let worker = escape_control(&ran.worker);
+    with_advice(format!("{cause} (on {worker})"), failure)
+}
+
+/// Describes why a task failed, without advice.
+pub fn describe_cause(failure: &Failure) -> String {
+    let shown = |name: &RelPath| escape_control(&os_text::display(name.as_str()));
     match failure {
         Failure::Exit(code) => format!("ended with exit code {code}"),
         Failure::Signal(signal) => format!("was ended by signal {signal}{}", signal_name(*signal)),
         Failure::Cancelled => "was cancelled".to_owned(),
-        Failure::TimeLimit => "ran longer than its --time-limit".to_owned(),
+        Failure::TimeLimit => "ran longer than its time limit".to_owned(),
         Failure::NotFound => "could not start: command not found".to_owned(),
-        Failure::NotExecutable => {
-            "could not start: the program may not be executed; chmod +x it".to_owned()
-        }
+        Failure::NotExecutable => "could not start: the program is not executable".to_owned(),
         Failure::CannotStart(errno) => {
             format!("could not start: {}", io::Error::from_raw_os_error(*errno))
         }
-        Failure::InputMissing(name) => {
-            let name = os_text::display(name.as_str());
-            format!("could not have its input {}", escape_control(&name))
-        }
+        Failure::InputMissing(name) => format!("could not get its input {}", shown(name)),
         Failure::Dependency(task) => {
-            format!("did not run, because {task} ended otherwise than it needs")
+            format!("did not run, because its predecessor {task} did not end as required")
         }
         Failure::OutputGone(task, name) => format!(
-            "did not run: the master does not have the output {} of {task} any more, or {task} has not returned it; \
-             if you have the file, send it with --input",
-            escape_control(&os_text::display(name.as_str()))
+            "did not run: it needs the output {} of {task}, which the master does not have",
+            shown(name)
         ),
         Failure::NoCheckpoint(name) => format!(
-            "ended with code 85 again and again without changing its checkpoint {}; --checkpoint must name the files that it saves",
-            escape_control(&os_text::display(name.as_str()))
+            "ended with exit code {GO_ON} repeatedly without changing its checkpoint {}",
+            shown(name)
         ),
-        Failure::OutputMissing(name) => {
-            let name = os_text::display(name.as_str());
-            format!("did not leave its output {}", escape_control(&name))
-        }
+        Failure::OutputMissing(name) => format!("did not leave its output {}", shown(name)),
         Failure::OutputUnchanged(name) => format!(
-            "did not write its output {}, which was there before; --allow-unchanged accepts that",
-            escape_control(&os_text::display(name.as_str()))
+            "did not write its output {}, which existed before the task started",
+            shown(name)
         ),
-        Failure::NoInterpreter(line) if line.ends_with("\\r") => format!(
-            "could not start: its first line names the interpreter {line}, for it has the line ends of Windows; dos2unix \
-             changes them"
+        Failure::NoInterpreter(line) if has_windows_line_end(line) => format!(
+            "could not start: the script has the line ends of Windows, so its #! line names the \
+             interpreter {line}"
         ),
         Failure::NoInterpreter(line) => format!(
-            "could not start: there is no interpreter {line} where it ran, which its first line names"
+            "could not start: the worker has no interpreter {line}, which the script's #! line names"
         ),
-        Failure::TooMuchOutput => "wrote more than tasks may".to_owned(),
+        Failure::TooMuchOutput => format!(
+            "exceeded a limit on output: {} for each stream, {} of files, or {FILES_PER_TASK_MAX} \
+             file names",
+            binary_bytes(STREAM_BYTES_MAX),
+            binary_bytes(OUTPUT_BYTES_MAX)
+        ),
         Failure::Exhausted {
             resource,
             measured,
             limit,
         } => describe_limit(*resource, *measured, *limit),
-        Failure::BadArchive { name, fault } => {
-            let why = describe_archive(*fault);
-            let name = escape_control(name.as_str());
-            format!("could not start: {name} cannot be unpacked; {why}")
-        }
+        Failure::BadArchive { name, fault } => format!(
+            "could not start: {} cannot be unpacked; {}",
+            shown(name),
+            describe_archive(*fault)
+        ),
         Failure::NoRoom(bytes) => format!(
-            "needs at least {} of disk space, and no worker or site that it has tried has room \
-             for that; MUSTER_SCRATCH or `pool add --scratch` names a larger disk",
+            "needs at least {} of disk space, and no worker or site that was tried has room for that",
             binary_bytes(*bytes)
         ),
         Failure::DirectoryFull => String::from(
-            "ended while the disk or quota of its directory was full, so its files may be cut \
-             short; free some space and run it again",
+            "ended while the disk or quota of its directory was full, so its files may be truncated",
         ),
-        Failure::LostTooOften => {
-            "was lost with its worker too often and given up; it may need more --memory".to_owned()
+        Failure::LostTooOften => "was given up, because its worker was lost too often".to_owned(),
+    }
+}
+
+/// Appends the next step to a cause, if one is known.
+fn with_advice(cause: String, failure: &Failure) -> String {
+    let advice = match failure {
+        Failure::TimeLimit => "raise --time-limit",
+        Failure::NotExecutable => "run chmod +x on the program",
+        Failure::OutputGone(..) => "if you have the file, send it with --input",
+        Failure::NoCheckpoint(_) => "--checkpoint must name the files that the program saves",
+        Failure::OutputUnchanged(_) => "--allow-unchanged accepts such an output",
+        Failure::NoInterpreter(line) if has_windows_line_end(line) => {
+            "convert the script with dos2unix"
         }
+        Failure::Exhausted { resource, .. } => match resource {
+            Resource::Disk => "raise --disk",
+            Resource::Memory => "raise --memory",
+            Resource::Files | Resource::Processes => return cause,
+        },
+        Failure::NoRoom(_) => "name a larger disk with MUSTER_SCRATCH or `pool add --scratch`",
+        Failure::DirectoryFull => "free some space and run the task again",
+        Failure::LostTooOften => "the task may need more --memory",
+        Failure::Exit(_)
+        | Failure::Signal(_)
+        | Failure::Cancelled
+        | Failure::NotFound
+        | Failure::CannotStart(_)
+        | Failure::InputMissing(_)
+        | Failure::Dependency(_)
+        | Failure::OutputMissing(_)
+        | Failure::NoInterpreter(_)
+        | Failure::TooMuchOutput
+        | Failure::BadArchive { .. } => return cause,
+    };
+    format!("{cause}; {advice}")
+}
+
+/// Whether a `#!` line, in which control characters are escaped, ends with a carriage return.
+fn has_windows_line_end(line: &str) -> bool {
+    line.ends_with("\\r")
+}
+
+fn describe_long_stream(name: &str, bytes: u64) -> String {
+    let limit = binary_bytes(STREAM_BYTES_MAX);
+    match binary_bytes(bytes) {
+        // A task is killed soon after it passes the limit, so both may round to the same number.
+        written if written == limit => {
+            format!("wrote more than the limit of {limit} to standard {name}")
+        }
+        written => format!("wrote {written} to standard {name}; the limit is {limit}"),
     }
 }
 
 fn describe_archive(fault: ArchiveFault) -> &'static str {
     match fault {
         ArchiveFault::Malformed => {
-            "it is no tar archive, compressed by gzip or not, or is cut short, or has a file or link in the place of a directory of the inputs"
+            "it is not a tar or tar.gz archive, is truncated, or has a file or link where the \
+             inputs have a directory"
         }
-        ArchiveFault::LeadsOut => "a name or link in it leads out of it",
-        ArchiveFault::Irregular => "it holds something that is no file, directory or link",
+        ArchiveFault::LeadsOut => "a path or link in the archive leads out of its directory",
+        ArchiveFault::Irregular => "the archive has an entry that is not a file, directory or link",
     }
 }
 
@@ -92,8 +159,8 @@ fn signal_name(signal: i32) -> &'static str {
         4 => " (illegal instruction)",
         6 => " (aborted)",
         7 => " (bus error)",
-        8 => " (arithmetic)",
-        9 => " (killed; often for want of memory)",
+        8 => " (arithmetic error)",
+        9 => " (killed; often out of memory)",
         11 => " (segmentation fault)",
         15 => " (terminated)",
         _ => "",
@@ -102,19 +169,13 @@ fn signal_name(signal: i32) -> &'static str {
 
 /// Describes a limit that a task has exceeded.
 fn describe_limit(resource: Resource, measured: u64, limit: u64) -> String {
-    let (took, allowed) = (binary_bytes(measured), binary_bytes(limit));
+    let (used, allowed) = (binary_bytes(measured), binary_bytes(limit));
     match resource {
-        Resource::Disk => {
-            format!("was ended: its files took {took}, more than the {allowed} of its --disk")
-        }
-        Resource::Memory => {
-            format!(
-                "was ended: it took {took} of memory, more than its {allowed}; --memory allows more"
-            )
-        }
-        Resource::Files => format!("was ended: it had {measured} files, and may have {limit}"),
+        Resource::Disk => format!("used {used} of disk space, more than its limit of {allowed}"),
+        Resource::Memory => format!("used {used} of memory, more than its limit of {allowed}"),
+        Resource::Files => format!("had {measured} files, more than its limit of {limit}"),
         Resource::Processes => {
-            format!("was ended: it had {measured} processes at once, and may have {limit}")
+            format!("had {measured} processes at once, more than its limit of {limit}")
         }
     }
 }
@@ -130,6 +191,33 @@ pub fn binary_bytes(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_command_line_is_advised_of_options() {
+        let failure = Failure::Exhausted {
+            resource: Resource::Memory,
+            measured: 300 << 20,
+            limit: 256 << 20,
+        };
+        let cause = "used 300 MiB of memory, more than its limit of 256 MiB";
+        assert_eq!(describe_cause(&failure), cause);
+        assert_eq!(
+            describe_failure(&failure),
+            format!("{cause}; raise --memory")
+        );
+    }
+
+    #[test]
+    fn a_long_stream_is_named_with_its_size_and_the_limit() {
+        assert_eq!(
+            describe_long_stream("output", 1_200 << 20),
+            "wrote 1200 MiB to standard output; the limit is 1024 MiB"
+        );
+        assert_eq!(
+            describe_long_stream("error", STREAM_BYTES_MAX + 1),
+            "wrote more than the limit of 1024 MiB to standard error"
+        );
+    }
 
     #[test]
     fn binary_bytes_have_at_least_two_digits() {

@@ -34,7 +34,7 @@ impl DataFinder {
             path,
         });
         let (sender, receiver) = oneshot::channel();
-        let lost = || io::Error::other("the master is not reached any more");
+        let lost = || io::Error::other("the connection to the master is lost");
         let request = SessionRequest::Frame(frame, ReplySender::Data(ask, sender));
         self.requests.blocking_send(request).map_err(|_| lost())?;
         let found = receiver.blocking_recv().map_err(|_| lost())?;

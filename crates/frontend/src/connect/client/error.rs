@@ -22,7 +22,7 @@ pub enum ClientError {
         source: Arc<DialError>,
     },
     /// One side refuses the connection; retrying would not help.
-    #[error("the master at {address} refused the connection, or was refused: {reason}")]
+    #[error("the connection to the master at {address} was refused: {reason}")]
     Refused {
         /// The master's address.
         address: SocketAddr,
@@ -30,7 +30,10 @@ pub enum ClientError {
         reason: CloseReason,
     },
     /// The master of another project answers at the address.
-    #[error("the master of project {found} answers at {address}, and not that of {project}")]
+    #[error(
+        "the master of project {found} answers at {address}, not that of {project}; check the \
+         address"
+    )]
     OtherProject {
         /// The address.
         address: SocketAddr,
@@ -49,11 +52,12 @@ pub enum ClientError {
     },
     /// The user's role does not allow this.
     #[error(
-        "you have joined as {0}, who may not do this: ask the owner of the federation for an invitation with another role"
+        "you have joined as {0}, and that role does not allow this request: ask the owner of the \
+         federation for an invitation with another role"
     )]
     NotAllowed(Peer),
     /// Master and client share no version of the protocol.
-    #[error("the master at {address} has an incompatible release")]
+    #[error("the master at {address} has an incompatible release: upgrade the older side")]
     Version {
         /// The master's address.
         address: SocketAddr,
@@ -69,7 +73,7 @@ pub enum ClientError {
         missing: Capabilities,
     },
     /// The master refused the tasks.
-    #[error("the master did not take the tasks: {0}")]
+    #[error("the master refused the tasks: {0}")]
     SubmitRefused(SubmitRefusal),
     /// The master does not have a task that it had before.
     #[error("task {} is lost: the master was restored from an older copy, or its project was created again", task.0)]
@@ -84,7 +88,10 @@ pub enum ClientError {
         task: TaskId,
     },
     /// A task and its template exceed a frame. Long arguments belong into files.
-    #[error("a task of {bytes} bytes; the limit is {BODY_BYTES_MAX} with its template")]
+    #[error(
+        "a task's command, variables and file names take {bytes} bytes; the limit is \
+         {BODY_BYTES_MAX}. Pass long arguments in a file"
+    )]
     TooLarge {
         /// Size of task and template.
         bytes: usize,
@@ -98,19 +105,23 @@ pub enum ClientError {
         source: Arc<std::io::Error>,
     },
     /// A file changed after it was hashed (X4).
-    #[error("{} changed while it was sent", path.display())]
+    #[error("{} changed while it was sent; submit again when nothing writes to it", path.display())]
     InputChanged {
         /// The file.
         path: PathBuf,
     },
     /// The master cannot store an input.
-    #[error("the master has no room for {}: its disk or quota is full, or has failed; MUSTER_SCRATCH names a larger one for a new master", path.display())]
+    #[error(
+        "the master has no room for {}: its disk or quota is full, or has failed; free some \
+         space there, or start a master with MUSTER_SCRATCH on a larger disk",
+        path.display()
+    )]
     NoRoom {
         /// The input.
         path: PathBuf,
     },
     /// The master does not have a file.
-    #[error("the master does not have {digest}")]
+    #[error("the master does not have the file with digest {digest}")]
     ContentMissing {
         /// The file.
         digest: Digest,

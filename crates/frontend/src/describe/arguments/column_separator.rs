@@ -21,7 +21,9 @@ impl ColumnSeparator {
     pub fn parse(written: &str) -> Result<ColumnSeparator, String> {
         let text = written.replace("\\t", "\t");
         if text.is_empty() {
-            return Err("it is a character such as , or \\t, or a pattern such as ' +'".to_owned());
+            return Err(
+                "expected a character such as , or \\t, or a pattern such as ' +'".to_owned(),
+            );
         }
         if text.chars().count() == 1 || regex_lite::escape(&text) == text {
             return Ok(ColumnSeparator::literal(&text));

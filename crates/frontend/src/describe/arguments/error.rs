@@ -1,5 +1,7 @@
 //! The errors of arguments, tables and placeholders.
 
+use muster_proto::text::quantity::counted;
+
 use std::io;
 
 /// The reason why arguments are invalid or cannot be read.
@@ -11,7 +13,7 @@ pub enum InvalidArguments {
     )]
     NoCommand,
     /// `:::+` or `::::+` is not after anything.
-    #[error("{0} links its arguments to those of a ::: before it, and there is none")]
+    #[error("{0} needs an earlier ::: to link its arguments to")]
     Unlinked(&'static str),
     /// A file of arguments cannot be read.
     #[error("cannot read arguments from {file}: {source}")]
@@ -22,7 +24,10 @@ pub enum InvalidArguments {
         source: io::Error,
     },
     /// A table has no header, or a quote in it is never closed.
-    #[error("{file} is no table: its first line names the columns, and every quote is closed")]
+    #[error(
+        "{file} is not a table: its first line must name the columns, and every quote must be \
+         closed"
+    )]
     NoTable {
         /// The file.
         file: String,
@@ -42,7 +47,7 @@ pub enum InvalidArguments {
         wanted: usize,
     },
     /// Braces nearly name a column of a table.
-    #[error("{{{text}}} is no column; there is {{{column}}}")]
+    #[error("{{{text}}} is not a column; did you mean {{{column}}}?")]
     Misspelt {
         /// The text between the braces.
         text: String,
@@ -50,7 +55,7 @@ pub enum InvalidArguments {
         column: String,
     },
     /// Braces name no column, and the command uses no other.
-    #[error("{written} is no column; {columns}")]
+    #[error("{written} is not a column; {columns}")]
     NoColumn {
         /// The braces.
         written: String,
@@ -59,7 +64,9 @@ pub enum InvalidArguments {
     },
     /// Braces have a position that no argument has.
     #[error(
-        "{written} stands for no argument, because a task has {width}; add a source with :::, or divide entries with --colsep"
+        "{written} stands for no argument, because each task has only {arguments}; add a source \
+         with :::, or divide entries with --colsep",
+        arguments = counted(width, "argument")
     )]
     NoPosition {
         /// The braces.
@@ -69,12 +76,15 @@ pub enum InvalidArguments {
     },
     /// `{= =}` has Perl that Muster does not run.
     #[error(
-        "{0} cannot be filled: Muster runs no Perl but s/PATTERN/TEXT/ with the flags g and i, without variables or look-around; compute the value in the command line instead"
+        "{0} cannot be filled: the only Perl that Muster supports is s/PATTERN/TEXT/ with the \
+         flags g and i, without variables or look-around; compute the value in the command line \
+         instead"
     )]
     Perl(String),
     /// Braces have a form of `--plus` that Muster lacks.
     #[error(
-        "{0} cannot be filled: Muster lacks this form of --plus, or its pattern is no regular expression"
+        "{0} cannot be filled: Muster does not support this form of --plus, or its pattern is not \
+         a regular expression"
     )]
     UnsupportedForm(String),
     /// `--header` has a number, and there is no table.
@@ -84,7 +94,8 @@ pub enum InvalidArguments {
     HeaderLine,
     /// The name of a file has `{%}`.
     #[error(
-        "{0}: {{%}} is known only when a task runs, so it stands in the command and --env; {{#}} is the task's number"
+        "{0}: {{%}} is known only when a task runs, so it works only in the command and in --env; \
+         use {{#}}, the task's number"
     )]
     SlotOfFile(String),
     /// Standard input is a file, and the command takes no arguments.
@@ -103,9 +114,9 @@ pub enum InvalidArguments {
         what: String,
     },
     /// A text is no range of numbers.
-    #[error("{0:?} is no array: write FIRST-LAST or FIRST-LAST:STEP, such as 1-1000")]
+    #[error("{0:?} is not an array: write FIRST-LAST or FIRST-LAST:STEP, such as 1-1000")]
     NoArray(String),
     /// There are more combinations than can be counted.
-    #[error("that is more tasks than can be counted")]
+    #[error("the sources of arguments have too many combinations; use fewer or shorter ones")]
     TooMany,
 }

@@ -1,5 +1,7 @@
 //! Refuses, or warns of, the parts of a command that Muster reads otherwise than GNU parallel.
 
+use muster_proto::text::quantity::counted;
+
 use super::braces::Doubt;
 use super::command_pattern::{CommandPattern, PatternWord};
 use super::error::InvalidArguments;
@@ -65,7 +67,8 @@ impl Check<'_> {
                     return Err(InvalidArguments::NoPosition { written, width });
                 }
                 Doubt::Position => self.warn(format!(
-                    "{braces} stays text, because a task has only {width} argument(s)"
+                    "{braces} stays text, because a task has only {arguments}",
+                    arguments = counted(width, "argument")
                 )),
                 // A suffix such as `{%.fq}` or `{%_R1.fq}` is no format and no template of another language.
                 Doubt::NeedsPlus if is_whole_word || is_file_suffix(braces) => self.warn(format!(
@@ -112,7 +115,9 @@ impl Check<'_> {
             word.contains(braces) && word.replace(braces, "").chars().all(is_plain)
         };
         if words.iter().any(is_path) {
-            self.warn(format!("{braces} is no column and stays text; {columns}"));
+            self.warn(format!(
+                "{braces} is not a column and stays text; {columns}"
+            ));
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ impl Shell {
     pub fn parse(text: &str) -> Result<Shell, String> {
         let chosen =
             shlex::split(text).filter(|words| words.first().is_some_and(|it| !it.is_empty()));
-        let mut chosen = chosen.ok_or("it is a program such as zsh, or 'bash -o pipefail'")?;
+        let mut chosen = chosen.ok_or("expected a program such as zsh, or 'bash -o pipefail'")?;
         // Bash reads `~/.bashrc` if it takes itself for a command of sshd.
         if base_name(&chosen[0]) == "bash" {
             chosen.insert(1, "--norc".to_owned());

@@ -135,7 +135,7 @@ fn read(
 ) -> Result<(Layout, Vec<String>), InvalidArguments> {
     let error = |doubt: TableDoubt| doubt.into_error(file, purpose);
     let text = decode_table(text).map_err(|line| {
-        let cause = "its letters are neither UTF-8 nor UTF-16";
+        let cause = "its encoding is neither UTF-8 nor UTF-16";
         error(TableDoubt::new(
             line as u64,
             cause,

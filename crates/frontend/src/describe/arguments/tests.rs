@@ -252,24 +252,24 @@ fn braces_of_other_languages_stay_text_without_a_warning() {
 fn braces_that_cannot_be_obeyed_are_refused_or_warned_of() {
     let sources = table("sample,n\nliver,3\n");
     for (text, is_refused, wanted) in [
-        ("e {= $_=uc =}", true, "runs no Perl"),
-        ("e {= s/(?=a)/b/ =}", true, "runs no Perl"),
-        ("e {= s/a/$x/ =}", true, "runs no Perl"),
-        ("e {= s/a/b/e =}", true, "runs no Perl"),
-        (r"e {= s/(a)/\U$1/ =}", true, "runs no Perl"),
+        ("e {= $_=uc =}", true, "the only Perl"),
+        ("e {= s/(?=a)/b/ =}", true, "the only Perl"),
+        ("e {= s/a/$x/ =}", true, "the only Perl"),
+        ("e {= s/a/b/e =}", true, "the only Perl"),
+        (r"e {= s/(a)/\U$1/ =}", true, "the only Perl"),
         ("e {3}", true, "{3} stands for no argument"),
         ("e {n} > '{3/.}'", true, "{3/.} stands for no argument"),
         ("e x{=3 s/a/b/ =}", true, "stands for no argument"),
         (
             "e out/{file}.txt {#}",
             true,
-            "{file} is no column; the names are {sample} {n}",
+            "{file} is not a column; the names are {sample} {n}",
         ),
-        ("e {n} {sampel/}", true, "there is {sample}"),
+        ("e {n} {sampel/}", true, "did you mean {sample}?"),
         (
             "e {n} --in={file}",
             false,
-            "{file} is no column and stays text",
+            "{file} is not a column and stays text",
         ),
         ("e {n} {3}.out", false, "{3} stays text"),
         ("e {n} {%.fq}", false, "with --plus"),

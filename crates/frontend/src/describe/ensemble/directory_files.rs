@@ -107,7 +107,7 @@ pub(crate) fn list_directory(path: &Path) -> io::Result<DirectoryFiles> {
             // The limit also ends loops through links.
             if (files.len() + others.len()) as u64 > SANDBOX_FILES_MAX {
                 return Err(io::Error::other(format!(
-                    "more than {SANDBOX_FILES_MAX} files are below it"
+                    "the directory has more than {SANDBOX_FILES_MAX} files"
                 )));
             }
         }
@@ -120,7 +120,8 @@ pub(crate) fn list_directory(path: &Path) -> io::Result<DirectoryFiles> {
         .partition(|(_, _, bytes)| is_large && *bytes <= ARCHIVED_FILE_BYTES_MAX);
     if separate.len() > FILES_PER_TASK_MAX {
         return Err(io::Error::other(format!(
-            "more than {FILES_PER_TASK_MAX} large files are below it; pack them into one and --unpack it"
+            "the directory has more than {FILES_PER_TASK_MAX} large files; pack them into an \
+             archive, and send that with --unpack"
         )));
     }
     let archived = archived.into_iter();

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use muster_proto::diagnostic::{Diagnostic, ExitCode};
 use muster_proto::task::InvalidArgv;
+use muster_proto::text::quantity::counted;
 use muster_proto::{InvalidPath, RelPath};
 
 use crate::describe::arguments::InvalidArguments;
@@ -15,7 +16,7 @@ pub enum EnsembleError {
     #[error(transparent)]
     ArgumentSources(#[from] InvalidArguments),
     /// A command line cannot be executed.
-    #[error("task {number}: {source}; give it a file instead")]
+    #[error("task {number}: {source}; pass long arguments in a file")]
     Argv {
         /// The task's number.
         number: u64,
@@ -81,7 +82,9 @@ pub enum EnsembleError {
     ManyPassedFiles,
     /// Some tasks would have no predecessor of their own.
     #[error(
-        "--after-each names {predecessors} task(s) for {tasks}; name one for each, or use --after"
+        "--after-each names {named} for {new}; name one predecessor for each, or use --after",
+        named = counted(predecessors, "task"),
+        new = counted(tasks, "new task")
     )]
     FewPredecessors {
         /// The tasks of the ensemble.
@@ -90,7 +93,7 @@ pub enum EnsembleError {
         predecessors: u64,
     },
     /// Results cannot be written to a directory.
-    #[error("no result can be written to {}: {source}; name another place with --output-dir", path.display())]
+    #[error("cannot write results to {}: {source}; name another place with --output-dir", path.display())]
     Place {
         /// The directory, or what is in its way.
         path: PathBuf,
@@ -99,8 +102,9 @@ pub enum EnsembleError {
     },
     /// Several tasks would return the same file.
     #[error(
-        "{} would bring back {name} and only the last would be left; put a placeholder into --output or --output-dir, such as {{#}}",
-        match number { 0 => "every task".to_owned(), number => format!("task {number} and one before it") }
+        "{} would return {name}, and only the last copy would be kept; put a placeholder into \
+         --output or --output-dir, such as {{#}}",
+        match number { 0 => "every task".to_owned(), number => format!("task {number} and an earlier task") }
     )]
     SharedOutput {
         /// The second task of that file; 0 if it is every task.

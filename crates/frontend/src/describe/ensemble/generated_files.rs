@@ -67,7 +67,7 @@ impl GeneratedFiles {
         if now.finalize() == hasher.finalize() && contents.limit() == 0 {
             Ok(copy_path)
         } else {
-            Err(io::Error::other("it changes while it is read"))
+            Err(io::Error::other("the file changed while it was read"))
         }
     }
 
@@ -121,7 +121,7 @@ pub(crate) fn copy_piece(
     let copied = io::copy(&mut whole.take(length), copy)?;
     if copied < length {
         let end = first + copied;
-        return Err(io::Error::other(format!("it ends before byte {end}")));
+        return Err(io::Error::other(format!("the file ends before byte {end}")));
     }
     Ok(())
 }

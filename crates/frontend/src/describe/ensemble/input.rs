@@ -331,7 +331,7 @@ impl SplitInput {
                 sandbox_files.insert(input_files, name_or(&text)?, path, what)
             }
             InputOptionKind::Piece => {
-                let invalid = || io::Error::other("a piece is written PATH:FIRST-LAST");
+                let invalid = || io::Error::other("write a piece as PATH:FIRST-LAST");
                 let (whole, range) = parse_piece(&text).ok_or_else(|| file_error(invalid()))?;
                 let piece = input_files.add_piece(&local_path(whole), range);
                 let file = piece.map_err(file_error)?;

@@ -123,7 +123,7 @@ impl InputFiles {
             return Ok(self.hand_out(hashed.file, path));
         }
         if !metadata.is_file() {
-            return Err(io::Error::other("it is no regular file"));
+            return Err(io::Error::other("not a regular file"));
         }
         let (digest, bytes) = self.digests.hash(path)?;
         let file = self.hand_out(FileRef { digest, bytes }, path);

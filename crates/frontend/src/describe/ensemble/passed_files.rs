@@ -106,16 +106,16 @@ impl Ensemble {
         let has_files = self.in_place().is_none() && !self.planned_inputs(0).is_empty();
         if let Some((first, _)) = unknown.ranges().next().filter(|_| has_files) {
             self.files.warn(format!(
-                "this computer has no record of the outputs of {first}, so files go along as they \
-                 are here; --input-from {}:NAME takes one from that task",
+                "this computer has no record of the outputs of {first}, so the local files are \
+                 sent as they are; use --input-from {}:NAME to take a file from that task",
                 first.0
             ));
         }
         if let Some(task) = in_place.filter(|_| has_files) {
             self.files.warn(format!(
-                "{task} runs in place, and files go along as they are here now: if these tasks read \
-                 what it writes, wait for it first, or let both steps run in place"
- ));
+                "{task} runs in place, and the local files are sent as they are now: if the new \
+                 tasks read what {task} writes, wait for it first, or let both steps run in place"
+            ));
         }
         Ok(())
     }
@@ -203,8 +203,8 @@ impl Ensemble {
                 .find_map(|it| it.placed.get(&normalize(&path)))
             {
                 self.files.warn(format!(
-                    "{} goes along as it is here now, although {} makes it anew: wait for that \
-                     task first, or use --input-from",
+                    "the local {} is sent as it is now, although {} will write a new one: wait \
+                     for that task first, or use --input-from",
                     shown(&path),
                     output.task
                 ));
@@ -286,8 +286,8 @@ impl Ensemble {
         let is_certain = tasks.len() == 1 && matching.all(|it| it.1 == tasks);
         if !is_certain || is_pattern(path) || self.declared_outputs().covers(path) {
             self.files.warn(format!(
-                "{} is not taken from {}, which declares only a pattern for it: declare its name \
-                 there, or use --input-from",
+                "{} is not taken from {}, which declares only a pattern for it: name the file in \
+                 that task's --output, or use --input-from",
                 shown(path),
                 tasks[0]
             ));

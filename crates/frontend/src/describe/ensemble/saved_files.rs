@@ -70,8 +70,8 @@ impl Ensemble {
             {
                 sandbox_files.remove(&name);
                 self.files.warn(format!(
-                    "{} does not go along: a task of run {} has left it without success, and its \
-                     other files have changed since. --input sends it all the same",
+                    "{} is not sent: it comes from an unsuccessful task of run {}, whose other \
+                     files have changed since. Add --input to send it anyway",
                     shown(name.as_str()),
                     saved.source.run
                 ));

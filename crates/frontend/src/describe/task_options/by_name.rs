@@ -142,7 +142,7 @@ impl OptionValue {
             return Err(Refusal::Type(WANTED));
         }
         let parsed = self.with_unit("", WANTED)?.trim().parse();
-        parsed.map_err(|_| Refusal::Value(format!("it is {WANTED} {range}")))
+        parsed.map_err(|_| Refusal::Value(format!("expected {WANTED} {range}")))
     }
 
     fn cores_milli(&self) -> Result<u32, Refusal> {

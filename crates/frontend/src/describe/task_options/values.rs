@@ -39,7 +39,8 @@ pub fn parse_grace(text: &str) -> Result<Span, String> {
 
 /// Parses a number of tasks at once: `8`, or `50%` of this host's cores; 0 and 100% are all.
 pub fn parse_jobs(text: &str) -> Result<u32, String> {
-    let wrong = || format!("it is a number up to {JOBS_MAX}, or a part of the cores such as 50%");
+    let wrong =
+        || format!("expected a number up to {JOBS_MAX}, or a percentage of the cores such as 50%");
     let cores = muster_node::host::cores();
     let jobs = match text.strip_suffix('%') {
         Some(percent) => {
@@ -58,7 +59,11 @@ pub fn parse_jobs(text: &str) -> Result<u32, String> {
 /// Parses the name of a project, a site, a process or a feature.
 pub fn parse_name(text: &str) -> Result<String, String> {
     if !is_name(text) {
-        return Err("a name has 1 to 64 letters, digits, dots, underscores or dashes, no dot or dash in front".to_owned());
+        return Err(
+            "a name must have 1 to 64 letters, digits, dots, underscores or dashes, and not begin \
+             with a dot or dash"
+                .to_owned(),
+        );
     }
     Ok(text.to_owned())
 }
@@ -89,7 +94,7 @@ pub fn parse_gpus(text: &str) -> Result<GpuAmount, String> {
             })
         }
         Ok(_) | Err(_) => {
-            Err("it is a whole number, or a part of one GPU from 0.001 to 0.999".to_owned())
+            Err("expected a whole number, or a fraction of one GPU from 0.001 to 0.999".to_owned())
         }
     }
 }
@@ -101,7 +106,8 @@ pub fn parse_resource(text: &str) -> Result<(String, u32), String> {
         return Err("cores, GPUs, memory and disk have options of their own".to_owned());
     }
     let amount = amount.parse().ok().filter(|amount| *amount > 0);
-    let amount = amount.ok_or("it is NAME=N with a whole number from 1 on, such as matlab=1")?;
+    let amount =
+        amount.ok_or("expected NAME=N with a whole number of at least 1, such as matlab=1")?;
     Ok((parse_name(name)?, amount))
 }
 
@@ -110,7 +116,7 @@ pub fn check_counted(counted: &Counted) -> Result<(), String> {
     counted
         .is_within()
         .then_some(())
-        .ok_or_else(|| format!("there are at most {COUNTED_MAX} names"))
+        .ok_or_else(|| format!("the limit is {COUNTED_MAX} resource names"))
 }
 
 /// Parses the name of a mode of allocation.
@@ -129,7 +135,7 @@ pub fn parse_multiple(text: &str) -> Result<u32, String> {
     multiple
         .filter(|multiple| (1.0..=1000.0).contains(multiple))
         .map(|multiple| (multiple * 100.0).round() as u32)
-        .ok_or_else(|| "it is a number from 1 to 1000, such as 1.5".to_owned())
+        .ok_or_else(|| "expected a number from 1 to 1000, such as 1.5".to_owned())
 }
 
 /// Parses `NAME=URL`. Both may contain `=`; the last one before the URL's scheme separates them.
@@ -140,13 +146,13 @@ pub fn parse_named_url(text: &str) -> Result<(String, String), String> {
     let equals = before_scheme.or_else(|| text.find('='));
     let equals = equals.filter(|at| *at > 0);
     let pair = equals.map(|at| (text[..at].to_owned(), text[at + 1..].to_owned()));
-    pair.ok_or_else(|| "it begins with a name and =".to_owned())
+    pair.ok_or_else(|| "expected a name and = at the beginning".to_owned())
 }
 
 fn parse_choice<T: Copy>(text: &str, choices: &[(T, &str)]) -> Result<T, String> {
     let found = choices.iter().find(|(_, name)| *name == text);
     found.map(|(choice, _)| *choice).ok_or_else(|| {
         let names: Vec<&str> = choices.iter().map(|(_, name)| *name).collect();
-        format!("it is one of {}", names.join(", "))
+        format!("expected one of {}", names.join(", "))
     })
 }

@@ -63,7 +63,7 @@ fn name_in_message(line: &str, has_code: bool) -> Option<&str> {
 /// Returns a sentence that begins with a blank and says what may help; nothing if that is unknown.
 pub(super) fn advice(name: &str) -> String {
     if name.contains([' ', '=']) && !local_path(name).exists() {
-        return " A shell reads only a command that is quoted as one word.".to_owned();
+        return " To run a shell command line, put all of it in one pair of quotes.".to_owned();
     }
     let is_program = |path: &str| {
         let found = local_path(path).metadata();

@@ -191,7 +191,8 @@ fn print(measured: &Measured) {
     );
     if let Some(of_parts) = measured.of_parts {
         println!(
-            "and takes {of_parts:.2} of the processor time of that and of reading, hashing and writing"
+            "and takes {of_parts:.2} of the processor time of the bare connection plus reading, \
+             hashing and writing"
         );
     }
     if let Some(of_rate) = measured.of_rate {

@@ -86,7 +86,8 @@ pub enum WritableKind {
 /// An item of the catalog shuts nobody out.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this would revoke nothing: only the federation's key can. On its host, run `muster key revoke NAME --reason TEXT`"
+    "an item in the catalog revokes nothing. On the host with the federation's key, run `muster \
+     key revoke NAME --reason TEXT`"
 )]
 struct NoRevocation;
 

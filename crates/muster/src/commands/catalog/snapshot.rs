@@ -14,6 +14,7 @@ use muster_proto::catalog::{
     Command, Filter, Freshness, Key, KeyKind, Pattern, Precondition, Value,
 };
 use muster_proto::diagnostic::{CommandError, Diagnostic, ExitCode};
+use muster_proto::text::quantity::counted;
 use serde::{Deserialize, Serialize};
 
 use crate::args::CatalogClientArgs;
@@ -54,7 +55,7 @@ struct SavedItem {
 
 /// A file is not a snapshot of a catalog.
 #[derive(Debug, thiserror::Error)]
-#[error("{} is no snapshot of a catalog that this release can read", path.display())]
+#[error("{} is not a snapshot of a catalog that this release can read", path.display())]
 struct BadSnapshot {
     path: PathBuf,
 }
@@ -103,8 +104,8 @@ pub fn snapshot(args: &SnapshotArgs) -> Result<ExitCode, CommandError> {
         .and_then(|()| fs::rename(&temporary, &args.file))
         .map_err(|source| FileError::new(&args.file, source))?;
     eprintln!(
-        "muster: {} item(s) at revision {}",
-        snapshot.items.len(),
+        "muster: saved {} at revision {}",
+        counted(snapshot.items.len(), "item"),
         snapshot.revision
     );
     Ok(ExitCode::Success)
@@ -140,7 +141,7 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
             }
             Ok(())
         })?;
-    eprintln!("muster: {count} item(s) set");
+    eprintln!("muster: restored {items}", items = counted(count, "item"));
     Ok(ExitCode::Success)
 }
 

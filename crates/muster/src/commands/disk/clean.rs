@@ -39,7 +39,8 @@ pub fn clean(places: &[Place]) -> Vec<FileError> {
         .filter(|request| fs::remove_file(request).is_ok())
     {
         let error = io::Error::other(
-            "its daemon does not answer; it may be of an earlier release. Stop it, and clean again",
+            "the daemon that uses this directory does not answer; it may be of an earlier \
+             release. Stop the daemon, and clean again",
         );
         errors.push(FileError::new(request.parent().unwrap_or(request), error));
     }

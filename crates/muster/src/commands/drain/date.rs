@@ -8,7 +8,7 @@ use parse_datetime::{ParsedDateTime, parse_datetime_at_date};
 pub fn parse_date(text: &str) -> Result<u64, String> {
     let seconds = parse_date_at(text, &local_now());
     seconds.map(|seconds| seconds * 1_000).ok_or_else(|| {
-        "a date is such as 'Fri 18:00', '2027-01-31 08:00' or 'now + 2 hours'".to_owned()
+        "expected a date such as 'Fri 18:00', '2027-01-31 08:00' or 'now + 2 hours'".to_owned()
     })
 }
 

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use muster_frontend::FileError;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::text::quantity::counted;
 use muster_transport::identity::{BackupSummary, IdentityError, restore_backup};
 
 use crate::args::KeysArgs;
@@ -29,7 +30,7 @@ pub struct BackupArgs {
 pub struct RestoreArgs {
     /// File that `muster key backup` wrote
     file: PathBuf,
-    /// Keep other keys that this host has aside, even if they are in use
+    /// Move the existing keys of this host aside, even if they are in use
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -40,7 +41,7 @@ pub fn backup(args: &BackupArgs) -> Result<ExitCode, CommandError> {
     let dir = args.keys.dir()?;
     if !dir.join("authority.key").exists() {
         return Err(IdentityError::Backup(format!(
-            "{} has no key that signs: run this on the host that invites",
+            "{} has no signing key: run this command on the host that issues invitations",
             dir.display()
         ))
         .into());
@@ -68,8 +69,10 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
 
 fn describe(summary: &BackupSummary) -> String {
     format!(
-        "the key of federation {}, {} member(s) and {} revocation(s)",
-        summary.federation, summary.members, summary.revocations
+        "the key of federation {}, {} and {}",
+        summary.federation,
+        counted(summary.members, "member"),
+        counted(summary.revocations, "revocation")
     )
 }
 

@@ -89,7 +89,7 @@ fn member_table(members: &[Member], is_rotating: bool) -> String {
         let state = match (&member.revoked, left) {
             (Some(reason), _) => format!("revoked: {}", escape_control(reason)),
             (None, _) if member.is_shut_out => {
-                "shut out by a rotation; it needs an invitation".to_owned()
+                "revoked by a key rotation; it needs a new invitation".to_owned()
             }
             (None, 0) if member.expires_ms + RENEWABLE_MS < wall_ms() => {
                 "warning: expired over a year ago; it needs an invitation".to_owned()
@@ -100,7 +100,7 @@ fn member_table(members: &[Member], is_rotating: bool) -> String {
                 format_minutes(left)
             ),
             (None, left) if is_rotating && member.is_of_earlier => {
-                format!("of the old key, for {}", format_minutes(left))
+                format!("signed by the old key, valid for {}", format_minutes(left))
             }
             (None, left) => format!("valid for {}, then renewed", format_minutes(left)),
         };

@@ -11,6 +11,7 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use muster_proto::limits::RANGES_MAX;
 use muster_proto::logs::task_record::TaskRecord;
 use muster_proto::task_set::TaskSet;
+use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 use muster_transport::identity::{IdentityError, Member};
 
@@ -22,7 +23,7 @@ use crate::output::print;
 use crate::runtime::runtime;
 use crate::task_list::TaskFilter;
 
-/// Shut hosts or people out: their links end, and new ones are refused
+/// Revoke hosts or people: their links end, and new ones are refused
 ///
 /// The key is revoked, not the name, so they can be invited again. The command says who has confirmed.
 #[derive(Args, Debug)]
@@ -30,7 +31,7 @@ pub struct RevokeArgs {
     /// A name, a site, SITE/ROLE/NAME or the beginning of a key, as `muster key list` shows them
     #[arg(value_name = "NAME", required = true)]
     names: Vec<String>,
-    /// The reason, which those who are refused are told
+    /// The reason, which revoked hosts and people are shown
     #[arg(long, value_name = "TEXT", default_value = "no reason was given")]
     reason: String,
     /// Cancel the tasks of these people in all projects that are reached [default: ask on a terminal]
@@ -62,8 +63,8 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
             .collect();
         if found.is_empty() {
             let text = format!(
-                "{} has not joined by an invitation, so it has no key of its own to revoke. If that host has a copy of your keys, \
-                 `muster key rotate` shuts out all copies",
+                "{} has not joined by an invitation, so it has no key of its own to revoke. If \
+                 that host has a copy of your keys, `muster key rotate` revokes all copies",
                 escape_control(name)
             );
             return Err(IdentityError::NothingToRevoke(text).into());
@@ -86,7 +87,8 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
         let mut code = code;
         for host in spread.unknown_masters.iter().filter(|_| !people.is_empty()) {
             eprintln!(
-                "muster: their tasks on the host {host} are not known: give --catalog or --master"
+                "muster: cannot list the revoked person's tasks on the host {host}: give \
+                 --catalog or --master"
             );
             code = if args.cancel_tasks {
                 ExitCode::Failed
@@ -96,7 +98,9 @@ pub fn revoke(args: &RevokeArgs) -> Result<ExitCode, CommandError> {
         }
         for (project, address) in spread.masters().filter(|_| !people.is_empty()) {
             if let Err(error) = offer_to_cancel(project, address, &people, args).await {
-                eprintln!("muster: their tasks in project {project} are not known: {error}");
+                eprintln!(
+                    "muster: cannot list the revoked person's tasks in project {project}: {error}"
+                );
                 code = if args.cancel_tasks {
                     ExitCode::Failed
                 } else {
@@ -123,9 +127,14 @@ async fn offer_to_cancel(
     if count == 0 {
         return Ok(());
     }
-    let text = format!("They have {count} task(s) in project {project} that have not ended");
+    let text = format!(
+        "The revoked person has {tasks} in project {project}",
+        tasks = counted(count, "unfinished task")
+    );
     if !args.cancel_tasks && confirm(&format!("{text}. Cancel them?")) != Some(true) {
-        eprintln!("{text}. These go on; the same command with --cancel-tasks cancels them.");
+        eprintln!(
+            "{text}. Such tasks keep running; the same command with --cancel-tasks cancels them."
+        );
         return Ok(());
     }
     let (client, mut cancelled) = (location.connect(CONNECT_TIMEOUT).await?, 0);
@@ -134,7 +143,8 @@ async fn offer_to_cancel(
     }
     client.close().await;
     print(&format!(
-        "cancelled {cancelled} task(s) in project {project}\n"
+        "cancelled {tasks} in project {project}\n",
+        tasks = counted(cancelled, "task")
     ))
     .map(drop)
 }

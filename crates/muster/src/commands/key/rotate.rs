@@ -12,11 +12,12 @@ use crate::runtime::runtime;
 
 /// Replace the key that signs all certificates, without stopping work
 ///
-/// Hosts that have joined get new certificates by themselves. Afterwards, --finish shuts out all others, such as hosts with a copy of
-/// the old key.
+/// Hosts that have joined get new certificates by themselves. Afterwards, --finish revokes all
+/// others, such as hosts with a copy of the old key.
 #[derive(Args, Debug)]
 pub struct RotateArgs {
-    /// Trust certificates of the new key only. If that shuts out members, list them first, and ask on a terminal
+    /// Trust certificates of the new key only. If that revokes members, list them first, and ask on
+    /// a terminal
     #[arg(long)]
     finish: bool,
     /// Do not ask
@@ -37,7 +38,8 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
         authority.finish_rotation()?;
     } else {
         eprintln!(
-            "Nothing has changed. Their next command, or a daemon that runs there, gets a certificate of the new key."
+            "Nothing has changed. Each of these hosts gets a certificate of the new key with its \
+             next command, or through a daemon that runs there."
         );
         return Ok(ExitCode::Failed);
     }
@@ -45,9 +47,10 @@ pub fn rotate(args: &RotateArgs) -> Result<ExitCode, CommandError> {
     print(if args.finish {
         "Only certificates of the new key are trusted.\n"
     } else {
-        "There is a new key. Hosts that have joined get new certificates within seconds if a daemon runs there, and otherwise with \
-             their next command; `muster key list` shows which have. Then `muster key rotate --finish` shuts out everything that has only \
-             the old key. Make a new `muster key backup` now.\n"
+        "There is a new key. Hosts that have joined get new certificates within seconds if a \
+         daemon runs there, and otherwise with their next command; `muster key list` shows which \
+         have. Then `muster key rotate --finish` revokes every certificate of the old key. Make a \
+         new `muster key backup` now.\n"
     })
 }
 
@@ -58,7 +61,8 @@ fn may_finish(authority: &Authority, is_confirmed: bool) -> Result<bool, Command
         return Ok(true);
     }
     eprintln!(
-        "These have no certificate of the new key. This shuts them out, and they then need an invitation:"
+        "These members have no certificate of the new key. Finishing the rotation revokes them, \
+         and they then need a new invitation:"
     );
     late.iter()
         .for_each(|member| eprintln!("  {}", member.peer));

@@ -170,13 +170,14 @@ impl Spread {
             .collect();
         let silent: Vec<String> = self.silent.iter().cloned().chain(named(false)).collect();
         if confirmed.is_empty() {
-            eprintln!("Nobody has confirmed: no master, foreman or replica was reached.")
+            eprintln!("Nobody has confirmed the change: no master, foreman or replica was reached.")
         } else {
             eprintln!("Confirmed: {}.", confirmed.join(", "))
         }
         if !silent.is_empty() {
             eprintln!(
-                "Not confirmed: {}. They learn it when they next reach a process that has it.",
+                "Not confirmed: {}. They learn of the change when they next reach a process that \
+                 has it.",
                 silent.join(", ")
             );
         }

@@ -49,7 +49,7 @@ pub fn analyze(args: &AnalyzeArgs) -> Result<ExitCode, CommandError> {
         &default_log(&args.file),
     )?;
     if args.syntax_check {
-        return print(&format!("{}: the syntax is right\n", args.file.display()));
+        return print(&format!("{}: the syntax is valid\n", args.file.display()));
     }
     let mut lines = Vec::new();
     let mut is_listed = vec![false; makeflow.files.len()];

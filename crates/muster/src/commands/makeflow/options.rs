@@ -13,7 +13,7 @@ use muster_workflow::makeflow::Collection;
 use super::other_options::OtherOptions;
 use crate::args::{DebugArgs, PlaceArgs};
 
-/// Run a workflow of Makeflow, here or at workers; the same command goes on after an interruption
+/// Run a workflow of Makeflow, here or at workers; the same command resumes after an interruption
 #[derive(Args, Debug)]
 #[command(version, disable_version_flag = true)]
 pub struct MakeflowArgs {
@@ -41,7 +41,7 @@ pub struct MakeflowArgs {
     /// Remove files that no rule needs any more: ref_cnt, or none
     #[arg(short = 'g', long, value_name = "TYPE", value_parser = ["none", "ref_cnt", "on_demand", "all"])]
     pub gc: Option<String>,
-    /// Remove them as soon as there are so many
+    /// Remove unneeded files as soon as there are this many
     #[arg(short = 'G', long, value_name = "N")]
     pub gc_count: Option<u32>,
     /// Bytes that the files of the workflow may take at a time; `.SIZE FILE BYTES` says how long they are

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use muster_node::daemon::backup::{self, Coverage};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::text::quantity::counted;
 use muster_report::amounts::bytes;
 use muster_report::escape::escape_control;
 use serde_json::json;
@@ -102,8 +103,9 @@ pub fn restore(args: &RestoreArgs) -> Result<ExitCode, CommandError> {
             .flat_map(|_| ["--state-dir".to_owned(), dir.clone()]),
     );
     print(&format!(
-        "{}Tasks that were submitted after the backup are lost. Open tasks that have ended since run again, and results that were \
-         taken since come again.\nOn a new host, first run `muster key restore` or `muster join`. Give --take-over only at the first \
+        "{}Tasks that were submitted after the backup are lost. Tasks that ended after the backup \
+         run again, and results that were delivered after it are delivered again.\nOn a new host, \
+         first run `muster key restore` or `muster join`. Give --take-over only at the first \
          start.\nThe state is in {}. Start it with: {}\n",
         describe(&coverage),
         escape_control(&dir),
@@ -131,19 +133,22 @@ fn describe(coverage: &Coverage) -> String {
         .last_task
         .map_or_else(String::new, |task| format!(", the last is {}", task.0));
     let mut text = format!(
-        "backup of {project} at {}, epoch {epoch}\ntasks  {submitted} submitted{last}; {open} open, {} ended, {undelivered} with results that are not taken\nfiles  {files}, {}\n",
+        "backup of {project} at {}, epoch {epoch}\ntasks  {submitted} submitted{last}; {open} \
+         open, {} ended, {undelivered} with undelivered results\nfiles  {files}, {}\n",
         at.strftime("%Y-%m-%d %H:%M:%S UTC"),
         submitted.saturating_sub(*open),
         bytes(coverage.file_bytes as f64),
     );
     if *site_outputs > 0 {
         text += &format!(
-            "note   {site_outputs} output(s) stay at their sites, and are not in the backup\n"
+            "note   not in the backup: {outputs} kept at sites\n",
+            outputs = counted(site_outputs, "output")
         );
     }
     if *missing_files > 0 {
         text += &format!(
-            "warning: {missing_files} input(s) or result file(s) were missing or damaged at the master\n"
+            "warning: {files} missing or damaged at the master\n",
+            files = counted(missing_files, "input or result file")
         );
     }
     text

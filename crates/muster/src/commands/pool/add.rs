@@ -11,6 +11,7 @@ use muster_node::pools::{PoolDir, describe, pool_variables};
 use muster_pool::{BatchSystem, Definition};
 use muster_proto::Span;
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::text::quantity::counted;
 use muster_transport::clock::wall_ms;
 
 use super::ec2::Ec2Args;
@@ -146,7 +147,8 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     note_missing_foreman(&site);
     note_loopback(&site, &definition)?;
     print(&format!(
-        "pool {name} starts up to {max_workers} worker(s) when tasks wait: muster pool show {name}\n"
+        "pool {name} starts up to {workers} when tasks wait: muster pool show {name}\n",
+        workers = counted(max_workers, "worker")
     ))
 }
 
@@ -158,7 +160,8 @@ fn note_loopback(site: &Site, definition: &Definition) -> Result<(), CommandErro
         .is_ok_and(|address: SocketAddr| address.ip().is_loopback());
     if is_loopback && definition.parent.is_none() && definition.system != BatchSystem::Local {
         eprintln!(
-            "muster: warning: this host has no address but {parent}, at which other hosts do not reach the foreman; --address names one"
+            "muster: warning: the foreman's only known address is {parent}, which other hosts \
+             cannot reach; give a reachable one with --address"
         );
     }
     Ok(())
@@ -214,7 +217,7 @@ impl AddArgs {
         let (system, max_workers) = (&definition.system, definition.max_workers);
         if definition.name.len() > NAME_BYTES_MAX {
             Err(format!(
-                "the name of a pool has at most {NAME_BYTES_MAX} letters"
+                "the name of a pool may have at most {NAME_BYTES_MAX} letters"
             ))
         } else if self.min_workers > max_workers {
             Err(format!(
@@ -224,7 +227,7 @@ impl AddArgs {
             Err("only slurm and pbs take --nodes".to_owned())
         } else if self.nodes > Some(max_workers) {
             Err(format!(
-                "each node has a worker, so --max-workers is at least --nodes, and it is {max_workers}"
+                "each node has a worker, so --max-workers ({max_workers}) must be at least --nodes"
             ))
         } else if self.ec2.is_given() && !matches!(system, BatchSystem::Ec2(_)) {
             Err("only ec2 takes --program-url, --program-sha256, --spot and --tag".to_owned())
@@ -300,7 +303,7 @@ impl AddArgs {
             ))
             .into()),
             Some(host) if host.starts_with('-') => {
-                Err(PoolError::BadOption(format!("{host} is no host")).into())
+                Err(PoolError::BadOption(format!("{host} is not a host name")).into())
             }
             Some(_) | None => Ok(system),
         }

@@ -70,16 +70,17 @@ fn parse_url(text: &str) -> Result<String, &'static str> {
         .iter()
         .any(|scheme| text.starts_with(scheme))
         && !text.contains(char::is_control);
-    is_url
-        .then(|| text.to_owned())
-        .ok_or("it begins with https:// or http://; `aws s3 presign` makes one for an object of S3")
+    is_url.then(|| text.to_owned()).ok_or(
+        "expected a URL with https:// or http://; `aws s3 presign` makes one for an object in \
+             S3",
+    )
 }
 
 fn parse_hash(text: &str) -> Result<String, &'static str> {
     let is_hash = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     is_hash
         .then(|| text.to_lowercase())
-        .ok_or("it has 64 hexadecimal digits, as sha256sum prints them")
+        .ok_or("expected 64 hexadecimal digits, as sha256sum prints them")
 }
 
 fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
@@ -87,5 +88,5 @@ fn parse_tag(text: &str) -> Result<(String, String), &'static str> {
         .split_once('=')
         .filter(|(key, _)| !key.is_empty() && !key.starts_with("muster-"));
     tag.map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .ok_or("it is KEY=VALUE, and the key does not begin with muster-")
+        .ok_or("expected KEY=VALUE with a key that does not begin with muster-")
 }

@@ -4,6 +4,7 @@ use clap::Args;
 use muster_node::pools::PoolDir;
 use muster_pool::{Definition, Desired, Job, JobState, JobTime, Pool};
 use muster_proto::diagnostic::{CommandError, ExitCode};
+use muster_proto::text::quantity::counted;
 use muster_report::amounts;
 use muster_report::escape::escape_control;
 use muster_report::text_table::Align::{Left, Right};
@@ -88,14 +89,14 @@ pub fn show(args: &ShowArgs) -> Result<ExitCode, CommandError> {
     note_missing_foreman(&site);
     let text = |name: &str| escape_control(summary[name].as_str().unwrap_or_default());
     let mut shown = format!(
-        "{}  {} at site {}, {}: {} of at most {} workers, {} job(s) in the queue\n",
+        "{}  {} at site {}, {}: {} of at most {} workers, {} in the queue\n",
         text("name"),
         text("system"),
         text("site"),
         text("state"),
         summary["workers"],
         definition.max_workers,
-        summary["queued"],
+        counted(&summary["queued"], "job"),
     );
     if !text("note").is_empty() {
         shown += &format!("note   {}\n", text("note"));
@@ -164,7 +165,7 @@ fn pool_note(pool: &Pool) -> String {
                 ""
             },
         ),
-        ("cannot be asked: ", &pool.list_error),
+        ("cannot list the jobs: ", &pool.list_error),
         ("", &pool.last_failure),
         ("", &pool.misfit),
         ("warning: ", &pool.warning),

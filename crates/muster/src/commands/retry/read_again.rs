@@ -251,7 +251,8 @@ fn select_rows(
         match find_lacking_input(ensemble, row, record, &mut files) {
             Some(name) if !std::mem::replace(&mut has_named_file, true) => {
                 eprintln!(
-                    " {}: its input {} is gone, so its files are not read again",
+                    " {}: its input {} no longer exists here, so none of its input files is read \
+                     again",
                     record.task,
                     escape_control(name)
                 );

@@ -64,7 +64,7 @@ impl Selection {
             |it: &&TaskRecord| matches!(it.state, TaskState::Waiting | TaskState::Running);
         let open = Vec::from_iter(tasks.values().filter(is_open).map(|it| it.task));
         tasks.retain(|_, it| !is_open(&&*it));
-        note(open, "not ended, so not submitted again");
+        note(open, "not retried, because still waiting or running");
         if !selection.is_by_number {
             leave_out_superseded(client, tasks, records)?;
         }
@@ -118,11 +118,12 @@ impl Selection {
         };
         filter.unfiltered().for_each(client, add).await?;
         self.has_gaps = !expected.is_empty() || self.is_by_number && !of_others.is_empty();
-        note(of_others, "submitted by another person, so not repeated");
+        note(of_others, "submitted by another person, so not retried");
         if !expected.is_empty() {
             let tasks = describe_tasks(&Vec::from_iter(expected.ranges()));
             eprintln!(
-                " {tasks}: not repeated, because the master no longer knows enough of them; submit them again, or select others by their numbers"
+                " {tasks}: not retried, because the master no longer has the records; submit them \
+                 again, or select others by their numbers"
             );
         }
         Ok(())
@@ -176,7 +177,8 @@ fn leave_out_superseded(
     tasks.retain(|task, _| !superseded.contains(*task));
     note(
         superseded.ranges().flat_map(tasks_of),
-        "skipped, because a later run has succeeded with the same command or output; name them by their numbers to repeat them",
+        "skipped, because a later run has succeeded with the same command or output; name them by \
+         their numbers to retry them",
     );
     Ok(())
 }

@@ -60,7 +60,7 @@ fn describe_files(
     output_dir: &PlaceholderText,
 ) -> String {
     if ensemble.in_place().is_some() {
-        return "\n  # runs in this directory: no file goes along or comes back".to_owned();
+        return "\n  # runs in this directory: no file is sent or returned".to_owned();
     }
     let shown = |text: &str| escape_control(&os_text::display(text));
     let mut text = String::new();
@@ -71,7 +71,7 @@ fn describe_files(
             ""
         };
         let source = input.source.trim_start_matches("./").trim_end_matches('/');
-        let _ = write!(text, "\n  # goes along: {}{slash}", shown(source));
+        let _ = write!(text, "\n  # sent: {}{slash}", shown(source));
         if source != input.name {
             let _ = write!(text, " as {}", shown(&input.name));
         }
@@ -88,16 +88,16 @@ fn describe_files(
             _ if output.location == OutputLocation::Site => {
                 write!(text, "\n  # stays at its site: {name}")
             }
-            "." => write!(text, "\n  # comes back{when}: {name}"),
+            "." => write!(text, "\n  # returned{when}: {name}"),
             directory => write!(
                 text,
-                "\n  # comes back{when}: {name} to {}/",
+                "\n  # returned{when}: {name} to {}/",
                 shown(directory)
             ),
         };
     }
     if spec.options.outputs().next().is_none() {
-        text += "\n  # comes back: no file; --output names some";
+        text += "\n  # returned: no file; name the results with --output";
     }
     text
 }

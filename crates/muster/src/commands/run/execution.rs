@@ -461,8 +461,11 @@ impl Execution<'_> {
         let task = EnsembleTask { ensemble, at };
         let output_dir = || local_path(&ensemble.fill(&self.output_dir, at));
         self.notes.add_logs(ran, output_dir, &task);
-        let missing = self.notes.add(ran, &written.stderr, &task);
-        missing.is_some_and(|missing| missing.is_whole_failure)
+        let Some(missing) = self.notes.add(ran, &written.stderr, &task) else {
+            return false;
+        };
+        self.notes.name_task(&missing, outcome.task);
+        missing.is_whole_failure
     }
 
     /// Returns what is printed of a task's streams.

@@ -22,7 +22,7 @@ impl FailureLimit {
 /// # Errors
 /// A message for the command line.
 pub fn parse_failure_limit(text: &str) -> Result<FailureLimit, String> {
-    let wrong = || "it is a number such as 0 or 10, or a part such as 5%".to_owned();
+    let wrong = || "expected a number such as 0 or 10, or a percentage such as 5%".to_owned();
     match text.strip_suffix('%') {
         None => text.parse().map(FailureLimit::Count).map_err(|_| wrong()),
         Some(part) => {
@@ -59,7 +59,8 @@ pub enum RunningTasks {
 /// A message for the command line.
 pub fn parse_halt(text: &str) -> Result<HaltCondition, String> {
     let wrong = || {
-        "it is now,fail=N or now,fail=P%, which tells running tasks to exit, or soon,fail=N, which lets them end"
+        "expected now,fail=N or now,fail=P%, which tells running tasks to exit, or soon,fail=N, \
+         which lets them end"
             .to_owned()
     };
     let (running_tasks, condition) = match text.split_once(',') {

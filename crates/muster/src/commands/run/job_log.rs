@@ -215,7 +215,8 @@ fn make_plain(path: &Path) -> io::Result<()> {
 fn not_understood(line: usize) -> io::Error {
     let columns = HEADER.trim_end().replace('\t', ", ");
     io::Error::other(format!(
-        "line {line} is no line of a job log, so it is unknown which tasks are done; the columns are {columns}, with tabs between them"
+        "line {line} is not a line of a job log, so it is unknown which tasks are done; the \
+         columns are {columns}, with tabs between them"
     ))
 }
 

@@ -12,6 +12,7 @@ use muster_frontend::records::earlier_runs::EarlierRuns;
 use muster_frontend::records::run_record::TaskEntry;
 use muster_proto::diagnostic::ExitCode;
 use muster_proto::earlier_work::{EarlierTask, Resumed, runs_again};
+use muster_proto::text::quantity::counted;
 use muster_report::escape::escape_control;
 
 use super::job_log::{JobLogPath, LoggedEnds};
@@ -92,8 +93,8 @@ impl Plan {
             }
         }
         print_warnings(changed.into_iter().find(|it| local_path(it).is_file()).map(|name| format!(
-                "{} changed while the earlier tasks ran, so it counts as their log and is not \
-                 compared; if they read it, run them without --resume-changed", escape_control(name))));
+                "{} changed while the earlier tasks ran, so it is taken for a log file and is not \
+                 compared; if it is an input, run the tasks without --resume-changed", escape_control(name))));
         ensemble.skip(kept);
         Ok(())
     }
@@ -119,7 +120,8 @@ impl Plan {
             };
             if task.end.is_none() && run.is_running {
                 let cause = format!(
-                    "run {0} is still working on these tasks; wait for its end, or interrupt it (muster runs {0})",
+                    "run {0} is still working on the tasks to resume; wait for its end, or \
+                     interrupt it (muster runs {0})",
                     run.number
                 );
                 return Err(FileError::new(&run.path, io::Error::other(cause)));
@@ -187,23 +189,30 @@ impl KeptTasks {
                 self.with_older_input,
                 "used an input that has changed since",
             ),
-            (self.with_lost_output, "have lost an output"),
+            (
+                self.with_lost_output,
+                "had an output that is now missing or replaced",
+            ),
         ];
         let outdated = outdated.iter().filter(|(count, _)| *count > 0);
         print_warnings(outdated.map(|(count, what)| {
             format!(
-                "{count} task(s) that succeeded before {what}; --resume-changed runs them again"
+                "{tasks} that succeeded before {what}; --resume-changed runs such tasks again",
+                tasks = counted(count, "task")
             )
         }));
         print_warnings((self.uncompared > 0).then(|| {
-            format!("{} task(s) are kept although their inputs cannot be compared: only a job log knows them", self.uncompared)
+            format!(
+                "{} kept without a check for changed inputs, which a job log does not record",
+                counted(self.uncompared, "task")
+            )
         }));
         if self.failed == 0 {
             return exit;
         }
         eprintln!(
-            " {} task(s) have failed before; --resume-failed runs them again",
-            self.failed
+            " {} failed in an earlier run; --resume-failed runs failed tasks again",
+            counted(self.failed, "task")
         );
         if exit == ExitCode::Success {
             ExitCode::Failed

@@ -44,7 +44,8 @@ pub struct AlignArgs {
 /// How reads are aligned.
 #[derive(Args, Clone, Debug)]
 pub struct AlignmentArgs {
-    /// sw: Smith-Waterman local alignment; ps: the end of one on the start of the other; banded: the same, near the common piece
+    /// sw: Smith-Waterman local alignment; ps: prefix-suffix alignment of two reads; banded: the
+    /// same, in a band around the common k-mer
     #[arg(short = 'a', long, value_name = "KIND", default_value = "banded")]
     alignment: KindArg,
     /// Least length of an overlap, for ps
@@ -156,7 +157,10 @@ pub fn align(args: &AlignArgs) -> Result<ExitCode, CommandError> {
         Some(_) | None => (None, &args.files[..]),
     };
     let [pairs, reads, output] = files else {
-        return Err(Unsupported("another number of files than three".to_owned()).into());
+        return Err(Unsupported(
+            "a number of files other than three (pairs, reads, output)".to_owned(),
+        )
+        .into());
     };
     let is_own = |program: &&PathBuf| {
         program

@@ -11,19 +11,19 @@ use muster_proto::diagnostic::{CommandError, ExitCode};
 use crate::args::{DebugArgs, PlaceArgs};
 use crate::output::{TerminalReporter, print};
 
-/// Find pairs of reads that may overlap, because they have short pieces in common
+/// Find pairs of reads that may overlap, because they have k-mers in common
 #[derive(Args, Debug)]
 pub struct FilterArgs {
     /// Packed reads
     reads: PathBuf,
-    /// The pairs: lines with both names, the direction and the places of a common piece
+    /// The pairs: lines with both names, the direction and the positions of a common k-mer
     output: PathBuf,
     /// Reads in a block
     #[arg(short = 's', long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..))]
     block_size: u32,
     #[command(flatten)]
     pieces: PieceArgs,
-    /// File that says how far an interrupted run was [default: beside the output]
+    /// Checkpoint file from which an interrupted run resumes [default: beside the output]
     #[arg(short = 'c', long, value_name = "FILE")]
     checkpoint: Option<PathBuf>,
     #[command(flatten)]
@@ -41,13 +41,13 @@ pub struct FilterArgs {
 /// Which pieces of reads are compared.
 #[derive(Args, Clone, Debug)]
 pub struct PieceArgs {
-    /// Length of the pieces
+    /// Length of the k-mers
     #[arg(short, value_name = "BASES", default_value_t = 22, value_parser = clap::value_parser!(u32).range(1..=32))]
     k: u32,
-    /// Neighbouring pieces of which one is compared
+    /// Window of neighbouring k-mers, of which one is compared
     #[arg(short, value_name = "N", default_value_t = 22, value_parser = clap::value_parser!(u32).range(1..))]
     window: u32,
-    /// File with pieces that say nothing: lines `>COUNT PIECE`, as meryl writes them
+    /// File with repetitive k-mers to ignore: lines `>COUNT PIECE`, as meryl writes them
     #[arg(short, value_name = "FILE")]
     repeats: Option<PathBuf>,
 }

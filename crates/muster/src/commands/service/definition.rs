@@ -260,7 +260,7 @@ fn services() -> Result<PathBuf, dirs::NoHome> {
 
 /// There is no service of this name.
 #[derive(Debug, thiserror::Error)]
-#[error("there is no service {0}; `muster service list` names those that there are")]
+#[error("there is no service {0}; `muster service list` lists the services")]
 struct UnknownService(String);
 
 impl Diagnostic for UnknownService {

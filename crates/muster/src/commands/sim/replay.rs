@@ -119,14 +119,15 @@ fn assumptions(workers: &AssumedWorkers, args: &ReplayArgs) -> String {
         .map(|(site, workers)| format!("{site} (workers: {workers})"))
         .collect();
     let cores = match args.cores {
-        Some(_) => "as you said".to_owned(),
+        Some(_) => "from --cores".to_owned(),
         None => "as many as a task needs; --cores N if they had more".to_owned(),
     };
     format!(
-        "Simulated are {}; cores of each worker: {} ({cores});\n\
-         all there from the beginning and never lost, on links of 20 ms and 1 Gbit/s to the master. All tasks are\n\
-         submitted at once; each takes as long as it did, or the mean of its category if that is not known. One that\n\
-         failed fails at each attempt; those that were cancelled are left out.\n\n",
+        "Simulated sites: {}; cores of each worker: {} ({cores}).\n\
+         Workers are present from the start and never lost, on links of 20 ms and 1 Gbit/s.\n\
+         All tasks are submitted at once. Each takes as long as it did, or else the mean of its \
+         category.\n\
+         A task that failed fails at each attempt. Cancelled tasks are left out.\n\n",
         sites.join(", "),
         workers.cores,
     )

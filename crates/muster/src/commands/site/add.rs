@@ -21,7 +21,7 @@ use crate::site_probe::probe_site;
 
 /// Set up a foreman on another host: install this program, join, start it, and add a pool for the batch system there
 ///
-/// There is one connection of ssh, so one login.
+/// All steps share one ssh connection, so you log in once.
 #[derive(Args, Debug)]
 pub struct AddArgs {
     /// Name of the new site
@@ -68,7 +68,7 @@ pub fn add(args: &AddArgs) -> Result<ExitCode, CommandError> {
     let authority = Authority::open_or_create(&keys.dir()?)?;
     let token = authority.invite(&invitation, 1, &replicas, &others)?;
     if !run_there(args, &token.to_string())? {
-        eprintln!("muster: the host is not set up; what was done there can be done again");
+        eprintln!("muster: setting up the host failed; it is safe to run this command again");
         return Ok(ExitCode::Failed);
     }
     for _ in 0..LINK_SECONDS {

@@ -164,7 +164,8 @@ pub fn factory(args: &WorkQueueFactoryArgs) -> Result<ExitCode, CommandError> {
         "sge" | "uge" | "gridengine" => Some(BatchSystem::GridEngine),
         "condor" | "htcondor" => Some(BatchSystem::HtCondor),
         _ => exit_with_usage(
-            "-T is local, slurm, sge, pbs or condor; `muster pool add command` covers other systems",
+            "-T must be local, slurm, sge, pbs or condor; `muster pool add command` covers other \
+             systems",
         ),
     };
     let (args, sizes) = &with_config(args)?;
@@ -218,7 +219,7 @@ fn with_config(
     if let Some(path) = &args.config_file {
         let text = fs::read(path).map_err(|source| FileError::new(path, source))?;
         let config: Value = serde_json::from_str(&plain_text(&text)).unwrap_or_else(|error| {
-            exit_with_usage(&format!("{} is no JSON: {error}", path.display()))
+            exit_with_usage(&format!("{} is not valid JSON: {error}", path.display()))
         });
         sizes.apply(&config);
         let text = |name: &str| config[name].as_str().map(str::to_owned);
@@ -240,7 +241,7 @@ fn parse_variable(text: &str) -> Result<(String, String), &'static str> {
     let variable = text.split_once('=').filter(|(name, _)| is_name(name));
     variable
         .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .ok_or("it is NAME=VALUE")
+        .ok_or("expected NAME=VALUE")
 }
 
 /// Waits until standard input, a pipe, is closed by the program that has started this one.
@@ -306,7 +307,7 @@ impl Factory {
     fn report_problem(&mut self, error: Option<&CommandError>) {
         let problem = error.map(ToString::to_string).unwrap_or_default();
         if !problem.is_empty() && problem != self.problem {
-            eprintln!("muster: {problem}; it is tried again every second");
+            eprintln!("muster: {problem}; retrying every second");
         }
         self.problem = problem;
     }

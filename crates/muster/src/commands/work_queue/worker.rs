@@ -189,6 +189,6 @@ fn parse_cores(text: &str) -> Result<u32, String> {
         "all" => Ok(0),
         _ => text
             .parse()
-            .map_err(|_| "it is a number, or `all`".to_owned()),
+            .map_err(|_| "expected a number, or `all`".to_owned()),
     }
 }

@@ -105,7 +105,7 @@ pub(super) fn convert_decimal_commas(
             has_thousands(whole, &THOUSANDS_MARKS) || !is_certain && has_thousands(text, &[','])
         };
         if let Some((line, text)) = values().find(may_have_thousands).filter(|_| !is_declared) {
-            let cause = format!("a mark in {text:?} may separate thousands");
+            let cause = format!("a comma or point in {text:?} may separate thousands");
             return Err(TableDoubt::new(line, cause, REMEDY));
         }
         if let Some((line, text)) = first.filter(|_| !is_certain && doubt.is_none()) {
@@ -206,7 +206,11 @@ pub(super) fn find_misleading_value(layout: &Layout) -> Option<TableDoubt> {
             .iter()
             .find_map(|it| Some((&it.text, fault(&it.text)?)))?;
         let cause = format!("{text:?} {fault}, and reaches the program as it is");
-        Some(TableDoubt::new(row.line, cause, "--verbatim confirms that"))
+        Some(TableDoubt::new(
+            row.line,
+            cause,
+            "add --verbatim if that is intended",
+        ))
     })
 }
 

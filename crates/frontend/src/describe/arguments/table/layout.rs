@@ -174,7 +174,7 @@ impl Layout {
         Some(TableDoubt::new(
             first.line,
             format!("the title {title:?} is skipped, and the table begins on line {header}"),
-            format!("--header {header} confirms that"),
+            format!("add --header {header} if that is intended"),
         ))
     }
 

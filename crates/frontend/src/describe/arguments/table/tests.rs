@@ -175,8 +175,8 @@ fn each_doubt_names_an_option_that_settles_it() {
 #[test]
 fn texts_that_are_no_tables_are_refused() {
     for (text, wanted) in [
-        ("", "t is no table"),
-        ("a,b\n\"open", "t is no table"),
+        ("", "t is not a table"),
+        ("a,b\n\"open", "t is not a table"),
         ("a,b\n1,2\n3\n", "row 3 of t has 1 fields; its header has 2"),
         ("a;b\n1;2\n3\n", "row 3 of t has 1 fields; its header has 2"),
         (

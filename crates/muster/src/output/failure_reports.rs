@@ -1,0 +1,315 @@
+//! Groups equal failures, so that each is reported once, with a count and the numbers of its tasks.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::mem::{Discriminant, discriminant};
+
+use muster_proto::TaskId;
+use muster_proto::outcome::{Failure, Outcome, OutcomeKind, Resource};
+use muster_proto::task_set::{TaskSet, describe_tasks};
+use muster_proto::text::quantity::counted;
+use muster_report::escape::escape_control;
+use muster_report::outcome::describe_outcome;
+
+use crate::output::shell_quote;
+
+/// The tasks of one command that did not succeed.
+#[derive(Debug, Default)]
+pub struct FailureReports {
+    /// At most [`GROUPS_MAX`], in the order of their first failures.
+    groups: Vec<FailureGroup>,
+    /// The failures for which there was no room.
+    others: TaskSet,
+    /// The tasks whose files cannot be read, by the error. At most [`GROUPS_MAX`] errors.
+    unreadable: BTreeMap<String, TaskSet>,
+    names_sites: bool,
+}
+
+/// Tasks with the same cause and the same last lines.
+#[derive(Debug)]
+struct FailureGroup {
+    cause: Cause,
+    /// The last lines of standard error, without the directories of absolute paths.
+    compared_lines: String,
+    tasks: TaskSet,
+    /// The line that describes the first task, and the last lines of its standard error.
+    headline: String,
+    last_lines: String,
+    /// The next tasks with their commands. Shown only if these are all.
+    next_commands: Vec<(TaskId, String)>,
+}
+
+/// A failure without what differs from task to task: file names, predecessors and measurements.
+#[derive(Debug, PartialEq, Eq)]
+enum Cause {
+    Exact(Failure),
+    Limit(Resource, u64),
+    Kind(Discriminant<Failure>),
+}
+
+impl FailureReports {
+    /// Makes the reports name the site of a task besides its worker.
+    pub fn name_sites(&mut self) {
+        self.names_sites = true;
+    }
+
+    /// Adds a task that has failed or was cancelled. `command` returns its command line.
+    pub fn add(&mut self, outcome: &Outcome, command: impl FnOnce() -> Vec<String>) {
+        let (cause, last_lines) = match &outcome.kind {
+            OutcomeKind::Ran { ran, .. } => match &ran.result {
+                Ok(()) => return,
+                // What a cancelled task wrote last is no cause.
+                Err(Failure::Cancelled) => (Cause::of(&Failure::Cancelled), String::new()),
+                Err(failure) => (
+                    Cause::of(failure),
+                    last_lines(&ran.stderr.tail, STDERR_LINES_MAX, "   | "),
+                ),
+            },
+            OutcomeKind::GivenUp(failure) => (Cause::of(failure), String::new()),
+            OutcomeKind::Cancelled => (Cause::of(&Failure::Cancelled), String::new()),
+        };
+        let compared_lines = without_directories(&last_lines);
+        let is_equal =
+            |it: &&mut FailureGroup| it.cause == cause && it.compared_lines == compared_lines;
+        if let Some(group) = self.groups.iter_mut().find(is_equal) {
+            group.tasks.insert(outcome.task);
+            if group.next_commands.len() < COMMANDS_SHOWN_MAX {
+                let command = describe_command(&command());
+                group.next_commands.push((outcome.task, command));
+            }
+        } else if self.groups.len() < GROUPS_MAX {
+            self.groups.push(FailureGroup {
+                cause,
+                compared_lines,
+                tasks: TaskSet::from_iter([(outcome.task, outcome.task)]),
+                headline: self.headline(outcome, &command()),
+                last_lines,
+                next_commands: Vec::new(),
+            });
+        } else {
+            self.others.insert(outcome.task);
+        }
+    }
+
+    /// Adds a task that was not submitted, because its files cannot be read.
+    pub fn add_unreadable(&mut self, task: TaskId, error: &str) {
+        if self.unreadable.len() < GROUPS_MAX || self.unreadable.contains_key(error) {
+            self.unreadable
+                .entry(error.to_owned())
+                .or_default()
+                .insert(task);
+        } else {
+            self.others.insert(task);
+        }
+    }
+
+    /// Returns the reports.
+    pub fn describe(&self) -> String {
+        let mut text = String::from_iter(self.groups.iter().map(FailureGroup::describe));
+        for (error, tasks) in &self.unreadable {
+            let error = escape_control(error);
+            let _ = writeln!(text, " {} did not start: {error}", numbers(tasks));
+        }
+        if !self.others.is_empty() {
+            let count = counted(count(&self.others), "more task");
+            let _ = writeln!(
+                text,
+                " {count} failed in other ways: {}",
+                numbers(&self.others)
+            );
+        }
+        text
+    }
+
+    /// Returns the reports without standard error, for a reader who has just seen that.
+    pub fn headlines(&self) -> String {
+        self.groups.iter().map(|it| it.headline.as_str()).collect()
+    }
+
+    fn headline(&self, outcome: &Outcome, words: &[String]) -> String {
+        let site = if self.names_sites && !outcome.site.is_empty() {
+            format!(" at {}", escape_control(&outcome.site))
+        } else {
+            String::new()
+        };
+        let (task, end) = (outcome.task, describe_outcome(outcome));
+        format!(" {task}{site} {end}{}\n", describe_command(words))
+    }
+}
+
+impl FailureGroup {
+    fn describe(&self) -> String {
+        let first = format!("{}{}", self.headline, self.last_lines);
+        let count = count(&self.tasks);
+        if count == 1 {
+            return first;
+        }
+        let what = if self.cause == Cause::Exact(Failure::Cancelled) {
+            "were cancelled"
+        } else {
+            "failed in the same way"
+        };
+        let tasks = numbers(&self.tasks);
+        let mut text = format!(" {count} tasks {what} ({tasks}). The first:\n{first}");
+        if count == 1 + self.next_commands.len() as u64 {
+            for (task, command) in self.next_commands.iter().filter(|it| !it.1.is_empty()) {
+                let _ = writeln!(text, "   also {task}{command}");
+            }
+        }
+        text
+    }
+}
+
+impl Cause {
+    fn of(failure: &Failure) -> Cause {
+        match failure {
+            Failure::Exhausted {
+                resource, limit, ..
+            } => Cause::Limit(*resource, *limit),
+            Failure::InputMissing(_)
+            | Failure::OutputMissing(_)
+            | Failure::OutputUnchanged(_)
+            | Failure::OutputGone(..)
+            | Failure::NoCheckpoint(_)
+            | Failure::Dependency(_)
+            | Failure::NoRoom(_) => Cause::Kind(discriminant(failure)),
+            Failure::Exit(_)
+            | Failure::Signal(_)
+            | Failure::TimeLimit
+            | Failure::NotFound
+            | Failure::NotExecutable
+            | Failure::CannotStart(_)
+            | Failure::TooMuchOutput
+            | Failure::LostTooOften
+            | Failure::BadArchive { .. }
+            | Failure::NoInterpreter(_)
+            | Failure::Cancelled
+            | Failure::DirectoryFull => Cause::Exact(failure.clone()),
+        }
+    }
+}
+
+fn count(tasks: &TaskSet) -> u64 {
+    tasks
+        .ranges()
+        .map(|(first, last)| last.0 - first.0 + 1)
+        .sum()
+}
+
+fn numbers(tasks: &TaskSet) -> String {
+    describe_tasks(&Vec::from_iter(tasks.ranges()))
+}
+
+/// Returns a colon and the command line; nothing if a master of an earlier release has told none.
+fn describe_command(words: &[String]) -> String {
+    if words.is_empty() {
+        return String::new();
+    }
+    let mut command = shell_quote(words);
+    if let Some((end, _)) = command.char_indices().nth(COMMAND_CHARS_MAX) {
+        command.truncate(end);
+        command += " ...";
+    }
+    format!(": {}", escape_control(&command))
+}
+
+/// Returns the last non-empty lines of a stream, escaped and indented.
+fn last_lines(bytes: &[u8], lines_max: usize, indent: &str) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let lines: Vec<&str> = text
+        .lines()
+        .filter(|line| !line.trim().is_empty())
+        .collect();
+    let last = &lines[lines.len().saturating_sub(lines_max)..];
+    last.iter()
+        .map(|line| format!("{indent}{}\n", escape_control(line)))
+        .collect()
+}
+
+/// Shortens each absolute path to its base name. Programs such as Python print the path of the
+/// sandbox, which differs between slots and workers.
+fn without_directories(text: &str) -> String {
+    text.split_inclusive([' ', '\n', '\'', '"'])
+        .map(|word| match word.rsplit_once('/') {
+            Some((_, name)) if word.starts_with('/') => name,
+            Some(_) | None => word,
+        })
+        .collect()
+}
+
+/// Different failures that are described.
+const GROUPS_MAX: usize = 20;
+/// Commands that a group lists besides its first.
+const COMMANDS_SHOWN_MAX: usize = 9;
+const STDERR_LINES_MAX: usize = 3;
+const COMMAND_CHARS_MAX: usize = 160;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::tally::tests::{outcome, ran};
+
+    fn describe(failures: impl IntoIterator<Item = (Failure, String)>) -> String {
+        let mut reports = FailureReports::default();
+        for (task, (failure, stderr)) in (1..).zip(failures) {
+            let command = || vec!["sim".to_owned(), task.to_string()];
+            reports.add(&outcome(task, ran(Err(failure), &stderr), 1), command);
+        }
+        reports.describe()
+    }
+
+    #[test]
+    fn equal_failures_in_different_sandboxes_are_one_report() {
+        let stderr = |slot| format!("python: can't open file '/tmp/w/{slot}/simulat.py'\n");
+        assert_eq!(
+            describe((1..=500).map(|slot| (Failure::Exit(2), stderr(slot)))),
+            " 500 tasks failed in the same way (tasks 1-500). The first:\n \
+             t1 ended with exit code 2 (on w1): sim 1\n   \
+             | python: can't open file '/tmp/w/1/simulat.py'\n"
+        );
+    }
+
+    #[test]
+    fn another_code_or_message_is_another_report_and_a_small_group_names_all_commands() {
+        let failures = [(1, ""), (2, ""), (1, "no licence"), (1, "")];
+        assert_eq!(
+            describe(failures.map(|(code, said)| (Failure::Exit(code), said.to_owned()))),
+            " 2 tasks failed in the same way (tasks 1,4). The first:\n \
+             t1 ended with exit code 1 (on w1): sim 1\n   \
+             also t4: sim 4\n \
+             t2 ended with exit code 2 (on w1): sim 2\n \
+             t3 ended with exit code 1 (on w1): sim 3\n   \
+             | no licence\n"
+        );
+    }
+
+    #[test]
+    fn failures_that_differ_only_in_a_predecessor_are_one_report() {
+        let told = describe((1..=50).map(|it| (Failure::Dependency(TaskId(it)), String::new())));
+        assert!(
+            told.starts_with(" 50 tasks failed in the same way"),
+            "{told}"
+        );
+        assert_eq!(told.lines().count(), 2, "{told}");
+    }
+
+    #[test]
+    fn tasks_with_the_same_unreadable_file_are_one_report() {
+        let mut reports = FailureReports::default();
+        (1..=30).for_each(|task| reports.add_unreadable(TaskId(task), "cannot read ref.fa"));
+        assert_eq!(
+            reports.describe(),
+            " tasks 1-30 did not start: cannot read ref.fa\n"
+        );
+    }
+
+    #[test]
+    fn the_end_of_a_stream_is_shown_without_blank_lines() {
+        assert_eq!(
+            last_lines(b"1\n2\n\n3\x07\n\n", 2, "  "),
+            "  2\n  3\\u{7}\n"
+        );
+        assert_eq!(last_lines(b"", 2, "  "), "");
+        assert_eq!(last_lines(b"\xff", 2, ""), "\u{fffd}\n");
+    }
+}
