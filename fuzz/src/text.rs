@@ -79,7 +79,7 @@ pub fn placeholders(input: &[u8]) {
     ];
     let groups = columns.into_iter().flatten().map(|it| Group::of(vec![it]));
     let names = Vec::from_iter(names_in_braces(line));
-    let table = read_table(("table.csv", rest), &TableOptions::default(), &names);
+    let table = read_table("table.csv", rest, &TableOptions::default(), &names);
     let groups = groups.chain(table.map(|(table, _)| table));
     for mut sources in groups.flat_map(|group| ArgumentSources::new(vec![group])) {
         if input.len().is_multiple_of(2) {

@@ -38,7 +38,8 @@ impl<'a> Replicas<'a> {
         count: usize,
         at: impl Fn(usize) -> (String, Vec<String>),
     ) -> Replicas<'a> {
-        let mut founder = Daemon::catalog_at(fixture, "c0", &[], at(0));
+        let (host, before) = at(0);
+        let mut founder = Daemon::catalog_at(fixture, "c0", &[], host, before);
         let first = founder.address();
         let mut replicas = Replicas {
             fixture,
@@ -47,7 +48,8 @@ impl<'a> Replicas<'a> {
         };
         for n in 1..count {
             let join = std::slice::from_ref(&first);
-            let mut other = Daemon::catalog_at(fixture, &format!("c{n}"), join, at(n));
+            let (host, before) = at(n);
+            let mut other = Daemon::catalog_at(fixture, &format!("c{n}"), join, host, before);
             replicas.addresses.push(other.address());
             replicas.all.push(other);
         }

@@ -65,7 +65,7 @@ impl<'a> Daemon<'a> {
 
     /// Starts a replica of the catalog: the founder, or one that joins those at `join`.
     pub fn catalog(fixture: &'a Fixture, name: &str, join: &[String]) -> Daemon<'a> {
-        Daemon::catalog_at(fixture, name, join, ("127.0.0.1".to_owned(), Vec::new()))
+        Daemon::catalog_at(fixture, name, join, "127.0.0.1".to_owned(), Vec::new())
     }
 
     /// Starts a replica on a host, given as its address and the words before a command that runs there.
@@ -73,7 +73,8 @@ impl<'a> Daemon<'a> {
         fixture: &'a Fixture,
         name: &str,
         join: &[String],
-        (host, before): (String, Vec<String>),
+        host: String,
+        before: Vec<String>,
     ) -> Daemon<'a> {
         let mut line = format!("catalog start --name {name}");
         if !join.is_empty() {

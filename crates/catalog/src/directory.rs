@@ -143,7 +143,7 @@ impl Directory {
                 lease,
                 claim,
                 replaces,
-            } => self.claim(by, (key, value, *lease), claim, *replaces),
+            } => self.claim(by, key, value, *lease, claim, *replaces),
             Command::Release { key, master, epoch } => self.release(by, key, *master, *epoch),
             Command::SetPrimary {
                 master,

@@ -216,20 +216,21 @@ impl CatalogReplica {
     }
 
     fn apply_entry(&mut self, now: Time, entry: RaftEntry, out: &mut Vec<Output>) {
-        let place = (entry.index, entry.term);
+        let (index, term) = (entry.index, entry.term);
         match entry.get_entry_type() {
-            EntryType::EntryNormal if entry.data.is_empty() => self.entry_applied(place, None, out),
-            EntryType::EntryNormal => self.apply_proposal(now, place, &entry.data, out),
+            EntryType::EntryNormal if entry.data.is_empty() => {
+                self.entry_applied(index, term, None, out)
+            }
+            EntryType::EntryNormal => self.apply_proposal(now, index, term, &entry.data, out),
             EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-                self.entry_applied(place, None, out);
+                self.entry_applied(index, term, None, out);
                 self.apply_membership(entry.index, &entry.context, out);
             }
         }
         if self.is_halted {
             return;
         }
-        self.applied = place;
-        let index = entry.index;
+        self.applied = (index, term);
         if index.is_multiple_of(CHECK_ENTRIES) {
             let hash = self.directory.hash();
             self.recent_hashes.truncate(CHECKS_KEPT - 1);
@@ -245,11 +246,11 @@ impl CatalogReplica {
     fn apply_proposal(
         &mut self,
         now: Time,
-        place: (u64, u64),
+        index: u64,
+        term: u64,
         bytes: &[u8],
         out: &mut Vec<Output>,
     ) {
-        let index = place.0;
         let proposal =
             decode_proposal(bytes).filter(|_| self.directory.command_version() <= COMMAND_VERSION);
         let Some(proposal) = proposal else {
@@ -263,7 +264,7 @@ impl CatalogReplica {
             self.leases
                 .command_applied(now, &proposal.command, &self.directory);
         }
-        self.entry_applied(place, Some(reply), out);
+        self.entry_applied(index, term, Some(reply), out);
     }
 
     /// Compares the leader's hash of an applied entry with our own (C7).

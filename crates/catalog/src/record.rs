@@ -32,8 +32,8 @@ pub struct LogUpdate {
 impl Record for CatalogRecord {
     fn encode(&self, buffer: &mut Vec<u8>) {
         match self {
-            CatalogRecord::Created(node, member) => write(buffer, (1, SCHEMA), &(node, member)),
-            CatalogRecord::LogUpdated(update) => write(buffer, (2, SCHEMA), update),
+            CatalogRecord::Created(node, member) => write(buffer, 1, SCHEMA, &(node, member)),
+            CatalogRecord::LogUpdated(update) => write(buffer, 2, SCHEMA, update),
         }
     }
 

@@ -333,7 +333,8 @@ impl CatalogReplica {
     /// proposed one, which was not applied.
     pub(crate) fn entry_applied(
         &mut self,
-        (index, term): (u64, u64),
+        index: u64,
+        term: u64,
         reply: Option<CommandReply>,
         out: &mut Vec<Output>,
     ) {

@@ -59,7 +59,7 @@ fn is_valid_body(message: &Message, replica: &ValidationContext) -> bool {
             is_valid_position(*index, *log_term)
                 && *commit <= COUNT_MAX
                 && *log_term <= message.term
-                && are_valid_entries(entries, (*index, *log_term), message.term)
+                && are_valid_entries(entries, *index, *log_term, message.term)
         }
         // The library would accept progress beyond the log.
         MessageBody::AppendAccepted { index, commit } => {
@@ -118,10 +118,16 @@ fn is_valid_position(index: u64, term: u64) -> bool {
     (index == 0) == (term == 0) && index <= COUNT_MAX && term <= COUNT_MAX
 }
 
-/// Returns whether entries follow `before` without gaps, with terms that never decrease or exceed the sender's.
-fn are_valid_entries(entries: &[Entry], before: (u64, u64), term: u64) -> bool {
+/// Returns whether entries follow the previous one without gaps, with terms that never decrease or
+/// exceed the sender's.
+fn are_valid_entries(
+    entries: &[Entry],
+    previous_index: u64,
+    previous_term: u64,
+    term: u64,
+) -> bool {
     let bytes: usize = entries.iter().map(|entry| entry.data.len()).sum();
-    let mut last = before;
+    let mut last = (previous_index, previous_term);
     let is_ordered = entries.iter().all(|entry| {
         let follows =
             entry.index == last.0 + 1 && entry.term >= last.1.max(1) && entry.term <= term;

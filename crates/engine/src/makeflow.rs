@@ -159,10 +159,11 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
     loop {
         let mut site_files = SiteFiles::default();
         (site_files.too_many, site_files.lost) = (too_many, lost);
-        let workflow = (&makeflow, &graph);
+
         if let Some(exit) = run_pass(
             options,
-            workflow,
+            &makeflow,
+            &graph,
             nesting.clone(),
             &mut site_files,
             reporter,
@@ -177,7 +178,8 @@ pub fn run(options: &MakeflowOptions, reporter: &dyn Reporter) -> Result<ExitCod
 /// outdated meanwhile.
 fn run_pass(
     options: &MakeflowOptions,
-    (makeflow, graph): (&Makeflow, &Graph),
+    makeflow: &Makeflow,
+    graph: &Graph,
     nesting: Nesting,
     site_files: &mut SiteFiles,
     reporter: &dyn Reporter,

@@ -85,8 +85,9 @@ struct ForkServerLoop {
     _alive_writer: OwnedFd,
     alive_reader: OwnedFd,
     supervisors: BTreeMap<u32, Supervisor>,
-    /// User and group. In a new user namespace they cannot be read before they are mapped.
-    user: (u32, u32),
+    /// In a new user namespace, this and `gid` cannot be read before they are mapped.
+    uid: u32,
+    gid: u32,
     /// The best confinement that works on this system, once it has been tried.
     available: Option<Confinement>,
 }
@@ -115,10 +116,8 @@ impl ForkServerLoop {
             _alive_writer: alive_writer,
             alive_reader,
             supervisors: BTreeMap::new(),
-            user: (
-                rustix::process::getuid().as_raw(),
-                rustix::process::getgid().as_raw(),
-            ),
+            uid: rustix::process::getuid().as_raw(),
+            gid: rustix::process::getgid().as_raw(),
             available: None,
         })
     }
@@ -218,7 +217,7 @@ impl ForkServerLoop {
                 sys::close_all_except(&[link.as_fd(), self.alive_reader.as_fd(), alive.as_fd()])?
             };
             if confinement == Confinement::UserNamespace {
-                sys::map_user(self.user)?;
+                sys::map_user(self.uid, self.gid)?;
             }
             slot_supervisor::run_supervisor(request, confinement, link, self.alive_reader.as_fd())
         }));
@@ -248,7 +247,7 @@ impl ForkServerLoop {
             [Confinement::MountNamespace, Confinement::UserNamespace]
                 .into_iter()
                 .filter(may_be_tried)
-                .find(|&confinement| is_available(confinement, self.user))
+                .find(|&confinement| is_available(confinement, self.uid, self.gid))
                 .unwrap_or(Confinement::Subreaper)
         })
     }
@@ -265,12 +264,12 @@ impl ForkServerLoop {
 }
 
 /// Tries `confinement` on a process that does nothing else.
-fn is_available(confinement: Confinement, user: (u32, u32)) -> bool {
+fn is_available(confinement: Confinement, uid: u32, gid: u32) -> bool {
     // SAFETY: as in `start_supervisor`; the child exits at once.
     match unsafe { sys::fork_process(confinement) } {
         Ok(Fork::Child) => {
             let is_mapped =
-                confinement != Confinement::UserNamespace || sys::map_user(user).is_ok();
+                confinement != Confinement::UserNamespace || sys::map_user(uid, gid).is_ok();
             let works = is_mapped && sys::enter_mount_namespace(confinement) != Mounts::None;
             sys::exit_immediately(i32::from(!works))
         }

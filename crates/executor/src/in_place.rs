@@ -160,7 +160,8 @@ impl RunClaim {
         directory: &UserDirectory,
         name: &str,
         now: Time,
-        (beat, other): (&mut Option<Heartbeat>, &mut OtherAttempt),
+        beat: &mut Option<Heartbeat>,
+        other: &mut OtherAttempt,
     ) -> io::Result<Option<Self>> {
         let marker = place_of(&directory.marker)?;
         let mut own = match beat.take_if(|beat| beat.place == marker) {

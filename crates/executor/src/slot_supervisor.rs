@@ -330,12 +330,7 @@ impl<'a> SlotSupervisor<'a> {
         let mut other = OtherAttempt::default();
         let claim = loop {
             let now = self.clock.now();
-            match RunClaim::take(
-                &directory,
-                &in_place.task,
-                now,
-                (&mut self.beat, &mut other),
-            ) {
+            match RunClaim::take(&directory, &in_place.task, now, &mut self.beat, &mut other) {
                 Ok(Some(claim)) => break claim,
                 Ok(None) => {}
                 Err(error) => {

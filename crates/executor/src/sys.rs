@@ -486,13 +486,15 @@ pub(super) fn run_on(processors: &[u32]) -> io::Result<()> {
     let mut set = CpuSet::new();
     match processors {
         [] => (0..CpuSet::MAX_CPU).for_each(|processor| set.set(processor)),
-        given => { given.iter() }.for_each(|processor| set.set(*processor as usize)),
+        given => given
+            .iter()
+            .for_each(|processor| set.set(*processor as usize)),
     }
     Ok(sched_setaffinity(None, &set)?)
 }
 
 /// Maps one user and one group into the user namespace that this process is the first of.
-pub(super) fn map_user((uid, gid): (u32, u32)) -> io::Result<()> {
+pub(super) fn map_user(uid: u32, gid: u32) -> io::Result<()> {
     match std::fs::write("/proc/self/setgroups", "deny") {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

@@ -102,13 +102,14 @@ impl World {
 
     fn at(root: PathBuf, confinement: Confinement) -> Self {
         let fork_server = again("tests::fork_server_process", &[FORK_SERVER]);
-        Self::with_command(root, fork_server, (confinement, true))
+        Self::with_command(root, fork_server, confinement, true)
     }
 
     fn with_command(
         root: PathBuf,
         fork_server: Command,
-        (confinement, user_namespace): (Confinement, bool),
+        confinement: Confinement,
+        user_namespace: bool,
     ) -> Self {
         let config = ForkServerConfig {
             results_dir: Some(root.join("results")),

@@ -75,12 +75,12 @@ impl UsageWatch {
                 limit: PROCESSES_MAX,
             });
         }
-        let resident = { processes.iter() }.map(|process| resident_bytes(*process));
+        let resident = processes.iter().map(|process| resident_bytes(*process));
         let mut measured: u64 = resident.sum();
         let limit = self.bytes_max.unwrap_or(u64::MAX);
         if measured > limit {
             // Pages that several processes share were counted for each of them.
-            let shares = { processes.iter() }.map(|process| proportional_bytes(*process));
+            let shares = processes.iter().map(|process| proportional_bytes(*process));
             measured = shares.sum();
         }
         self.peak = self.peak.max(measured);

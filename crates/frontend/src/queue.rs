@@ -47,7 +47,7 @@ pub use new_task::{
     parse_command, parse_name, plain_words, shell_words,
 };
 pub use outcome::EndedTask;
-pub use own_master::{MasterSettings, catalog_addresses, queues_dir};
+pub use own_master::{MasterSettings, PortRange, catalog_addresses, queues_dir};
 pub use remote_master::RemoteMaster;
 pub use state::{PendingTask, QueueFailed, QueueRequest, QueueState, ReplySender};
 pub use task_error::TaskError;

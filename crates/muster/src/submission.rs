@@ -169,8 +169,10 @@ impl Submission {
         let last = rows.ranges().last().map(|(_, last)| client.identify(*last));
         if let Some(last) = last.filter(|_| !has_note) {
             let submits = RememberedSubmits::of_master(&self.name);
-            let arguments = (self.arguments.clone(), self.context.clone());
-            let added = submits.add(arguments, &rows, last, |at| ensemble.number_of(at) - 1);
+            let (arguments, context) = (self.arguments.clone(), self.context.clone());
+            let added = submits.add(arguments, context, &rows, last, |at| {
+                ensemble.number_of(at) - 1
+            });
             if let Err(error) = added.and_then(|()| submits.add_retried(again)) {
                 tracing::warn!(%error, "muster retry will not be able to submit these tasks again");
             }
@@ -202,7 +204,7 @@ impl Submission {
         if again.is_empty() {
             LastSubmit::write_key(client, &self.name, key)?;
         }
-        let begins = RememberedSubmit::note(&signer, (&self.arguments, &self.context), self.table);
+        let begins = RememberedSubmit::note(&signer, &self.arguments, &self.context, self.table);
         let has_note = begins.is_some();
         Ok((
             SubmitOptions {

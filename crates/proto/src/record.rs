@@ -12,7 +12,7 @@ pub const PLAIN: u8 = 1;
 pub const TAGGED: u8 = 9;
 
 /// Appends a record of this `kind` and `schema` to `buffer`.
-pub fn write<T: Serialize>(buffer: &mut Vec<u8>, (kind, schema): (u8, u8), payload: &T) {
+pub fn write<T: Serialize>(buffer: &mut Vec<u8>, kind: u8, schema: u8, payload: &T) {
     buffer.extend_from_slice(&[kind, schema]);
     tagged::append(payload, buffer);
 }

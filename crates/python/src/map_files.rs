@@ -86,7 +86,7 @@ impl MapFiles {
         if number == 1 {
             self.shared = self.files.shared(command, &declared);
         }
-        let own = self.files.own(command, (&row, &sandbox_row), &declared);
+        let own = self.files.own(command, &row, &sandbox_row, &declared);
         sent.extend(
             own.iter()
                 .flat_map(|it| [it.path.as_str(), it.name.as_str()]),

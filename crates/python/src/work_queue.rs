@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use muster_frontend::queue::{CallError, NewTask};
+use muster_frontend::queue::{CallError, NewTask, PortRange};
 use muster_frontend::work_queue::{
     self as rules, Amounts, FileSpec, ListenerChange, ServerCall, SharedManager, Stats, StatsScope,
     TaskFile, TaskSpec, Waited,
@@ -37,7 +37,7 @@ pub struct TaskReport {
 #[pymethods]
 impl Manager {
     #[new]
-    fn new(py: Python<'_>, ports: (u16, u16), name: Option<String>) -> PyResult<Manager> {
+    fn new(py: Python<'_>, ports: PortRange, name: Option<String>) -> PyResult<Manager> {
         py.detach(|| SharedManager::start(ports, name))
             .map(Manager)
             .map_err(to_python)
@@ -264,6 +264,9 @@ pub fn result_name(result: i32) -> String {
 /// A call: the command of its server, its words, inputs and outputs.
 type CallFields = (Vec<String>, Vec<String>, Vec<Input>, Vec<Output>);
 
+/// A file of a task: its kind, its name in the sandbox, and a value that depends on the kind.
+type FileFields<'py> = (String, String, Bound<'py, PyAny>);
+
 fn parse_spec(fields: &Bound<'_, PyAny>) -> PyResult<TaskSpec> {
     let files: Vec<_> = fields.get_item("files")?.extract()?;
     let call: Option<CallFields> = fields.get_item("call")?.extract()?;
@@ -304,7 +307,7 @@ fn parse_call((server, command, inputs, outputs): CallFields) -> PyResult<Server
     })
 }
 
-fn parse_file((kind, remote, value): (String, String, Bound<'_, PyAny>)) -> PyResult<TaskFile> {
+fn parse_file((kind, remote, value): FileFields<'_>) -> PyResult<TaskFile> {
     let spec = match kind.as_str() {
         "input" => FileSpec::Input(value.extract()?),
         "piece" => value

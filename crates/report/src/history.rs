@@ -166,7 +166,7 @@ impl History {
                 ..
             } => {
                 self.buckets.begin(*at_ms);
-                self.slots.set(*at_ms, (site.clone(), name.clone()), *slots);
+                self.slots.set(*at_ms, site.clone(), name.clone(), *slots);
             }
             Event::PoolChanged {
                 site,

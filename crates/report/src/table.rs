@@ -39,8 +39,8 @@ impl Table {
     }
 
     /// Makes a cell a link on a page.
-    pub fn link(&mut self, cell: (usize, usize), address: String) {
-        self.links.insert(cell, address);
+    pub fn link(&mut self, row: usize, column: usize, address: String) {
+        self.links.insert((row, column), address);
     }
 
     /// What a column has.

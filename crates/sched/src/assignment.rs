@@ -62,7 +62,7 @@ impl ChildRegistry {
                 task: task.task,
             };
             self.mark_held(child, key);
-            if self.add_template(child, (master, task.template)) {
+            if self.add_template(child, master, task.template) {
                 templates.extend(template_of(task).map(|template| (task.template, template)));
             }
         }

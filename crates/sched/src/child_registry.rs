@@ -427,7 +427,8 @@ impl ChildRegistry {
 
     /// Notes that a task with this template goes to `child`. Returns whether its present link has not carried the template,
     /// so that the caller sends it first.
-    pub fn add_template(&mut self, child: ChildId, template: (MasterId, TemplateId)) -> bool {
+    pub fn add_template(&mut self, child: ChildId, master: MasterId, template: TemplateId) -> bool {
+        let template = (master, template);
         match self.children.get_mut(&child).map(|known| &mut known.link) {
             Some(LinkState::Connected {
                 templates, latest, ..
@@ -445,7 +446,8 @@ impl ChildRegistry {
     }
 
     /// Removes a template that no more tasks refer to; returns the links that have carried it.
-    pub fn retire_template(&mut self, template: (MasterId, TemplateId)) -> Vec<LinkId> {
+    pub fn retire_template(&mut self, master: MasterId, template: TemplateId) -> Vec<LinkId> {
+        let template = (master, template);
         let links = self
             .children
             .values_mut()

@@ -76,7 +76,8 @@ impl RecallTimer {
     /// Whether a child has returned a task because it was asked to, before it has begun.
     pub fn is_returned(
         &mut self,
-        (child, key): (ChildId, TaskKey),
+        child: ChildId,
+        key: TaskKey,
         loss: Loss,
         sched: &Scheduler,
     ) -> bool {

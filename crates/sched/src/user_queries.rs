@@ -112,7 +112,8 @@ impl UserQueries {
         &mut self,
         now: Time,
         link: LinkId,
-        (inspect, known): (Inspect, KnownWorkers),
+        inspect: Inspect,
+        known: KnownWorkers,
         children: &ChildRegistry,
         out: &mut Vec<Output<E, C>>,
     ) {

@@ -336,11 +336,10 @@ impl Observer for Checkers {
         self.leases.observe(observation, findings);
         self.limits.observe(facts, observation, findings);
         self.progress
-            .observe((facts, &self.failures), observation, findings);
+            .observe(facts, &self.failures, observation, findings);
         self.order.observe(facts, observation, findings);
         self.rules.observe(facts, observation, findings);
-        self.features
-            .observe(now, (facts, &self.rules), observation);
+        self.features.observe(now, facts, &self.rules, observation);
         conservation::check(facts, &self.ledger, observation, findings);
         if let Some(fairness) = &mut self.fairness {
             fairness.observe(now, observation, findings);

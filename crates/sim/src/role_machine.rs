@@ -38,7 +38,7 @@ pub enum RoleMachine {
 /// The configuration of a role's state machine.
 #[derive(Clone, Debug)]
 pub enum RoleConfig {
-    /// Of a master.
+    /// The configuration of a master.
     Master {
         /// Seed of its scheduler.
         seed: u64,
@@ -47,7 +47,7 @@ pub enum RoleConfig {
         /// What its operator has set.
         settings: MasterSettings,
     },
-    /// Of a foreman.
+    /// The configuration of a foreman.
     Foreman {
         /// What its site allows.
         rules: SiteRules,
@@ -62,7 +62,7 @@ pub enum RoleConfig {
         /// The size limit of its cache.
         cache_bytes_max: u64,
     },
-    /// Of a worker.
+    /// The configuration of a worker.
     Worker {
         /// Its name.
         name: String,

@@ -98,8 +98,8 @@ fn run_to_end(scenario: &Scenario, options: &RunOptions, built: BuiltScenario) -
     if let Some(end) = end.filter(|_| world.observer.tasks_ended() < submitted) {
         world.run_until(end);
     }
-    let pools = (pools.job_time(), pools.ended(scenario));
-    metrics::make_report(scenario, options, world, pools, submitted)
+    let (job_time, ended_pools) = (pools.job_time(), pools.ended(scenario));
+    metrics::make_report(scenario, options, world, job_time, ended_pools, submitted)
 }
 
 /// The longest time in which no task runs and nothing is submitted before a run is given up.

@@ -38,7 +38,7 @@ impl Backoff {
             // Somebody waits for a command.
             before_tcp: { credentials.peer().role.is_person() }.then_some(TCP_DELAY),
         };
-        dial_within(address, credentials, (kind, roles), patience).await
+        dial_within(address, credentials, kind, roles, patience).await
     }
 
     /// Returns the next wait: between half of the current step and all of it.

@@ -22,7 +22,8 @@ use crate::identity::{Credentials, IdentityError, Token};
 pub async fn join(
     token: &Token,
     addresses: &[SocketAddr],
-    (role, name): (Option<Role>, &str),
+    role: Option<Role>,
+    name: &str,
 ) -> Result<Credentials, IdentityError> {
     let applicant = Applicant::new(token.federation())?;
     let request = applicant.ask_by_token(token, role, name)?;

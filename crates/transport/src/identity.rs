@@ -303,7 +303,8 @@ impl Authority {
         Authority::encode(federation, &key)
     }
 
-    /// Derives the same from a secret, always with the same key, federation and subject, which is what peers compare.
+    /// Derives an authority from a secret. One secret always gives the same key, federation and
+    /// subject, which is what peers compare.
     fn derive(secret: &[u8; SECRET_BYTES]) -> Result<String, IdentityError> {
         let [federation, key] = ["federation", "key"].map(|what| {
             blake3::derive_key(

@@ -10,7 +10,9 @@ impl Directory {
     pub(super) fn claim(
         &mut self,
         by: &Peer,
-        (key, value, lease): (&Key, &Value, Span),
+        key: &Key,
+        value: &Value,
+        lease: Span,
         claim: &ProjectClaim,
         replaces: bool,
     ) -> CommandResult {

@@ -17,8 +17,9 @@ pub struct BatchWorkers {
     system: String,
     workers_max: usize,
     common_options: Option<String>,
-    /// The port and the keys of the master.
-    master: (u16, PathBuf),
+    master_port: u16,
+    /// The directory of the master's keys.
+    master_keys: PathBuf,
     /// By the options that their jobs have beside the common ones.
     factories: BTreeMap<Option<String>, Factory>,
     leaving: Vec<Child>,
@@ -38,13 +39,15 @@ impl BatchWorkers {
         system: &str,
         workers_max: usize,
         options: Option<&str>,
-        master: (u16, PathBuf),
+        master_port: u16,
+        master_keys: PathBuf,
     ) -> BatchWorkers {
         BatchWorkers {
             system: system.to_owned(),
             workers_max,
             common_options: options.map(str::to_owned),
-            master,
+            master_port,
+            master_keys,
             factories: BTreeMap::new(),
             leaving: Vec::new(),
             started: 0,
@@ -138,9 +141,9 @@ impl BatchWorkers {
             format!("--batch-options={all}"),
         ]);
         command.args((!counted.is_empty()).then(|| format!("--resource={counted}")));
-        command.arg("localhost").arg(self.master.0.to_string());
+        command.arg("localhost").arg(self.master_port.to_string());
         let process = command
-            .env("MUSTER_KEYS", &self.master.1)
+            .env("MUSTER_KEYS", &self.master_keys)
             .stdin(Stdio::piped())
             .spawn()?;
         Ok(Factory {

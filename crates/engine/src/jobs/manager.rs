@@ -114,7 +114,8 @@ impl JobManager {
             system,
             workers,
             options,
-            (self.address().port(), self.keys.clone()),
+            self.address().port(),
+            self.keys.clone(),
         ));
     }
 

@@ -88,7 +88,7 @@ impl Engine<'_> {
 
     fn log_change(&mut self, number: u32, state: RuleState) -> Result<(), CommandError> {
         self.close_outputs(number, false)?;
-        Ok(self.log.add(number, (state, 0), self.counts(), "")?)
+        Ok(self.log.add(number, state, 0, self.counts(), "")?)
     }
 
     /// Whether a rule has failed because a directory was made for it, or was not. It then gets one
@@ -152,7 +152,7 @@ impl Engine<'_> {
             }
         }
         self.log
-            .add(number, (RuleState::Complete, 0), self.counts(), &lines)?;
+            .add(number, RuleState::Complete, 0, self.counts(), &lines)?;
         Ok(self.void_rules()?)
     }
 

@@ -108,7 +108,8 @@ impl FileLog {
     pub fn add(
         &mut self,
         rule: u32,
-        (state, job): (RuleState, u64),
+        state: RuleState,
+        job: u64,
         counts: [usize; 5],
         more: &str,
     ) -> Result<(), FileError> {

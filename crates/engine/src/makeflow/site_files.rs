@@ -160,8 +160,8 @@ impl Engine<'_> {
     pub fn void_changed_rules(&mut self) -> Result<bool, CommandError> {
         let recomputed = self.recomputed_rules()?;
         for (number, how) in &recomputed {
-            let outputs = self.makeflow.rules[*number as usize].outputs.iter();
-            let has_kept = { outputs }.any(|it| !self.schedule.is_collected(it.file));
+            let mut outputs = self.makeflow.rules[*number as usize].outputs.iter();
+            let has_kept = outputs.any(|it| !self.schedule.is_collected(it.file));
             // A lost chain is made again as a whole.
             let is_reader_new = matches!(self.graph.followers[*number as usize][..], [only] if recomputed.contains_key(&only));
             if has_kept || *how == ChangedOutputs::Read && !is_reader_new {

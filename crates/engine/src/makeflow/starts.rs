@@ -86,7 +86,7 @@ impl<'a> Engine<'a> {
         let counts = self.counts();
         Ok(self
             .log
-            .add(number, (RuleState::Running, process), counts, "")?)
+            .add(number, RuleState::Running, process, counts, "")?)
     }
 
     /// Returns what a rule reads, and where it runs, if it starts now.

@@ -72,7 +72,8 @@ impl Layout {
     /// returns the files that no option names and that the snapshot needs: changed inputs, and all
     /// new files if an input is deleted, because the task cannot make them again; and the targets of links.
     pub fn read(
-        (work, path): (BorrowedFd<'_>, &str),
+        work: BorrowedFd<'_>,
+        path: &str,
         run: &RunSpec,
         staged: &StagedFiles,
     ) -> (Layout, Vec<RelPath>) {

@@ -61,17 +61,15 @@ pub(super) fn hide(hidden: &[PathBuf], own: &[(PathBuf, Access)]) -> io::Result<
 
 /// Enters a mount namespace; without the privilege, inside a user namespace.
 fn enter_namespace() -> io::Result<()> {
-    let user = (
-        rustix::process::geteuid().as_raw(),
-        rustix::process::getegid().as_raw(),
-    );
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     // SAFETY: the calls change nothing that Rust relies on.
     if unsafe { libc::unshare(libc::CLONE_NEWNS) } == -1 {
         // SAFETY: as above.
         if unsafe { libc::unshare(libc::CLONE_NEWUSER | libc::CLONE_NEWNS) } == -1 {
             return Err(io::Error::last_os_error());
         }
-        sys::map_user(user)?;
+        sys::map_user(uid, gid)?;
     }
     Ok(mount_change(
         "/",

@@ -98,11 +98,11 @@ impl SlotSupervisor<'_> {
         let has_lost_output =
             program.has_filters && (program.has_outside_signal || sys::take_pending_sigterm());
         // In the user's directory no snapshot can take the files back, and the streams go with them.
+        // Nor has a snapshot names for the files above the working directory.
         let is_whole = run.in_place.is_some()
             || !(program.was_cut_short()
                 || has_lost_output
-// A snapshot has no names for those.
-|| self.sandbox.staged.has_changed_above(dir)
+                || self.sandbox.staged.has_changed_above(dir)
                 || self.has_lacked_space(program.started)?);
         let has_saved = named_outputs(run).next().is_none()
             || is_whole && before.has_changed(dir, run, program.exit_code() == Some(GO_ON));
@@ -121,7 +121,8 @@ impl SlotSupervisor<'_> {
             return SavedFiles::default();
         }
         let (layout, undeclared) = Layout::read(
-            (self.sandbox.dir(), &self.sandbox.path()),
+            self.sandbox.dir(),
+            &self.sandbox.path(),
             run,
             &self.sandbox.staged,
         );

@@ -97,11 +97,11 @@ fn world_of_ordinary_user(root: &Path, user_namespace: bool) -> (World, u32) {
     let inside = root.join("state");
     fs::create_dir(&inside).expect("a directory");
     let itself = again("tests::fork_server_process", &[FORK_SERVER]);
-    let confinement = (Confinement::MountNamespace, user_namespace);
+    let confinement = Confinement::MountNamespace;
     let user = rustix::process::getuid();
     if !user.is_root() {
         return (
-            World::with_command(inside, itself, confinement),
+            World::with_command(inside, itself, confinement, user_namespace),
             user.as_raw(),
         );
     }
@@ -113,7 +113,7 @@ fn world_of_ordinary_user(root: &Path, user_namespace: bool) -> (World, u32) {
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
         .arg(binary)
         .args(itself.get_args());
-    let world = World::with_command(inside, fork_server, confinement);
+    let world = World::with_command(inside, fork_server, confinement, user_namespace);
     let owned = Command::new("chown")
         .args(["-R", "65534:65534"])
         .arg(&world.root)

@@ -90,7 +90,7 @@ impl Foreman {
         // Only the master spaces the starts of a paced task, so such a task returns to it.
         let may_place = self.may_place_again(key) && !self.leases[&key].is_paced();
         let timer = &mut self.recall_timer;
-        let is_returned = may_place && timer.is_returned((child, key), loss, &self.sched);
+        let is_returned = may_place && timer.is_returned(child, key, loss, &self.sched);
         if is_returned {
             self.attempts.undo_lease();
             self.sched.remove(key);

@@ -54,16 +54,16 @@ impl SpooledResult {
 impl Record for SpoolEvent {
     fn encode(&self, buffer: &mut Vec<u8>) {
         match self {
-            SpoolEvent::Met(master, parent) => write(buffer, (1, PLAIN), &(master, parent)),
-            SpoolEvent::Spooled(results) => write(buffer, (2, TAGGED), results),
-            SpoolEvent::Released(attempts) => write(buffer, (3, PLAIN), attempts),
-            SpoolEvent::Leased(peer) => write(buffer, (4, PLAIN), peer),
-            SpoolEvent::Cleared(peer) => write(buffer, (5, PLAIN), peer),
-            SpoolEvent::Kept(master, files) => write(buffer, (6, PLAIN), &(master, files)),
-            SpoolEvent::Freed(master, files) => write(buffer, (7, PLAIN), &(master, files)),
-            SpoolEvent::Project(project) => write(buffer, (9, PLAIN), project),
+            SpoolEvent::Met(master, parent) => write(buffer, 1, PLAIN, &(master, parent)),
+            SpoolEvent::Spooled(results) => write(buffer, 2, TAGGED, results),
+            SpoolEvent::Released(attempts) => write(buffer, 3, PLAIN, attempts),
+            SpoolEvent::Leased(peer) => write(buffer, 4, PLAIN, peer),
+            SpoolEvent::Cleared(peer) => write(buffer, 5, PLAIN, peer),
+            SpoolEvent::Kept(master, files) => write(buffer, 6, PLAIN, &(master, files)),
+            SpoolEvent::Freed(master, files) => write(buffer, 7, PLAIN, &(master, files)),
+            SpoolEvent::Project(project) => write(buffer, 9, PLAIN, project),
             SpoolEvent::Process(master, epoch, process) => {
-                write(buffer, (8, PLAIN), &(master, epoch, process));
+                write(buffer, 8, PLAIN, &(master, epoch, process));
             }
         }
     }

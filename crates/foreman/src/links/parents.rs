@@ -176,7 +176,7 @@ impl Foreman {
             self.sched.release_class(class);
         }
         // The children get the new template before its first task.
-        self.children.retire_template((master, number));
+        self.children.retire_template(master, number);
         self.forget_tasks_of(now, master, number);
     }
 
@@ -298,7 +298,7 @@ impl Foreman {
                     self.sched.release_class(class);
                 }
             }
-            for link in self.children.retire_template((retire.master, *template)) {
+            for link in self.children.retire_template(retire.master, *template) {
                 self.outbox.retire_template(link, retire.master, *template);
             }
         }

@@ -123,7 +123,8 @@ impl Foreman {
         self.queries.ask_workers(
             now,
             link,
-            (Inspect { ask, question }, known),
+            Inspect { ask, question },
+            known,
             &self.children,
             out,
         );

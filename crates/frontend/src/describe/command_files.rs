@@ -100,7 +100,8 @@ impl CommandFiles {
     pub fn own(
         &self,
         command: &CommandPattern,
-        (row, sandbox_row): (&Row, &Row),
+        row: &Row,
+        sandbox_row: &Row,
         declared: &Declarations<'_>,
     ) -> Vec<NamedFile> {
         if !self.entries.sends_files() {

@@ -130,9 +130,9 @@ impl QueueInputs {
     ///
     /// # Errors
     /// The file cannot be read or ends before them, or the copy cannot be written.
-    pub fn add_piece(&mut self, path: &Path, (first, last): (u64, u64)) -> io::Result<QueueInput> {
+    pub fn add_piece(&mut self, path: &Path, first: u64, last: u64) -> io::Result<QueueInput> {
         let mut copy = tempfile::NamedTempFile::new_in(&self.dir)?;
-        copy_piece(path, (first, last), copy.as_file_mut())?;
+        copy_piece(path, first, last, copy.as_file_mut())?;
         let mut hasher = blake3::Hasher::new();
         hasher.update_reader(copy.reopen()?)?;
         let (digest, bytes) = (Digest(*hasher.finalize().as_bytes()), hasher.count());

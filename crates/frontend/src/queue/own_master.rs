@@ -17,6 +17,9 @@ use crate::local::scratch::{Cleanup, Scratch};
 use crate::records::dirs;
 use crate::{EmbeddedMaster, EmbeddedMasterOptions, FileError, ShareDir};
 
+/// The first and the last port to try; 0 for any.
+pub type PortRange = (u16, u16);
+
 /// The settings of a master in this process.
 #[derive(Clone, Debug)]
 pub struct MasterSettings {
@@ -24,8 +27,8 @@ pub struct MasterSettings {
     pub project: String,
     /// An address of this host, or a name that resolves to one.
     pub host: String,
-    /// The first and the last port to try; 0 for any.
-    pub ports: (u16, u16),
+    /// The ports to try.
+    pub ports: PortRange,
     /// The directory that contains the directories of queues.
     pub base: PathBuf,
     /// The state directory of a project that outlives the process.
@@ -59,7 +62,7 @@ impl MasterSettings {
     }
 
     /// A master that workers with the user's keys reach from any host.
-    pub fn listening(project: &str, ports: (u16, u16)) -> Result<MasterSettings, CallError> {
+    pub fn listening(project: &str, ports: PortRange) -> Result<MasterSettings, CallError> {
         Ok(MasterSettings {
             host: "0.0.0.0".to_owned(),
             ports,

@@ -163,8 +163,8 @@ fn add_input(
 ) -> Result<(InputFile, Option<QueueInput>), CallError> {
     let (name, NewInput { source, kind, .. }) = (name_of(&input)?, input);
     let input = match source {
-        InputSource::Piece(path, range) => {
-            let added = inputs.add_piece(&path, range);
+        InputSource::Piece(path, (first, last)) => {
+            let added = inputs.add_piece(&path, first, last);
             added.map_err(|error| FileError::new(&path, error))?
         }
         InputSource::Bytes(bytes) => inputs.add_bytes(&bytes)?,

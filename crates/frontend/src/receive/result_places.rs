@@ -191,7 +191,8 @@ impl ResultPlaces {
         dir: BorrowedFd<'_>,
         name: &[u8],
         path: &Path,
-        (task, digest): (TaskId, Digest),
+        task: TaskId,
+        digest: Digest,
     ) -> io::Result<Vec<u8>> {
         if !self.is_for_command {
             return Ok(name.to_vec());

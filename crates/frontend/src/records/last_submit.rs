@@ -41,7 +41,8 @@ impl LastSubmit {
     /// The state directory cannot be written.
     pub fn write(
         client: &Client,
-        (name, master): (&str, MasterId),
+        name: &str,
+        master: MasterId,
         ranges: &[TaskRange],
     ) -> Result<(), CommandError> {
         LastSubmit::write_numbers(client, name, master, ranges)?;

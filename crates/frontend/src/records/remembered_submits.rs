@@ -79,7 +79,8 @@ impl RememberedSubmit {
     /// are too long.
     pub fn note(
         signer: &Signer,
-        (arguments, context): (&[String], &SubmitContext),
+        arguments: &[String],
+        context: &SubmitContext,
         table: Option<u64>,
     ) -> Option<Vec<u8>> {
         let directory = env::current_dir().ok()?;
@@ -207,7 +208,8 @@ impl RememberedSubmits {
     /// The disk.
     pub fn add(
         &self,
-        (arguments, context): (Vec<String>, SubmitContext),
+        arguments: Vec<String>,
+        context: SubmitContext,
         rows: &TaskRows,
         last: Option<TaskIdentity>,
         row_of: impl Fn(u64) -> u64,

@@ -10,7 +10,9 @@ use muster_transport::clock::wall_ms;
 
 use super::keys_of_password;
 use crate::local::local_sites::StopMode;
-use crate::queue::{CallError, MasterSettings, QueueHandle, QueueRequest, catalog_addresses};
+use crate::queue::{
+    CallError, MasterSettings, PortRange, QueueHandle, QueueRequest, catalog_addresses,
+};
 
 /// A change for which the master starts again, on the same port.
 #[derive(Debug)]
@@ -40,7 +42,7 @@ pub struct Listener {
 
 impl Listener {
     /// Starts a master. Without ports or a name, those of the environment hold.
-    pub(super) fn start(ports: (u16, u16), name: Option<String>) -> Result<Listener, CallError> {
+    pub(super) fn start(ports: PortRange, name: Option<String>) -> Result<Listener, CallError> {
         let ports = if ports == (0, 0) {
             ports_of_environment()?
         } else {

@@ -21,7 +21,7 @@ use super::{
     Amounts, ListenerChange, Settings, Stats, StatsScope, TaskReport, TaskSpec, result_name,
 };
 use crate::local::local_sites::StopMode;
-use crate::queue::{CallError, EndedTask, NewTask, QueueRequest};
+use crate::queue::{CallError, EndedTask, NewTask, PortRange, QueueRequest};
 
 /// A [`Manager`] for several threads. One that waits does not hold the lock.
 #[derive(Debug)]
@@ -83,7 +83,7 @@ struct ReadyTask {
 
 impl SharedManager {
     /// Starts a master on the first free port of a range; `(0, 0)` for any.
-    pub fn start(ports: (u16, u16), name: Option<String>) -> Result<SharedManager, CallError> {
+    pub fn start(ports: PortRange, name: Option<String>) -> Result<SharedManager, CallError> {
         let manager = Manager {
             listener: Listener::start(ports, name)?,
             settings: Settings::default(),

@@ -237,7 +237,7 @@ impl Master {
         for template in unused {
             self.classes.release(template, &mut self.sched);
             let master = self.state.master;
-            for link in self.children.retire_template((master, template)) {
+            for link in self.children.retire_template(master, template) {
                 self.outbox.retire_template(link, master, template);
             }
         }

@@ -58,7 +58,7 @@ impl Master {
     ) -> bool {
         let key = self.key(task);
         let timer = &mut self.recall_timer;
-        if !timer.is_returned((child, key), loss, &self.sched) {
+        if !timer.is_returned(child, key, loss, &self.sched) {
             if loss == Loss::Returned && self.sched.second_child_of(key).is_none() {
                 self.take_back_successor(now, task);
                 return true;

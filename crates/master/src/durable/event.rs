@@ -135,42 +135,40 @@ pub struct Amended {
 impl Record for MasterEvent {
     fn encode(&self, buffer: &mut Vec<u8>) {
         match self {
-            MasterEvent::Opened(opened) => write(buffer, (1, PLAIN), opened),
-            MasterEvent::Submitted(submitted) => write(buffer, (2, TAGGED), submitted),
-            MasterEvent::Accounted(outcomes) => write(buffer, (3, TAGGED), outcomes),
-            MasterEvent::Delivered(tasks) => write(buffer, (4, PLAIN), tasks),
-            MasterEvent::Leased(peer) => write(buffer, (5, PLAIN), peer),
-            MasterEvent::Cleared(peer) => write(buffer, (6, PLAIN), peer),
-            MasterEvent::Kept(peer, files) => write(buffer, (7, PLAIN), &(peer, files)),
-            MasterEvent::Freed(files) => write(buffer, (8, PLAIN), files),
-            MasterEvent::Retried(tasks) => write(buffer, (9, PLAIN), tasks),
-            MasterEvent::Dropped(tasks) => write(buffer, (10, PLAIN), tasks),
-            MasterEvent::Drained(windows) => write(buffer, (12, PLAIN), windows),
+            MasterEvent::Opened(opened) => write(buffer, 1, PLAIN, opened),
+            MasterEvent::Submitted(submitted) => write(buffer, 2, TAGGED, submitted),
+            MasterEvent::Accounted(outcomes) => write(buffer, 3, TAGGED, outcomes),
+            MasterEvent::Delivered(tasks) => write(buffer, 4, PLAIN, tasks),
+            MasterEvent::Leased(peer) => write(buffer, 5, PLAIN, peer),
+            MasterEvent::Cleared(peer) => write(buffer, 6, PLAIN, peer),
+            MasterEvent::Kept(peer, files) => write(buffer, 7, PLAIN, &(peer, files)),
+            MasterEvent::Freed(files) => write(buffer, 8, PLAIN, files),
+            MasterEvent::Retried(tasks) => write(buffer, 9, PLAIN, tasks),
+            MasterEvent::Dropped(tasks) => write(buffer, 10, PLAIN, tasks),
+            MasterEvent::Drained(windows) => write(buffer, 12, PLAIN, windows),
             MasterEvent::Continued(task, saved) => {
-                write(buffer, (13, TAGGED), &(task, saved));
+                write(buffer, 13, TAGGED, &(task, saved));
             }
-            MasterEvent::Ready(tasks) => write(buffer, (14, TAGGED), tasks),
+            MasterEvent::Ready(tasks) => write(buffer, 14, TAGGED, tasks),
             MasterEvent::SubmittedBy(first, last, name) => {
-                write(buffer, (15, PLAIN), &(first, last, name));
+                write(buffer, 15, PLAIN, &(first, last, name));
             }
-            MasterEvent::NewIncarnation(new) => write(buffer, (16, PLAIN), new),
-            MasterEvent::TemplatesNumbered(count) => write(buffer, (17, PLAIN), count),
-            MasterEvent::SessionsEnded(sessions) => write(buffer, (18, PLAIN), sessions),
-            MasterEvent::EpochRaised(epoch) => write(buffer, (19, PLAIN), epoch),
-            MasterEvent::Received(task, made) => write(buffer, (20, TAGGED), &(task, made)),
-            MasterEvent::Checkpointed(task, saved) => write(buffer, (21, TAGGED), &(task, saved)),
-            MasterEvent::AttemptFailed(task, number) => write(buffer, (22, PLAIN), &(task, number)),
-            MasterEvent::Amended(amended) => write(buffer, (23, TAGGED), amended),
-            MasterEvent::OutputsDropped(tasks) => write(buffer, (24, PLAIN), tasks),
-            MasterEvent::DataRead(digest, path) => write(buffer, (25, PLAIN), &(digest, path)),
-            MasterEvent::Outdated(task, number) => write(buffer, (26, PLAIN), &(task, number)),
-            MasterEvent::LeasedAhead(leased) => write(buffer, (27, PLAIN), leased),
-            MasterEvent::KeysReclaimed(tasks) => write(buffer, (28, PLAIN), tasks),
-            MasterEvent::KeysReleased(tasks) => write(buffer, (29, PLAIN), tasks),
-            MasterEvent::StreamsPacked(digest, tasks) => {
-                write(buffer, (30, PLAIN), &(digest, tasks))
-            }
-            MasterEvent::Restored(part) => write(buffer, (11, TAGGED), part),
+            MasterEvent::NewIncarnation(new) => write(buffer, 16, PLAIN, new),
+            MasterEvent::TemplatesNumbered(count) => write(buffer, 17, PLAIN, count),
+            MasterEvent::SessionsEnded(sessions) => write(buffer, 18, PLAIN, sessions),
+            MasterEvent::EpochRaised(epoch) => write(buffer, 19, PLAIN, epoch),
+            MasterEvent::Received(task, made) => write(buffer, 20, TAGGED, &(task, made)),
+            MasterEvent::Checkpointed(task, saved) => write(buffer, 21, TAGGED, &(task, saved)),
+            MasterEvent::AttemptFailed(task, number) => write(buffer, 22, PLAIN, &(task, number)),
+            MasterEvent::Amended(amended) => write(buffer, 23, TAGGED, amended),
+            MasterEvent::OutputsDropped(tasks) => write(buffer, 24, PLAIN, tasks),
+            MasterEvent::DataRead(digest, path) => write(buffer, 25, PLAIN, &(digest, path)),
+            MasterEvent::Outdated(task, number) => write(buffer, 26, PLAIN, &(task, number)),
+            MasterEvent::LeasedAhead(leased) => write(buffer, 27, PLAIN, leased),
+            MasterEvent::KeysReclaimed(tasks) => write(buffer, 28, PLAIN, tasks),
+            MasterEvent::KeysReleased(tasks) => write(buffer, 29, PLAIN, tasks),
+            MasterEvent::StreamsPacked(digest, tasks) => write(buffer, 30, PLAIN, &(digest, tasks)),
+            MasterEvent::Restored(part) => write(buffer, 11, TAGGED, part),
         }
     }
 

@@ -102,7 +102,7 @@ impl Master {
         }
         if !pack.is_empty() {
             let mut bytes = Vec::new();
-            write(&mut bytes, PACK_FORMAT, &pack);
+            write(&mut bytes, PACK_FORMAT.0, PACK_FORMAT.1, &pack);
             streams.saving = pack.into_keys().collect();
             out.push(Output::Store(StoreRequest::Save(bytes)));
         }

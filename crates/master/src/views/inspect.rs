@@ -44,10 +44,10 @@ impl Master {
                 let (master, table) = (Some(self.state.master), &activity.table);
                 let own = table.workers(now, master, after.as_ref(), &self.sched);
                 let question = Question::Workers { master, after };
-                let asked = (Inspect { ask, question }, own);
+                let inspect = Inspect { ask, question };
                 return self
                     .queries
-                    .ask_workers(now, link, asked, &self.children, out);
+                    .ask_workers(now, link, inspect, own, &self.children, out);
             }
             Question::Tasks(range, phase) => LogQuestion::Tasks(self.records_in(range, phase)),
             Question::TasksQueuedWith((first, last), other) => {

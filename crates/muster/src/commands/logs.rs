@@ -61,7 +61,7 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
         None => OutputSource::Stdout,
     };
     if let Some((run, end)) = args.run.find(&args.task, &master)? {
-        return print_recorded(TaskId(end.number), &source, (run, &end), 0)
+        return print_recorded(TaskId(end.number), &source, run, &end, 0)
             .map(|()| ExitCode::Success);
     }
     let name = master.name()?;
@@ -119,7 +119,8 @@ pub fn logs(args: &LogsArgs) -> Result<ExitCode, CommandError> {
 fn print_recorded(
     task: TaskId,
     source: &OutputSource,
-    (run, end): (u64, &TaskEntry),
+    run: u64,
+    end: &TaskEntry,
     from: u64,
 ) -> Result<(), CommandError> {
     let no_output = |why: String| CommandError::from(NoOutput { task, why });
@@ -264,7 +265,7 @@ impl Reader<'_> {
             let mut records = RecordedTasks::open(self.client.master_id())?;
             let found = records.find(self.client, self.task)?;
             return match found.and_then(|it| Some((it.run.number, it.end?))) {
-                Some(end) => print_recorded(self.task, &self.source, end, self.from),
+                Some((run, end)) => print_recorded(self.task, &self.source, run, end, self.from),
                 None => Err(self.no_output(
                     "its result was delivered to a program or another computer, or discarded",
                 )),

@@ -117,7 +117,8 @@ pub fn retry<Run: Args + Into<SubmitArgs>>(args: &RetryArgs) -> Result<ExitCode,
     let mut records = RecordedTasks::open(numbering.master)?;
     let selection = Selection::find(
         &client,
-        (&text, &filter),
+        &text,
+        &filter,
         &name,
         &submitted_again,
         &mut records,
@@ -439,7 +440,7 @@ impl Retry<'_> {
         }
         if !new.is_empty() {
             let (before, new) = (to_ranges(before), to_ranges(new));
-            LastSubmit::write(self.client, (self.name, self.client.master_id()), &new)?;
+            LastSubmit::write(self.client, self.name, self.client.master_id(), &new)?;
             eprintln!(
                 " retrying {} as {}",
                 describe_tasks(&before),

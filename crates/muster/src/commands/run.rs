@@ -192,7 +192,7 @@ pub fn run(args: &RunArgs) -> Result<ExitCode, CommandError> {
     }
     let job_log = JobLogPath::new(args.joblog.as_deref(), &spec.command)?;
     let start = describe_start(Some(&job_log.path));
-    let plan = args.plan(&spec, (&mut ensemble, &output_dir), (&start, &job_log))?;
+    let plan = args.plan(&spec, &mut ensemble, &output_dir, &start, &job_log)?;
     let (kept, takes_up) = (plan.kept, plan.takes_up);
     if args.dry_run {
         kept.report(ExitCode::Success);
@@ -248,7 +248,7 @@ async fn execute(
     };
     let (client, master_use) = backend.client();
     let (mut ensemble, resumption) = tokio::select! {
-        begun = args.begin_submit(client, (&job_log, takes_up), ensemble) => begun?,
+        begun = args.begin_submit(client, &job_log, takes_up, ensemble) => begun?,
         () = interrupt.received() => return Ok(ExitCode::Interrupted),
     };
     let left = left.unwrap_or_default().match_tasks(&mut ensemble);
@@ -293,7 +293,7 @@ async fn execute(
     kept.keep(client, &execution.places).await?;
     let events = args.keep_events(client, master_use, &scratch).await;
     execution.patterns.warn();
-    let notes = (&execution.notes, &execution.places.notes());
+    let result_notes = execution.places.notes();
     let (tally, elapsed) = (execution.tally, execution.progress.elapsed());
     tokio::select! {
         () = backend.stop(&end) => {}
@@ -304,7 +304,7 @@ async fn execute(
     eprint!("{}", describe_unplaced(&kept));
     let end = end?;
     args.write_report(events.as_deref())?;
-    print_summary(args, end, &tally, notes, elapsed);
+    print_summary(args, end, &tally, &execution.notes, &result_notes, elapsed);
     Ok(exit_code(end, &tally, &kept))
 }
 
@@ -312,7 +312,8 @@ fn print_summary(
     args: &RunArgs,
     end: Completion,
     tally: &Tally,
-    (notes, result_notes): (&RunNotes, &ResultNotes),
+    notes: &RunNotes,
+    result_notes: &ResultNotes,
     elapsed: Span,
 ) {
     let _written = io::stderr()
@@ -421,8 +422,10 @@ impl RunArgs {
     fn plan(
         &self,
         spec: &EnsembleSpec,
-        (ensemble, output_dir): (&mut Ensemble, &PlaceholderText),
-        (start, job_log): (&RunStart, &JobLogPath),
+        ensemble: &mut Ensemble,
+        output_dir: &PlaceholderText,
+        start: &RunStart,
+        job_log: &JobLogPath,
     ) -> Result<Plan, CommandError> {
         let mut plan = Plan {
             identities: TaskIdentities::new(spec, ensemble),
@@ -507,7 +510,8 @@ impl RunArgs {
     async fn begin_submit(
         &self,
         client: &Client,
-        (job_log, takes_up): (&JobLog, bool),
+        job_log: &JobLog,
+        takes_up: bool,
         mut ensemble: Ensemble,
     ) -> Result<(Ensemble, Resumption), CommandError> {
         let Some(name) = self.on.as_ref().or(self.master.as_ref()) else {

@@ -138,7 +138,7 @@ impl NewSubmit<'_> {
             }
             return Ok((ranges, unreadable?));
         }
-        LastSubmit::write(client, (self.name, client.master_id()), &ranges)?;
+        LastSubmit::write(client, self.name, client.master_id(), &ranges)?;
         print_submitted(self.args, &ranges)?;
         if let Some(command) = &self.args.on_done {
             submit_last(client, command, &ranges).await?;

@@ -53,7 +53,7 @@ pub fn wait(args: &WaitArgs) -> Result<ExitCode, CommandError> {
         let client = args.master.connect(RECONNECT_TIMEOUT).await?;
         let people = args.people(&client)?;
         let places = ResultPlaces::begin(args.receive.output_dir());
-        let selection = Selection::find(&client, (&text, &filter), &name, people);
+        let selection = Selection::find(&client, &text, &filter, &name, people);
         let exit = receive(&args.receive, &client, selection, places).await;
         if matches!(exit, Ok(ExitCode::Interrupted | ExitCode::TimedOut)) {
             // The master may be gone.

@@ -59,7 +59,8 @@ impl Selection {
     /// Finds the tasks that `text`, parsed as `filter`, selects at the master `name`.
     pub async fn find(
         client: &Client,
-        (text, filter): (&str, &TaskFilter),
+        text: &str,
+        filter: &TaskFilter,
         name: &str,
         people: People,
     ) -> Result<Selection, CommandError> {

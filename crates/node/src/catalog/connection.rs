@@ -116,10 +116,10 @@ impl ClientConnection {
         let mut backoff = Backoff::default();
         loop {
             match self.connect_any().await {
-                Some((link, streams)) => {
+                Some((link, (sending, frames))) => {
                     self.dial_timeout = DIAL_MIN;
                     let begun = self.clock.now();
-                    let over = self.exchange(streams).await;
+                    let over = self.exchange(sending, frames).await;
                     self.fail_sent();
                     link.finish(CloseCode::Done).await;
                     if let ConnectionClosed::ClientClosed = over {
@@ -218,7 +218,8 @@ impl ClientConnection {
     /// Sends requests and passes on responses, until the connection is lost or another replica is better.
     async fn exchange(
         &mut self,
-        (mut sending, mut frames): (SendStream, FrameReader),
+        mut sending: SendStream,
+        mut frames: FrameReader,
     ) -> ConnectionClosed {
         self.version = frames.version();
         let mut bytes = Vec::new();

@@ -276,8 +276,9 @@ async fn dial_replica(context: LinkContext, member: Member, backoff: Backoff) {
     }
     match reached {
         Some((link, (sending, frames))) => {
-            let streams = (sending, frames);
-            context.run_replica_link(node, link, streams, true).await;
+            context
+                .run_replica_link(node, link, sending, frames, true)
+                .await;
         }
         // The receiver is gone if the replica has stopped.
         None => drop(
@@ -339,7 +340,7 @@ impl LinkContext {
             let said = send_hello(&mut sending, self.own_id, replica.from).await;
             // The dialer expects the storage that was lost with an earlier disk.
             if said.is_some() && replica.to == self.own_id {
-                self.run_replica_link(replica.from, link, (sending, frames), false)
+                self.run_replica_link(replica.from, link, sending, frames, false)
                     .await;
             } else {
                 timeout(CLOSE_TIMEOUT, link.closed()).await.ok();
@@ -354,7 +355,8 @@ impl LinkContext {
         self,
         node: NodeId,
         link: Link,
-        (sending, mut frames): (SendStream, FrameReader),
+        sending: SendStream,
+        mut frames: FrameReader,
         is_dialled: bool,
     ) {
         let number = ReplicaLinkId(next_link_number());

@@ -39,11 +39,7 @@ impl Claim {
 /// `values` is dropped, and then removes the registration.
 ///
 /// Retries after every error: until the catalog is reachable again, or the name is free. Logs each new error once.
-pub async fn keep_registered(client: Client, key: Key, values: watch::Receiver<Value>) {
-    keep_claimed(client, key, None, values).await;
-}
-
-/// Does the same. With a claim, it binds the name to a project as soon as the catalog can do that.
+/// With a claim, it binds the name to a project as soon as the catalog can do that.
 pub async fn keep_claimed(
     client: Client,
     key: Key,

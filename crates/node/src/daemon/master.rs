@@ -146,8 +146,15 @@ pub(super) async fn run_primary(
     let acceptor = open_acceptor(common, &credentials, &RELATIONS, Some(&owner))?;
     let address = acceptor.as_ref().map(|it| it.listener.local_address());
     let catalog = MasterCatalog::open(options, &credentials, address, start).await?;
-    let origin = (start, catalog.as_ref());
-    let config = master_config(options, origin, clock, event_log.as_ref(), &known).await?;
+    let config = master_config(
+        options,
+        start,
+        catalog.as_ref(),
+        clock,
+        event_log.as_ref(),
+        &known,
+    )
+    .await?;
     let events = std::mem::take(&mut known.events);
     let master = Master::new(clock.now(), config, files.iter().copied(), events);
     store.distrust(
@@ -180,12 +187,9 @@ pub(super) async fn run_primary(
     let (tasks, copies) = PrimaryTasks::start(setup, &master)?;
     let (mut session, mut observer) = (CatalogSession::default(), None);
     if let Some(catalog) = catalog {
-        let (name, running) = ((&*options.project, owner), (&master, &tasks));
-        observer = Some(
-            catalog
-                .register(&mut session, name, running, process.kind)
-                .await?,
-        );
+        let (name, kind) = (&options.project, process.kind);
+        let registration = catalog.register(&mut session, name, owner, &master, &tasks, kind);
+        observer = Some(registration.await?);
     }
     let opened = OpenedMaster {
         clock,
@@ -344,7 +348,8 @@ fn journal_history(options: &MasterOptions) -> JournalHistory {
 /// Returns the settings of the state machine.
 async fn master_config(
     options: &MasterOptions,
-    (start, catalog): (PrimaryStart, Option<&MasterCatalog>),
+    start: PrimaryStart,
+    catalog: Option<&MasterCatalog>,
     clock: Clock,
     event_log: Option<&EventLog>,
     known: &OpenedState<MasterEvent>,

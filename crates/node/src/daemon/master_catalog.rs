@@ -104,8 +104,10 @@ impl MasterCatalog {
     pub async fn register(
         self,
         session: &mut CatalogSession,
-        (name, owner): (&str, String),
-        (master, tasks): (&Master, &PrimaryTasks),
+        name: &str,
+        owner: String,
+        master: &Master,
+        tasks: &PrimaryTasks,
         kind: MasterKind,
     ) -> Result<Observer<Master>, DaemonError> {
         let MasterCatalog {
@@ -130,7 +132,7 @@ impl MasterCatalog {
         };
         if kind == MasterKind::Daemon {
             registered
-                .claim(&client, name, (&claim, project(master)))
+                .claim(&client, name, &claim, project(master))
                 .await?;
         }
         let values = session.announce(

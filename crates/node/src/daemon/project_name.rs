@@ -86,7 +86,8 @@ impl Registered {
         &self,
         client: &Client,
         name: &str,
-        (claim, value): (&Claim, Value),
+        claim: &Claim,
+        value: Value,
     ) -> Result<(), DaemonError> {
         let Some(other) = &self.project else {
             return Ok(());

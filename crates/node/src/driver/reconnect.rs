@@ -122,7 +122,7 @@ async fn maintain_link(
             Ok(link) => {
                 project = (link.peer().role == Role::Master).then(|| link.peer().name.clone());
                 rules
-                    .use_link(&mut context, link, (&parent, address), &mut target)
+                    .use_link(&mut context, link, &parent, address, &mut target)
                     .await
             }
             Err(why) => Some(why.to_string()),
@@ -196,11 +196,12 @@ impl LinkRules {
         &self,
         context: &mut LinkContext,
         link: Link,
-        way: (&Parent, SocketAddr),
+        parent: &Parent,
+        address: SocketAddr,
         target: &mut watch::Receiver<Option<Parent>>,
     ) -> Option<String> {
         let peer = link.peer().clone();
-        let is_other = way.0.peer.as_ref().is_some_and(|wanted| *wanted != peer);
+        let is_other = parent.peer.as_ref().is_some_and(|wanted| *wanted != peer);
         if is_other || !self.project_rules.borrow().allow(&peer) {
             link.close(CloseCode::Done);
             return Some(if is_other {
@@ -214,7 +215,7 @@ impl LinkRules {
             link.close(CloseCode::Done);
             context
                 .masters
-                .compare(&peer, way.1, &context.credentials)
+                .compare(&peer, address, &context.credentials)
                 .await;
             let mut links = self.linked.subscribe();
             tokio::select! {
@@ -227,7 +228,9 @@ impl LinkRules {
         self.linked.send_modify(|linked| {
             linked.insert(peer.clone());
         });
-        let why = self.serve(context, link, way, target.clone()).await;
+        let why = self
+            .serve(context, link, parent, address, target.clone())
+            .await;
         context.masters.disconnect(&peer);
         self.linked.send_modify(|linked| {
             linked.remove(&peer);
@@ -241,7 +244,8 @@ impl LinkRules {
         &self,
         context: &LinkContext,
         link: Link,
-        (parent, address): (&Parent, SocketAddr),
+        parent: &Parent,
+        address: SocketAddr,
         target: watch::Receiver<Option<Parent>>,
     ) -> Option<String> {
         let by_tcp = (link.carrier() == Carrier::Tcp).then(|| link.clone());

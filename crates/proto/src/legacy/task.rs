@@ -272,7 +272,7 @@ impl From<&model::TaskBody> for TaskBody {
             body.dependencies
                 .iter()
                 .enumerate()
-                .map(input_of_dependency),
+                .map(|(place, dependency)| input_of_dependency(place, dependency)),
         );
         TaskBody {
             words: body.argv.clone(),
@@ -310,7 +310,7 @@ fn inputs_of(inputs: &[model::InputFile], software: Option<&model::InputFile>) -
         .collect()
 }
 
-fn input_of_dependency((place, dependency): (usize, &model::Dependency)) -> InputFile {
+fn input_of_dependency(place: usize, dependency: &model::Dependency) -> InputFile {
     let kind = match dependency.kind {
         model::DependencyKind::Succeeded => DependencyKind::Succeeded,
         model::DependencyKind::Failed => DependencyKind::Failed,

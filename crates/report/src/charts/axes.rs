@@ -22,7 +22,7 @@ pub struct Axes {
 
 impl Axes {
     /// Converts a data point to pixels.
-    pub fn at(&self, (x, y): (f64, f64)) -> (f64, f64) {
+    pub fn at(&self, x: f64, y: f64) -> (f64, f64) {
         (self.x_at(x), self.y_at(y))
     }
 

@@ -51,11 +51,7 @@ impl ErrorBarPlot {
             ),
             y: Scale::around(self.points.iter().flat_map(ends)),
         };
-        let line = style::path(
-            self.points
-                .iter()
-                .map(|point| axes.at((point.x, point.mean))),
-        );
+        let line = style::path(self.points.iter().map(|point| axes.at(point.x, point.mean)));
         Figure {
             id,
             title: self.title.clone(),
@@ -83,7 +79,7 @@ impl ErrorBarPlot {
 
 /// Draws a marker with its error bar; the caps keep short bars visible.
 fn error_bar(axes: &Axes, point: &Point) -> Markup {
-    let (x, y) = axes.at((point.x, point.mean));
+    let (x, y) = axes.at(point.x, point.mean);
     let high = axes.y_at(point.mean + point.deviation);
     let low = axes.y_at(point.mean - point.deviation);
     let shape = [
@@ -96,7 +92,7 @@ fn error_bar(axes: &Axes, point: &Point) -> Markup {
             .with("class", "spread")
             .with("d", shape.concat())
             .empty(),
-        style::marker(0, (x, y)),
+        style::marker(0, x, y),
     ])
 }
 

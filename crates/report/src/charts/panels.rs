@@ -69,7 +69,7 @@ impl Panels {
         let entries = self.entries();
         let (legend, legend_height) = match entries.len() {
             0 | 1 => (Markup::default(), 0.0),
-            _ => style::legend(id, &entries, (LEFT_PX, 4.0), WIDTH_PX),
+            _ => style::legend(id, &entries, LEFT_PX, 4.0, WIDTH_PX),
         };
         let letters = if self.events.is_empty() {
             0.0
@@ -216,17 +216,18 @@ impl Panel {
         match self.style {
             PanelStyle::StackedAreas => self.areas(id, axes, first),
             PanelStyle::Phases => all(self.series.iter().map(|series| {
-                let places = series.points.iter().map(|at| axes.at(*at));
+                let places = series.points.iter().map(|at| axes.at(at.0, at.1));
                 SeriesStyle::of_phase(&series.name).line(style::path(places))
             })),
             PanelStyle::Lines | PanelStyle::LinesAndMarkers => {
                 all(self.series.iter().enumerate().map(|(n, series)| {
-                    let places: Vec<_> = series.points.iter().map(|at| axes.at(*at)).collect();
+                    let places: Vec<_> =
+                        series.points.iter().map(|at| axes.at(at.0, at.1)).collect();
                     let line =
                         SeriesStyle::Line(first + n).line(style::path(places.iter().copied()));
                     let is_marked = self.style == PanelStyle::LinesAndMarkers;
                     let marked = places.into_iter().filter(|_| is_marked);
-                    let marks = marked.map(|at| style::marker(first + n, at));
+                    let marks = marked.map(|at| style::marker(first + n, at.0, at.1));
                     all([line].into_iter().chain(marks))
                 }))
             }
@@ -281,7 +282,7 @@ fn outline(
     let edge = step_corners(points, &above[ends.clone()]);
     let back = step_corners(points, &under[ends]).into_iter().rev();
     let corners = edge.into_iter().chain(back);
-    style::path(corners.map(|point| axes.at(point))) + "Z"
+    style::path(corners.map(|point| axes.at(point.0, point.1))) + "Z"
 }
 
 /// Returns the corners of the step function with these heights at the positions of `points`.

@@ -104,7 +104,7 @@ impl PercentileChart {
         let mut x = left;
         all(self.names.iter().enumerate().map(|(n, name)| {
             let words = tag("text").at("x", x + 12.0).at("y", 18.5).text(name);
-            let piece = all([style::marker(n, (x, 14.0)), words]);
+            let piece = all([style::marker(n, x, 14.0), words]);
             x += 40.0 + name.chars().count() as f64 * style::CHARACTER_WIDTH_PX;
             piece
         }))
@@ -153,7 +153,7 @@ fn draw(axes: &Axes, row: &Row, y: f64) -> Markup {
     let marks = places
         .iter()
         .enumerate()
-        .map(|(n, at)| style::marker(n, *at));
+        .map(|(n, at)| style::marker(n, at.0, at.1));
     all([
         name.text(&row.name),
         line.with("d", style::path(places.iter().copied())).empty(),

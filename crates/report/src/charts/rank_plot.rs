@@ -29,7 +29,7 @@ impl RankPlot {
             .map(|path| path.len().saturating_sub(1))
             .max()
             .unwrap_or(0);
-        let (legend, legend_height) = style::legend(id, &self.entries(), (LEFT_PX, 4.0), WIDTH_PX);
+        let (legend, legend_height) = style::legend(id, &self.entries(), LEFT_PX, 4.0, WIDTH_PX);
         let axes = Axes {
             left: LEFT_PX,
             top: legend_height + 20.0,
@@ -132,7 +132,7 @@ impl RankPlot {
         let points: Vec<_> = self.paths[replica]
             .iter()
             .enumerate()
-            .map(|(round, rank)| axes.at((round as f64, *rank as f64)))
+            .map(|(round, rank)| axes.at(round as f64, *rank as f64))
             .collect();
         let place = self
             .emphasized()

@@ -49,7 +49,7 @@ impl StackedBarChart {
         let left = self.left();
         let (legend, legend_height) = match entries.len() {
             0 | 1 => (Markup::default(), 0.0),
-            _ => style::legend(id, &entries, (left, 4.0), FULL_PX - left),
+            _ => style::legend(id, &entries, left, 4.0, FULL_PX - left),
         };
         let axes = self.axes(left, legend_height + 12.0);
         let rows = self.rows.iter().enumerate().map(|(n, row)| {

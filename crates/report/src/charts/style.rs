@@ -37,7 +37,7 @@ pub fn hatch_patterns(figure: &str, count: usize) -> Markup {
 }
 
 /// Draws the marker of series `n` at a point.
-pub fn marker(n: usize, (x, y): (f64, f64)) -> Markup {
+pub fn marker(n: usize, x: f64, y: f64) -> Markup {
     let (shape, r) = (n % 4, MARKER_RADIUS_PX);
     let corners = match shape {
         0 => {
@@ -100,7 +100,8 @@ pub fn spread_labels(wanted: &[f64], gap: f64, high: f64) -> Vec<f64> {
 pub fn legend(
     figure: &str,
     entries: &[LegendEntry],
-    (left, top): (f64, f64),
+    left: f64,
+    top: f64,
     width: f64,
 ) -> (Markup, f64) {
     let mut elements = Vec::new();

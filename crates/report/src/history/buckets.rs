@@ -114,8 +114,8 @@ pub struct SlotChange {
 
 impl Slots {
     /// Notes the slots of a worker or foreman, by site and name.
-    pub fn set(&mut self, at_ms: u64, peer: (String, String), slots: u32) {
-        let (site, name) = peer.clone();
+    pub fn set(&mut self, at_ms: u64, site: String, name: String, slots: u32) {
+        let peer = (site.clone(), name.clone());
         let before = match slots {
             0 => self.present.remove(&peer),
             some => self.present.insert(peer, some),

@@ -40,6 +40,9 @@ impl MetricsFormat {
     }
 }
 
+/// The name and the value of a sample's label.
+type Label<'a> = (&'a str, &'a str);
+
 /// A metric under construction.
 struct Writer {
     text: String,
@@ -96,7 +99,7 @@ pub fn metrics(live: &LiveProject, format: MetricsFormat) -> String {
     writer.text
 }
 
-fn write_phases(writer: &mut Writer, project: (&str, &str), live: &LiveProject) {
+fn write_phases(writer: &mut Writer, project: Label<'_>, live: &LiveProject) {
     let (status, phases) = (&live.overview.status, live.phases());
     writer.begin("muster_tasks", "gauge", "Tasks in each state.");
     for (state, count) in [
@@ -124,7 +127,7 @@ fn write_phases(writer: &mut Writer, project: (&str, &str), live: &LiveProject) 
     }
 }
 
-fn write_attempts(writer: &mut Writer, project: (&str, &str), status: &StatusReply) {
+fn write_attempts(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
     let tasks = &status.tasks;
     writer.counter("muster_tasks_submitted", "Tasks submitted.");
     writer.sample("muster_tasks_submitted_total", &[project], tasks.submitted);
@@ -154,7 +157,7 @@ fn write_attempts(writer: &mut Writer, project: (&str, &str), status: &StatusRep
     }
 }
 
-fn write_links(writer: &mut Writer, project: (&str, &str), status: &StatusReply) {
+fn write_links(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
     for (name, kind, help, value) in LINK_METRICS {
         let name = match kind {
             "counter" => {
@@ -179,7 +182,7 @@ fn write_links(writer: &mut Writer, project: (&str, &str), status: &StatusReply)
     writer.sample("muster_memory_bytes", &[project], status.rss_bytes);
 }
 
-fn write_certificates(writer: &mut Writer, project: (&str, &str), status: &StatusReply) {
+fn write_certificates(writer: &mut Writer, project: Label<'_>, status: &StatusReply) {
     let Some(left) = status.certificates_left else {
         return;
     };

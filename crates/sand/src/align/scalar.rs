@@ -19,10 +19,10 @@ impl Matrix {
             cells: vec![(OUTSIDE, Step::Start); (width + 1) * (height + 1)],
         };
         for i in 0..=width {
-            matrix.set(i, 0, (0, Step::First));
+            matrix.set(i, 0, 0, Step::First);
         }
         for j in 0..=height {
-            matrix.set(0, j, (0, Step::Second));
+            matrix.set(0, j, 0, Step::Second);
         }
         if let Method::Band {
             offset,
@@ -37,7 +37,7 @@ impl Matrix {
                 ];
                 for (i, step) in beside {
                     if let Some(i) = usize::try_from(i).ok().filter(|i| *i <= width) {
-                        matrix.set(i, j, (OUTSIDE, step));
+                        matrix.set(i, j, OUTSIDE, step);
                     }
                 }
             }
@@ -78,7 +78,7 @@ impl Matrix {
         if method == Method::Parts && best.0 < 0 {
             best = (0, Step::Start);
         }
-        self.set(i, j, best);
+        self.set(i, j, best.0, best.1);
     }
 
     /// The score at a place, and the step that leads there.
@@ -86,8 +86,8 @@ impl Matrix {
         self.cells[j * (self.size[0] + 1) + i]
     }
 
-    fn set(&mut self, i: usize, j: usize, cell: (i32, Step)) {
-        self.cells[j * (self.size[0] + 1) + i] = cell;
+    fn set(&mut self, i: usize, j: usize, score: i32, step: Step) {
+        self.cells[j * (self.size[0] + 1) + i] = (score, step);
     }
 
     /// Returns the best alignment.

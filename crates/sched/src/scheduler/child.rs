@@ -484,7 +484,10 @@ impl Child {
         while self.prefetched > 0
             && let Some(class) = self.next_classes.pop_front()
         {
-            let waits = { self.by_class.get(class) }.is_some_and(|leases| leases.prefetched > 0);
+            let waits = self
+                .by_class
+                .get(class)
+                .is_some_and(|leases| leases.prefetched > 0);
             if waits && !self.start_one(class, classes) {
                 self.next_classes.push_front(class);
                 break;

@@ -38,7 +38,9 @@ impl ChildTable {
 
     /// Returns a position in the order of joining that nobody has had.
     pub fn next_joined(&mut self) -> NonZeroU32 {
-        let next = { self.last_joined }.map_or(NonZeroU32::MIN, |last| last.saturating_add(1));
+        let next = self
+            .last_joined
+            .map_or(NonZeroU32::MIN, |last| last.saturating_add(1));
         self.last_joined = Some(next);
         next
     }
@@ -90,7 +92,8 @@ impl ChildTable {
         self.changes.push_back((change, number));
         if self.changes.len() > 2 * self.children.len() + CHANGES_MIN {
             let children = &self.children;
-            self.changes.retain(|change| is_latest(children, *change));
+            self.changes
+                .retain(|&(change, number)| is_latest(children, change, number));
         }
     }
 
@@ -114,7 +117,7 @@ impl ChildTable {
         let latest = self.changes.iter().rev();
         let new = latest.take_while(|(change, _)| *change > seen).count();
         let changes = self.changes.range(self.changes.len() - new..).copied();
-        let last = changes.filter(|change| is_latest(&self.children, *change));
+        let last = changes.filter(|&(change, number)| is_latest(&self.children, change, number));
         last.map(|(_, number)| ChildRef {
             joined: self.get(number).joined,
             number,
@@ -189,7 +192,7 @@ impl ChildTable {
 }
 
 /// Whether a change is the latest of a child that is still known.
-fn is_latest(children: &[Option<Child>], (change, number): (u64, u32)) -> bool {
+fn is_latest(children: &[Option<Child>], change: u64, number: u32) -> bool {
     let child = children[number as usize].as_ref();
     child.is_some_and(|child| child.changed == change)
 }

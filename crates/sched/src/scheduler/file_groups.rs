@@ -70,8 +70,10 @@ impl FileGroups {
     /// Adds a waiting task, unless it has no large input.
     pub fn add(
         &mut self,
-        (task, arrival): (u32, u64),
-        (master, priority): (u32, Reverse<i32>),
+        task: u32,
+        arrival: u64,
+        master: u32,
+        priority: Reverse<i32>,
         inputs: &[FileRef],
     ) {
         let largest = inputs.iter().max_by_key(|file| file.bytes);

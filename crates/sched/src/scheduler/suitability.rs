@@ -29,8 +29,9 @@ impl Scheduler {
             }
             inputs.clear();
             task_inputs.for_each_input(known.key, &mut |file| inputs.push(file));
-            let owner = (class.master, std::cmp::Reverse(class.spec.policy.priority));
-            self.file_groups.add((task, arrival), owner, &inputs);
+            let priority = std::cmp::Reverse(class.spec.policy.priority);
+            self.file_groups
+                .add(task, arrival, class.master, priority, &inputs);
         }
     }
 

@@ -47,7 +47,9 @@ pub(crate) fn run_result(run: &RunSpec) -> RunResult {
     let step = Span((task.run_time_us * slowness / task.steps).max(1));
     let natural = natural_exit(run, &task, first, step, &mut rng);
     let exit = match first_signal(run).filter(|(at, _)| *at < natural.wall) {
-        Some(signal) => exit_after_signal(run, task.on_signal, first, step, signal, &natural),
+        Some((at, failure)) => {
+            exit_after_signal(run, task.on_signal, first, step, at, failure, &natural)
+        }
         None => natural,
     };
     written.advance_to(exit.steps);
@@ -148,7 +150,8 @@ fn exit_after_signal(
     on_signal: OnSignal,
     first: u64,
     step: Span,
-    (at, failure): (Span, Failure),
+    at: Span,
+    failure: Failure,
     natural: &Exit,
 ) -> Exit {
     let (wall, steps) = match on_signal {

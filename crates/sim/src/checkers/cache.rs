@@ -130,7 +130,7 @@ impl CacheChecker {
                         master: reports.master,
                         task: report.task,
                     };
-                    self.lease_ended((*from, key), report.attempt_no);
+                    self.lease_ended(*from, key, report.attempt_no);
                 }
             }
             Observation::RunEnded {
@@ -138,7 +138,7 @@ impl CacheChecker {
                 attempt,
                 result: ran,
             } => {
-                self.lease_ended((*actor, attempt.key), attempt.attempt_no);
+                self.lease_ended(*actor, attempt.key, attempt.attempt_no);
                 self.result_held(*actor, *attempt, ran);
             }
             Observation::RunKilled {
@@ -269,7 +269,7 @@ impl CacheChecker {
                         master: cancel.master,
                         task: *task,
                     };
-                    self.lease_ended((to, key), *attempt_no);
+                    self.lease_ended(to, key, *attempt_no);
                     self.result_acknowledged(
                         to,
                         AttemptId {
@@ -400,7 +400,8 @@ impl CacheChecker {
         }
     }
 
-    fn lease_ended(&mut self, place: (ActorId, TaskKey), attempt_no: AttemptNo) {
+    fn lease_ended(&mut self, holder: ActorId, key: TaskKey, attempt_no: AttemptNo) {
+        let place = (holder, key);
         let lease = self.leases.get(&place);
         if lease.is_some_and(|lease| lease.attempt_no == attempt_no) {
             self.leases.remove(&place);

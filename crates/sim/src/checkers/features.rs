@@ -65,7 +65,8 @@ impl FeatureTracker {
     pub(super) fn observe(
         &mut self,
         now: Time,
-        (facts, rules): (Facts<'_>, &RuleChecker),
+        facts: Facts<'_>,
+        rules: &RuleChecker,
         observation: &Observation<'_>,
     ) {
         match *observation {
@@ -84,7 +85,7 @@ impl FeatureTracker {
             } => match frame {
                 Frame::Assign(assign)
                     if facts.actors.children(from).any(|child| {
-                        child != to && rules.is_drained(facts.actors, (from, child), queued_at)
+                        child != to && rules.is_drained(facts.actors, from, child, queued_at)
                     }) =>
                 {
                     for task in &assign.tasks {

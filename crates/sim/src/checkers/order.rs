@@ -123,10 +123,10 @@ fn needs_success(dependency: &Dependency) -> bool {
 /// Returns the attempt by which a task or one of its retries has succeeded.
 fn success_of(book: &TaskBook, key: TaskKey) -> Option<AttemptId> {
     let family = book.family(key.master, key.task);
-    let outcomes = family
+    let mut outcomes = family
         .filter(|it| it.origin != Origin::Recomputation)
         .filter_map(|it| it.outcome.as_ref());
-    let (outcome, _) = { outcomes }.find(|(outcome, _)| outcome.is_done())?;
+    let (outcome, _) = outcomes.find(|(outcome, _)| outcome.is_done())?;
     let OutcomeKind::Ran { attempt_no, .. } = outcome.kind else {
         return None;
     };

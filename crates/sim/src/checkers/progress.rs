@@ -37,7 +37,8 @@ struct Progress {
 impl ProgressChecker {
     pub(super) fn observe(
         &mut self,
-        (facts, failures): (Facts<'_>, &FailureChecker),
+        facts: Facts<'_>,
+        failures: &FailureChecker,
         observation: &Observation<'_>,
         findings: &mut Findings<'_>,
     ) {

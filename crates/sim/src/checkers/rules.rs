@@ -34,7 +34,8 @@ impl RuleChecker {
     pub fn is_drained(
         &self,
         actors: &ActorsByRole,
-        (master, child): (ActorId, ActorId),
+        master: ActorId,
+        child: ActorId,
         at: Time,
     ) -> bool {
         let Some((windows, _)) = self.drains.get(&master).filter(|(_, since)| *since < at) else {
@@ -166,7 +167,7 @@ impl RuleChecker {
             ),
             (is_refused, "its site does not serve the submitter"),
             (
-                self.is_drained(facts.actors, (parent, child), at),
+                self.is_drained(facts.actors, parent, child, at),
                 "that is drained",
             ),
         ];

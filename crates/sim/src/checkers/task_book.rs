@@ -261,7 +261,8 @@ impl Queue {
             if let Some(maker) = self.tasks.get(&TaskId(submitted.sequence)) {
                 self.add(
                     submitted.first,
-                    (Arc::clone(&maker.description), maker.is_corrected),
+                    Arc::clone(&maker.description),
+                    maker.is_corrected,
                     Origin::Recomputation,
                 );
             }
@@ -269,11 +270,7 @@ impl Queue {
         }
         for (task, body) in (submitted.first.0..).zip(&submitted.tasks) {
             if let Some(description) = sent.get(&ChaosTask::from_argv(&body.argv).task_uid) {
-                self.add(
-                    TaskId(task),
-                    (Arc::clone(description), false),
-                    Origin::Submit,
-                );
+                self.add(TaskId(task), Arc::clone(description), false, Origin::Submit);
             }
         }
     }
@@ -285,15 +282,17 @@ impl Queue {
         };
         let is_due =
             failed.is_done() == Some(false) && !std::mem::replace(&mut failed.is_retried, true);
-        let described = (Arc::clone(&failed.description), failed.is_corrected);
-        self.add(new, described, Origin::Retry);
+        let description = Arc::clone(&failed.description);
+        let is_corrected = failed.is_corrected;
+        self.add(new, description, is_corrected, Origin::Retry);
         is_due
     }
 
     fn add(
         &mut self,
         task: TaskId,
-        (description, is_corrected): (Arc<Description>, bool),
+        description: Arc<Description>,
+        is_corrected: bool,
         origin: Origin,
     ) {
         let entry = TaskEntry {

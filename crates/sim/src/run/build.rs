@@ -61,7 +61,9 @@ pub(super) fn build_world(
     let mut metrics = RunMetrics::new(scenario);
     let categories = scenario.work.iter().map(|work| &work.category);
     let recorded = recorded_work.iter().map(|work| &work.template.category);
-    { categories.chain(recorded) }.for_each(|category| metrics.add_category(category));
+    categories
+        .chain(recorded)
+        .for_each(|category| metrics.add_category(category));
     if options.lists_tasks {
         metrics.list_tasks();
     }
@@ -321,10 +323,10 @@ impl ScenarioBuilder<'_> {
                 .get(&site.name)
                 .cloned()
                 .unwrap_or_default();
-            for (at, foreman) in foremen.into_iter().enumerate() {
+            for (at, (foreman, channel)) in foremen.into_iter().enumerate() {
                 let place = PoolSite {
                     site_name: numbered_name(&site.name, site.count, at as u32),
-                    routes: vec![parent_route(foreman, &site.lan)],
+                    routes: vec![parent_route(foreman, channel, &site.lan)],
                     link: None,
                     peer_bytes_per_s: site.lan.bandwidth.0,
                 };
@@ -340,7 +342,7 @@ impl ScenarioBuilder<'_> {
         for kind in &self.scenario.masters {
             let masters = self.actors_by_kind.get(&kind.name).into_iter().flatten();
             let link = spec.link.as_ref().unwrap_or(&kind.link);
-            routes.extend(masters.map(|master| parent_route(*master, link)));
+            routes.extend(masters.map(|&(master, channel)| parent_route(master, channel, link)));
         }
         let masters = self.scenario.masters.iter().map(|kind| &kind.link);
         let widest = masters.max_by_key(|link| link.carried_bytes_per_s());
@@ -394,7 +396,7 @@ fn actor_spec(
     }
 }
 
-fn parent_route((parent, channel): (ActorId, LinkChannels), link: &LinkSpec) -> ParentRoute {
+fn parent_route(parent: ActorId, channel: LinkChannels, link: &LinkSpec) -> ParentRoute {
     ParentRoute {
         parent,
         channel,

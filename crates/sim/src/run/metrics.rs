@@ -262,8 +262,8 @@ impl RunMetrics {
         frame: &Frame,
         bytes: usize,
     ) {
-        let kinds = (self.kind_of_actor[from.0], self.kind_of_actor[to.0]);
-        self.traffic.count_message(kinds, bytes);
+        let (sender, receiver) = (self.kind_of_actor[from.0], self.kind_of_actor[to.0]);
+        self.traffic.count_message(sender, receiver, bytes);
         match frame {
             Frame::Assign(assign) => {
                 if let ActorLevel::Worker { .. } = self.level_of(to) {
@@ -324,9 +324,9 @@ impl RunMetrics {
 
     fn content_fetched(&mut self, actor: ActorId, peer: ActorId, digest: Digest, bytes: u64) {
         let (own, other) = (self.level_of(actor), self.level_of(peer));
-        let kinds = (self.kind_of_actor[peer.0], self.kind_of_actor[actor.0]);
-        self.traffic.count_file(kinds, bytes);
-        let from_above = self.traffic.is_above(kinds);
+        let (sender, receiver) = (self.kind_of_actor[peer.0], self.kind_of_actor[actor.0]);
+        self.traffic.count_file(sender, receiver, bytes);
+        let from_above = self.traffic.is_above(sender, receiver);
         self.file_traffic
             .file_arrived(digest, bytes, own, from_above);
         let add = |(files, sum): &mut (u64, u64)| {

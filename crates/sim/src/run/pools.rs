@@ -491,7 +491,7 @@ impl Pools {
     pub fn ended(&self, scenario: &Scenario) -> BTreeMap<String, f64> {
         let mut ended = BTreeMap::new();
         for spec in &scenario.pools {
-            let mut pools = { self.pools.iter() }.filter(|pool| pool.spec.name == spec.name);
+            let mut pools = self.pools.iter().filter(|pool| pool.spec.name == spec.name);
             let ends = pools.try_fold(Time(0), |last, pool| {
                 let ended = pool.ended_at.filter(|_| !pool.asks_for_more());
                 ended.map(|ended| ended.max(last))

@@ -108,10 +108,10 @@ pub struct PoolTime {
 }
 
 impl PoolTime {
-    pub(super) fn new((pool, time): (&String, &JobTime)) -> PoolTime {
+    pub(super) fn new(pool: &str, time: &JobTime) -> PoolTime {
         let hours = |ms: u64| ms as f64 / 3.6e6;
         PoolTime {
-            pool: pool.clone(),
+            pool: pool.to_owned(),
             queued_h: hours(time.queued),
             used_h: hours(time.used),
             idle_h: hours(time.idle),

@@ -22,7 +22,9 @@ impl HostTimes {
         let mut rows = (1..).zip(reader.records().flatten());
         let (_, heading) = rows.next().ok_or(InvalidJobs::Empty)?;
         let column = |wanted: &'static str, example: &'static str| {
-            let found = { heading.iter() }.position(|name| name.eq_ignore_ascii_case(example));
+            let found = heading
+                .iter()
+                .position(|name| name.eq_ignore_ascii_case(example));
             found.ok_or(InvalidJobs::NoColumn { wanted, example })
         };
         let host = column("the names of hosts", "host")?;

@@ -94,7 +94,9 @@ impl Validator<'_, '_> {
             let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
             for (list, kind) in all {
                 let at = counts.entry(list).or_default();
-                if let Some(other) = seen.iter().find(|other| names_collide(**other, kind)) {
+                let collides =
+                    |other: &&(&str, u32)| names_collide(other.0, other.1, kind.0, kind.1);
+                if let Some(other) = seen.iter().find(collides) {
                     let what = if other.0 == kind.0 {
                         format!("the name `{}` is taken already", kind.0)
                     } else {
@@ -340,10 +342,10 @@ fn is_one_of(name: &str, kind: &str, count: u32) -> bool {
 }
 
 /// Returns whether two kinds have the same name, possibly with a number appended.
-fn names_collide(one: (&str, u32), other: (&str, u32)) -> bool {
-    let numbered = |(many, count): (&str, u32), name: &str| {
+fn names_collide(one: &str, one_count: u32, other: &str, other_count: u32) -> bool {
+    let numbered = |many: &str, count: u32, name: &str| {
         let number = name.strip_prefix(many).unwrap_or_default();
         count > 1 && !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit())
     };
-    one.0 == other.0 || numbered(one, other.0) || numbered(other, one.0)
+    one == other || numbered(one, one_count, other) || numbered(other, other_count, one)
 }

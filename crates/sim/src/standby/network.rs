@@ -76,13 +76,13 @@ impl Network {
             .or_default()
     }
 
-    pub fn cut(&mut self, way: (usize, usize), now: Time, time: Span) {
-        let until = self.cut_until.entry(way).or_default();
+    pub fn cut(&mut self, from: usize, to: usize, now: Time, time: Span) {
+        let until = self.cut_until.entry((from, to)).or_default();
         *until = (*until).max(now + time);
     }
 
     /// Returns the time from which messages pass.
-    pub fn open_at(&self, way: (usize, usize)) -> Time {
-        self.cut_until.get(&way).copied().unwrap_or_default()
+    pub fn open_at(&self, from: usize, to: usize) -> Time {
+        self.cut_until.get(&(from, to)).copied().unwrap_or_default()
     }
 }

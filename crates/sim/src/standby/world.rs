@@ -147,10 +147,10 @@ impl World {
                 self.tick(host)
             }
             Event::Deliver(link, stream) => {
-                let way = self.network.ends(link, stream);
-                if self.network.open_at(way) > self.now {
-                    self.events
-                        .schedule(self.network.open_at(way), Event::Deliver(link, stream));
+                let (from, to) = self.network.ends(link, stream);
+                let open_at = self.network.open_at(from, to);
+                if open_at > self.now {
+                    self.events.schedule(open_at, Event::Deliver(link, stream));
                     return Ok(());
                 }
                 let message = self
@@ -159,15 +159,15 @@ impl World {
                     .pop_front()
                     .expect("each message has its event");
                 if stream == Stream::ToPrimary {
-                    self.receive_at_primary(way.1, link, message)
+                    self.receive_at_primary(to, link, message)
                 } else {
-                    self.receive_at_standby(way.1, link, message)
+                    self.receive_at_standby(to, link, message)
                 }
             }
             Event::Call(caller, call, is_awaited) => {
                 let answer = self.answer(call);
                 if is_awaited {
-                    let is_lost = self.network.open_at((CATALOG, caller.0)) > self.now;
+                    let is_lost = self.network.open_at(CATALOG, caller.0) > self.now;
                     let (delay, answer) = if is_lost {
                         (CALL_TIMEOUT, CatalogAnswer::Failed)
                     } else {
@@ -195,7 +195,7 @@ impl World {
     /// Sends a call to the catalog. One that is held up arrives after its caller was told that it failed.
     pub fn call(&mut self, host: usize, call: CatalogCall) {
         let caller = (host, self.hosts[host].number);
-        let mut at = self.network.open_at((host, CATALOG)).max(self.now) + self.draw_delay();
+        let mut at = self.network.open_at(host, CATALOG).max(self.now) + self.draw_delay();
         if self.rng.permille(self.plan.late_calls) {
             at = at + CALL_TIMEOUT + Span(self.rng.below(10_000_000));
         }
@@ -341,11 +341,11 @@ impl World {
                     .enumerate()
                     .filter(|(bit, _)| bits & (1 << bit) != 0)
                 {
-                    self.network.cut((ends[from], ends[to]), now, time);
+                    self.network.cut(ends[from], ends[to], now, time);
                 }
             }
             Fault::CatalogDown(time) => {
-                (0..HOSTS).for_each(|host| self.network.cut((host, CATALOG), now, time))
+                (0..HOSTS).for_each(|host| self.network.cut(host, CATALOG, now, time))
             }
             Fault::SlowDisk(target, time) => {
                 let host = self.host_of(target);

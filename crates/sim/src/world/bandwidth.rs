@@ -115,7 +115,8 @@ impl Bandwidth {
         &mut self,
         now: Time,
         path: Path,
-        (transfer, bytes): (TransferId, u64),
+        transfer: TransferId,
+        bytes: u64,
     ) -> StartedTransfer {
         let path = self.number_of(path, now);
         let active = &mut self.paths[path];

@@ -217,8 +217,8 @@ impl<B: RoleStateMachine, O: Observer> World<B, O> {
                 .event_queue
                 .schedule(now + self.transfer_time(bytes), event);
         };
-        let transfer = (transfer_id(actor, fetch), bytes);
-        let started = self.bandwidth.start_transfer(now, path, transfer);
+        let transfer = transfer_id(actor, fetch);
+        let started = self.bandwidth.start_transfer(now, path, transfer, bytes);
         if let Some(pending) = self
             .process(actor, incarnation)
             .and_then(|process| process.fetches.get_mut(&fetch))

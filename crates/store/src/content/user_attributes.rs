@@ -48,7 +48,8 @@ impl ContentStore {
         let wanted = seal_value(
             digest,
             &file.metadata()?,
-            (mode, i128::from(attributes.modified_ns)),
+            mode,
+            i128::from(attributes.modified_ns),
         );
         let Some(wanted) = wanted else {
             return Ok(None);
@@ -79,8 +80,9 @@ pub(super) fn attribute_seal(file: &File, digest: Digest) -> Result<AttributeSea
         return Ok(AttributeSeal::None);
     };
     let metadata = file.metadata()?;
-    let current = (metadata.mode() & 0o777, modified_ns(&metadata));
-    let is_valid = seal_value(digest, &metadata, current).is_some_and(|wanted| found == wanted);
+    let mode = metadata.mode() & 0o777;
+    let is_valid = seal_value(digest, &metadata, mode, modified_ns(&metadata))
+        .is_some_and(|wanted| found == wanted);
     Ok(if is_valid {
         AttributeSeal::Valid
     } else {
@@ -91,8 +93,8 @@ pub(super) fn attribute_seal(file: &File, digest: Digest) -> Result<AttributeSea
 /// Seals an object that has a user's attributes, after it was read.
 pub(super) fn seal_attributes(file: &File, digest: Digest) -> Result<(), ContentError> {
     let metadata = file.metadata()?;
-    let current = (metadata.mode() & 0o777, modified_ns(&metadata));
-    if let Some(value) = seal_value(digest, &metadata, current) {
+    let mode = metadata.mode() & 0o777;
+    if let Some(value) = seal_value(digest, &metadata, mode, modified_ns(&metadata)) {
         // Without it the object is read again.
         let _ = fsetxattr(file, SEAL_NAME, &value, XattrFlags::REPLACE);
     }
@@ -118,7 +120,8 @@ fn read_value(file: &File) -> Option<Vec<u8>> {
 fn seal_value(
     digest: Digest,
     metadata: &Metadata,
-    (mode, modified_ns): (u32, i128),
+    mode: u32,
+    modified_ns: i128,
 ) -> Option<[u8; SEAL_BYTES]> {
     let mut hasher = blake3::Hasher::new();
     hasher.update(BOOT_ID.as_deref()?);

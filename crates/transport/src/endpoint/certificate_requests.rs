@@ -95,7 +95,8 @@ pub(crate) async fn connect(
     dial_once(
         address,
         credentials,
-        (LinkKind::Certificates, &expected),
+        LinkKind::Certificates,
+        &expected,
         patience,
     )
     .await

@@ -84,7 +84,7 @@ pub async fn dial(
         answer: HANDSHAKE_TIMEOUT,
         before_tcp: Some(TCP_DELAY),
     };
-    dial_within(address, credentials, (kind, expected), patience).await
+    dial_within(address, credentials, kind, expected, patience).await
 }
 
 /// How long to wait for an answer.
@@ -104,10 +104,11 @@ pub(crate) struct Patience {
 pub(crate) async fn dial_within(
     address: SocketAddr,
     credentials: &Credentials,
-    what: (LinkKind, &[Role]),
+    kind: LinkKind,
+    expected: &[Role],
     patience: Patience,
 ) -> Result<Link, DialError> {
-    let dialled = dial_once(address, credentials, what, patience).await;
+    let dialled = dial_once(address, credentials, kind, expected, patience).await;
     let is_unknown = matches!(
         &dialled,
         Err(DialError::Handshake {
@@ -126,7 +127,7 @@ pub(crate) async fn dial_within(
             None,
         );
         if renewed.is_ok() {
-            return dial_once(address, credentials, what, patience).await;
+            return dial_once(address, credentials, kind, expected, patience).await;
         }
     }
     dialled
@@ -135,7 +136,8 @@ pub(crate) async fn dial_within(
 pub(super) async fn dial_once(
     address: SocketAddr,
     credentials: &Credentials,
-    (kind, expected): (LinkKind, &[Role]),
+    kind: LinkKind,
+    expected: &[Role],
     patience: Patience,
 ) -> Result<Link, DialError> {
     let target = Target {

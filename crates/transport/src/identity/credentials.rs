@@ -284,7 +284,11 @@ impl Credentials {
     }
 
     fn certificate_now(&self) -> Arc<Certificate> {
-        let current = { self.inner.certificate.read() }.unwrap_or_else(PoisonError::into_inner);
+        let current = self
+            .inner
+            .certificate
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
         Arc::clone(&current)
     }
 

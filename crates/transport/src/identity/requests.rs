@@ -83,7 +83,7 @@ impl Applicant {
         name: &str,
     ) -> Result<CertificateRequest, IdentityError> {
         let (key, certificate) = token.key()?;
-        self.ask((role, None, name), &key, &certificate)
+        self.ask(role, None, name, &key, &certificate)
     }
 
     /// Asks for a certificate for `wanted` by the credentials of its host, or its own earlier ones.
@@ -93,13 +93,20 @@ impl Applicant {
         wanted: &Peer,
     ) -> Result<CertificateRequest, IdentityError> {
         let holder = holder.certificate();
-        let what = (Some(wanted.role), Some(&*wanted.site), &*wanted.name);
-        self.ask(what, holder.key(), holder.leaf())
+        self.ask(
+            Some(wanted.role),
+            Some(&wanted.site),
+            &wanted.name,
+            holder.key(),
+            holder.leaf(),
+        )
     }
 
     fn ask(
         &self,
-        (role, site, name): (Option<Role>, Option<&str>, &str),
+        role: Option<Role>,
+        site: Option<&str>,
+        name: &str,
         key: &PrivateKeyDer<'_>,
         signer: &CertificateDer<'_>,
     ) -> Result<CertificateRequest, IdentityError> {

@@ -270,14 +270,17 @@ impl Known {
         if !is_valid {
             return None;
         }
-        let authorities = { list.authorities.into_iter() }.map(CertificateDer::from);
+        let authorities = list.authorities.into_iter().map(CertificateDer::from);
         let authorities: Vec<CertificateDer<'static>> = authorities.collect();
         let federation = federation_of(&self.authorities[0]).ok();
         let is_ours = |authority| federation_of(authority).ok() == federation;
         if authorities.is_empty() || !authorities.iter().all(is_ours) {
             return None;
         }
-        let revoked = { list.revoked.into_iter() }.map(|revoked| (revoked.key, revoked.reason));
+        let revoked = list
+            .revoked
+            .into_iter()
+            .map(|revoked| (revoked.key, revoked.reason));
         Some(Known {
             number: list.number,
             signed: Some(signed.clone()),

@@ -363,7 +363,7 @@ pub fn join_host<E: From<IdentityError>>(
     prepare: impl FnOnce() -> Result<(), E>,
 ) -> Result<JoinedHost, E> {
     let addresses = resolve(&token.addresses);
-    let credentials = block_on(join(token, &addresses, (None, name)))??;
+    let credentials = block_on(join(token, &addresses, None, name))??;
     prepare()?;
     credentials.save(dir)?;
     let host = JoinedHost {

@@ -72,7 +72,7 @@ impl Home {
     }
 
     async fn join(&self, token: &Token, role: Option<Role>) -> Result<Credentials, IdentityError> {
-        join(token, &[self.address()], (role, "head")).await
+        join(token, &[self.address()], role, "head").await
     }
 
     async fn foreman(&self) -> Credentials {
@@ -181,7 +181,7 @@ async fn requests_travel_up_the_links() {
     foreman.add_parent(home.address());
     let listener = listen(LOOPBACK, &foreman, &ROLES).unwrap();
     let token = home.invite(Role::Worker, "nd", 60_000);
-    let joined = join(&token, &[listener.local_address()], (None, "w1"))
+    let joined = join(&token, &[listener.local_address()], None, "w1")
         .await
         .unwrap();
     assert_eq!(joined.peer(), &peer(Role::Worker, "nd", "w1"));
@@ -345,16 +345,16 @@ async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitatio
     let home = Home::new();
     let address = [home.address()];
     let token = home.invite(Role::Submitter, "people", 60_000);
-    join(&token, &address, (None, "alex")).await.unwrap();
+    join(&token, &address, None, "alex").await.unwrap();
 
     let token = home.invite(Role::Submitter, "people", 60_000);
     for name in ["alex", "ALEX", "owner"] {
         assert!(
-            refused(join(&token, &address, (None, name)).await).is_name_taken(),
+            refused(join(&token, &address, None, name).await).is_name_taken(),
             "{name}"
         );
     }
-    let joined = join(&token, &address, (None, "alex-2")).await.unwrap();
+    let joined = join(&token, &address, None, "alex-2").await.unwrap();
     assert_eq!(joined.peer().name, "alex-2");
 
     let named = Invitation {
@@ -365,7 +365,7 @@ async fn a_person_cannot_choose_a_taken_or_reserved_name_and_keeps_the_invitatio
     };
     let token = home.authority.invite(&named, 1, &[], &[]).unwrap();
     assert_eq!(
-        join(&token, &address, (None, "any"))
+        join(&token, &address, None, "any")
             .await
             .unwrap()
             .peer()

@@ -266,14 +266,14 @@ fn split_into_frames(
         let last = frames.len() - 1;
         frames[last].tasks.push(task);
         frames[last].amends.extend(amends.next());
-        if let Some(row) = rows.next() {
-            add_row(&mut frames[last].rows, row);
+        if let Some((row, digest)) = rows.next() {
+            add_row(&mut frames[last].rows, row, digest);
         }
     }
     Ok(frames)
 }
 
-fn add_row(rows: &mut Vec<Rows>, (row, digest): (u64, u64)) {
+fn add_row(rows: &mut Vec<Rows>, row: u64, digest: u64) {
     match rows.last_mut() {
         Some(last)
             if (last.digest, digest) == (0, 0) && last.row + u64::from(last.count) == row =>

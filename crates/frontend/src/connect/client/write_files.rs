@@ -158,7 +158,7 @@ impl OutputDir {
         let digest = Digest(*blake3::hash(target).as_bytes());
         let last = self
             .places
-            .choose(dir.as_fd(), &last, &path, (task, digest))?;
+            .choose(dir.as_fd(), &last, &path, task, digest)?;
         let temp_name = random_name();
         rustix::fs::symlinkat(target, &dir, &temp_name)?;
         let renamed = renameat(&dir, &temp_name, &dir, &*last);
@@ -285,10 +285,14 @@ impl Draft for TempFile {
     }
 
     fn rename(&self) -> io::Result<()> {
-        let id = (self.task, Digest(*self.hasher.finalize().as_bytes()));
-        let name = self
-            .places
-            .choose(self.dir.as_fd(), self.name.as_bytes(), &self.path, id)?;
+        let digest = Digest(*self.hasher.finalize().as_bytes());
+        let name = self.places.choose(
+            self.dir.as_fd(),
+            self.name.as_bytes(),
+            &self.path,
+            self.task,
+            digest,
+        )?;
         Ok(renameat(&self.dir, &self.temp_name, &self.dir, &*name)?)
     }
 }

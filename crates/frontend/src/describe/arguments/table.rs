@@ -90,7 +90,8 @@ impl TableDoubt {
 /// # Errors
 /// `text` is no table, its rows differ in width, or a number has two readings.
 pub fn read_table(
-    (file, text): (&str, &str),
+    file: &str,
+    text: &str,
     options: &TableOptions,
     used_names: &[&str],
 ) -> Result<(Group, Vec<String>), InvalidArguments> {

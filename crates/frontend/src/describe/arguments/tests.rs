@@ -384,7 +384,7 @@ fn table(text: &str) -> ArgumentSources {
         header: Header::First,
         ..TableOptions::default()
     };
-    let (group, _) = read_table(("t.csv", text), &options, &["a"]).expect("a table");
+    let (group, _) = read_table("t.csv", text, &options, &["a"]).expect("a table");
     ArgumentSources::new(vec![group]).expect("few rows")
 }
 

@@ -82,7 +82,7 @@ fn read_table_of(
     // Beside a list, a separator that the table does not have is that of the list.
     let has_list = spec.each_line.is_some() || spec.command.iter().any(|it| it.starts_with(":::"));
     options.separator.take_if(|it| has_list && !it.is_in(&text));
-    read_table((file, &text), &options, &used_names)
+    read_table(file, &text, &options, &used_names)
 }
 
 /// Reads a file of arguments; `-` is standard input.

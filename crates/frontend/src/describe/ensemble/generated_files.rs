@@ -39,9 +39,9 @@ impl GeneratedFiles {
     }
 
     /// Writes the bytes from `first` to `last` of a file, both counted from 0 and included.
-    pub fn write_piece(&mut self, path: &Path, range: (u64, u64)) -> io::Result<PathBuf> {
+    pub fn write_piece(&mut self, path: &Path, first: u64, last: u64) -> io::Result<PathBuf> {
         let (mut copy, copy_path) = self.create_file()?;
-        copy_piece(path, range, &mut copy)?;
+        copy_piece(path, first, last, &mut copy)?;
         Ok(copy_path)
     }
 
@@ -110,11 +110,7 @@ fn name_file(path: &Path, error: &io::Error) -> io::Error {
 }
 
 /// Copies the bytes from `first` to `last` of a file, both counted from 0 and included.
-pub(crate) fn copy_piece(
-    path: &Path,
-    (first, last): (u64, u64),
-    copy: &mut File,
-) -> io::Result<()> {
+pub(crate) fn copy_piece(path: &Path, first: u64, last: u64, copy: &mut File) -> io::Result<()> {
     let mut whole = File::open(path)?;
     whole.seek(SeekFrom::Start(first))?;
     let length = last - first + 1;

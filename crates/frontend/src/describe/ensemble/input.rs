@@ -301,8 +301,14 @@ impl SplitInput {
                     .map_err(file_error)?
                 {
                     let own_name = text.rsplit('/').next().unwrap_or(&text);
-                    let (name, what) = (name_or(own_name)?, (vec![file], InputKind::Data));
-                    return sandbox_files.insert(input_files, name, path, what);
+                    let name = name_or(own_name)?;
+                    return sandbox_files.insert(
+                        input_files,
+                        name,
+                        path,
+                        vec![file],
+                        InputKind::Data,
+                    );
                 }
                 self.add_local_paths(sandbox_files, input_files, row, sandbox_row)
             }
@@ -310,12 +316,8 @@ impl SplitInput {
                 let path = &local_path(&text);
                 let (file, _) = input_files.add_file(path)?;
                 let directory = strip_archive_extension(SandboxName::of(&text)?.name.as_str());
-                sandbox_files.insert(
-                    input_files,
-                    name_or(&directory)?,
-                    path,
-                    (vec![file], InputKind::Archive),
-                )
+                let name = name_or(&directory)?;
+                sandbox_files.insert(input_files, name, path, vec![file], InputKind::Archive)
             }
             InputOptionKind::Software => {
                 let path = &local_path(&text);
@@ -327,20 +329,17 @@ impl SplitInput {
             }
             InputOptionKind::Url => {
                 let file = input_files.add_url(&text).map_err(file_error)?;
-                let what = (vec![file], InputKind::Data);
-                sandbox_files.insert(input_files, name_or(&text)?, path, what)
+                let name = name_or(&text)?;
+                sandbox_files.insert(input_files, name, path, vec![file], InputKind::Data)
             }
             InputOptionKind::Piece => {
                 let invalid = || io::Error::other("write a piece as PATH:FIRST-LAST");
-                let (whole, range) = parse_piece(&text).ok_or_else(|| file_error(invalid()))?;
-                let piece = input_files.add_piece(&local_path(whole), range);
+                let (whole, (first, last)) =
+                    parse_piece(&text).ok_or_else(|| file_error(invalid()))?;
+                let piece = input_files.add_piece(&local_path(whole), first, last);
                 let file = piece.map_err(file_error)?;
-                sandbox_files.insert(
-                    input_files,
-                    name_or(whole)?,
-                    path,
-                    (vec![file], InputKind::Data),
-                )
+                let name = name_or(whole)?;
+                sandbox_files.insert(input_files, name, path, vec![file], InputKind::Data)
             }
         }
     }

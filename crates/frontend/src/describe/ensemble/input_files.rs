@@ -160,8 +160,8 @@ impl InputFiles {
     }
 
     /// Adds a piece of a file, from the first to the last byte of `range`.
-    pub(super) fn add_piece(&mut self, path: &Path, range: (u64, u64)) -> io::Result<FileRef> {
-        let piece = self.generated.write_piece(path, range)?;
+    pub(super) fn add_piece(&mut self, path: &Path, first: u64, last: u64) -> io::Result<FileRef> {
+        let piece = self.generated.write_piece(path, first, last)?;
         self.add_generated(&piece)
     }
 

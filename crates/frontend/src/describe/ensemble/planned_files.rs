@@ -104,7 +104,7 @@ impl Ensemble {
             inputs: &|| self.given_inputs(row),
         };
         self.files
-            .own(&self.command_pattern, (row, sandbox_row), &declared)
+            .own(&self.command_pattern, row, sandbox_row, &declared)
     }
 
     pub(super) fn shared_plan(&self) -> Vec<PlannedInput> {

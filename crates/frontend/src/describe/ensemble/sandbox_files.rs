@@ -116,7 +116,8 @@ impl SandboxFiles {
             input_files,
             name.clone(),
             path,
-            (archives, InputKind::Archive),
+            archives,
+            InputKind::Archive,
         )
     }
 
@@ -146,7 +147,8 @@ impl SandboxFiles {
         input_files: &mut InputFiles,
         name: RelPath,
         path: &Path,
-        (files, kind): (Vec<FileRef>, InputKind),
+        files: Vec<FileRef>,
+        kind: InputKind,
     ) -> Result<(), EnsembleError> {
         if let Some(existing) = self.files.get(&name)
             && existing.digests(input_files)? != files
@@ -179,7 +181,8 @@ impl SandboxFiles {
             input_files,
             name.clone(),
             path,
-            (vec![archive], InputKind::Archive),
+            vec![archive],
+            InputKind::Archive,
         )
     }
 

@@ -179,7 +179,7 @@ impl TaskVersions {
             None => sent(ensemble.own_plan(row)),
             Some(_) => {
                 let named = find_named(ensemble, |declared| {
-                    self.files.own(pattern, (row, row), declared)
+                    self.files.own(pattern, row, row, declared)
                 });
                 staying(named.chain(row.values.iter().cloned()))
             }

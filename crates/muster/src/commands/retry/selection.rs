@@ -39,7 +39,8 @@ impl Selection {
     /// The selection is wrong, the master cannot be reached, or a record cannot be read.
     pub async fn find(
         client: &Client,
-        (text, filter): (&str, &TaskFilter),
+        text: &str,
+        filter: &TaskFilter,
         name: &str,
         submitted_again: &BTreeSet<TaskId>,
         records: &mut RecordedTasks,

@@ -122,7 +122,7 @@ pub fn worker(args: &WorkQueueWorkerArgs) -> Result<ExitCode, CommandError> {
         whole("gpus", args.gpus.map(u64::from), ""),
     ];
     command.args(sizes.into_iter().flatten().flatten());
-    { args.features.iter() }.for_each(|feature| {
+    args.features.iter().for_each(|feature| {
         command.args(["--feature", feature]);
     });
     let times = [

@@ -180,7 +180,7 @@ pub fn restore(path: &Path, state_dir: &Path) -> Result<(), BackupError> {
             match items.next()? {
                 (Item::Backup { .. }, _) => {}
                 (Item::End(_), _) => break,
-                item => writer.apply(item, &mut items, &|| {})?,
+                (item, payload) => writer.apply(item, payload, &mut items, &|| {})?,
             }
         }
         drop(writer);

@@ -127,17 +127,17 @@ impl MirrorDir {
         };
         let mut committed_at = 0;
         loop {
-            let item = items.next()?;
-            let is_snapshot = matches!(item.0, Item::SnapshotEnd(_));
-            let is_large = matches!(item.0, Item::File { bytes, .. } if bytes > LARGE_BYTES);
+            let (item, payload) = items.next()?;
+            let is_snapshot = matches!(item, Item::SnapshotEnd(_));
+            let is_large = matches!(item, Item::File { bytes, .. } if bytes > LARGE_BYTES);
             if is_snapshot {
                 self.role.begin_snapshot()?;
-            } else if matches!(item.0, Item::Record(_)) && !self.is_mirror(start) {
+            } else if matches!(item, Item::Record(_)) && !self.is_mirror(start) {
                 return Err(malformed("a record has come before the snapshot"));
             } else if is_large {
                 self.confirm(start, progress)?;
             }
-            self.writer.apply(item, &mut items, &count_item)?;
+            self.writer.apply(item, payload, &mut items, &count_item)?;
             count_item();
             if is_snapshot {
                 self.held = Some((start.master, start.epoch));

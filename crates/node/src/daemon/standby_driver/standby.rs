@@ -67,7 +67,7 @@ pub(in crate::daemon) async fn run_standby(
     };
     tasks.spawn("follower", follower.run());
     let is_promoted = tokio::select! {
-        () = drive(machine, (clock, &catalog), copy.map(|(master, _)| master), received) => true,
+        () = drive(machine, clock, &catalog, copy.map(|(master, _)| master), received) => true,
         () = refuse_links(listener.as_mut()) => false,
         () = process.shutdown() => false,
     };
@@ -88,7 +88,8 @@ pub(in crate::daemon) async fn run_standby(
 /// Drives the state machine until it is promoted.
 async fn drive(
     mut machine: Standby,
-    (clock, catalog): (Clock, &Client),
+    clock: Clock,
+    catalog: &Client,
     mut master: Option<MasterId>,
     mut events: mpsc::Receiver<FollowerEvent>,
 ) {

@@ -57,7 +57,8 @@ impl StateWriter {
     /// Stores an item. The parts of a file are read from `items`, and reported to `on_part`.
     pub fn apply(
         &mut self,
-        (item, payload): (Item, Vec<u8>),
+        item: Item,
+        payload: Vec<u8>,
         items: &mut ItemReader<impl Read>,
         on_part: &dyn Fn(),
     ) -> io::Result<()> {

@@ -83,11 +83,12 @@ fn projects(federation: &Federation<'_>) -> Table {
         let pages = format!("/p/{}/", project.name);
         for (column, phase) in (2..).zip(phases).filter(|_| is_known) {
             table.link(
-                (row, column),
+                row,
+                column,
                 format!("{pages}tasks?state={}", phase.as_str()),
             );
         }
-        table.link((row, 0), pages);
+        table.link(row, 0, pages);
     }
     table
 }
@@ -125,9 +126,10 @@ fn shares(federation: &Federation<'_>) -> [Markup; 2] {
                 used,
             ];
             table.push(own.iter().cloned().chain(cells));
-            table.link((row, 1), format!("/p/{project}/workers?site={name}"));
+            table.link(row, 1, format!("/p/{project}/workers?site={name}"));
             table.link(
-                (row, 4),
+                row,
+                4,
                 format!("/p/{project}/tasks?state=running&site={name}"),
             );
         }

@@ -120,10 +120,11 @@ fn failures(project: &LiveProject) -> Markup {
             cut(first.last_error_line()),
         ]);
         table.link(
-            (row, 1),
+            row,
+            1,
             address("tasks", &[("state", "failed"), ("like", &id)]),
         );
-        table.link((row, 2), address("task", &[("id", &id)]));
+        table.link(row, 2, address("task", &[("id", &id)]));
     }
     let grouped = project
         .failures
@@ -139,7 +140,8 @@ fn failures(project: &LiveProject) -> Markup {
             String::new(),
         ]);
         table.link(
-            (project.failures.len(), 1),
+            project.failures.len(),
+            1,
             address("tasks", &[("state", "failed")]),
         );
     }
@@ -169,7 +171,8 @@ fn reasons(project: &LiveProject) -> Markup {
         }
         let state = reason.phase.as_str();
         table.link(
-            (row, 1),
+            row,
+            1,
             address("tasks", &[("state", state), ("queue", &queue)]),
         );
     }

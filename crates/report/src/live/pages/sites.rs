@@ -91,8 +91,8 @@ pub(super) fn site_table(project: &LiveProject) -> Markup {
     let mut table = tables::sites(project.sites());
     for (row, site) in project.sites().iter().enumerate() {
         let name = ("site", site.site.as_str());
-        table.link((row, 1), address("workers", &[name]));
-        table.link((row, 3), address("tasks", &[("state", "running"), name]));
+        table.link(row, 1, address("workers", &[name]));
+        table.link(row, 3, address("tasks", &[("state", "running"), name]));
     }
     if table.rows.is_empty() {
         Markup::default()

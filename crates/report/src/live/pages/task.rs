@@ -84,7 +84,8 @@ fn facts(record: &TaskRecord) -> Table {
     }
     if record.phase() == Phase::Running {
         table.link(
-            (1, 1),
+            1,
+            1,
             address(
                 "workers",
                 &[("site", &record.site), ("words", &record.host)],

@@ -190,7 +190,7 @@ pub fn tasks(
     );
     for (row, record) in records.iter().enumerate() {
         let id = record.task.0.to_string();
-        table.link((row, 0), address("task", &[("id", &id)]));
+        table.link(row, 0, address("task", &[("id", &id)]));
         table.push([
             id,
             record.phase().label().to_owned(),

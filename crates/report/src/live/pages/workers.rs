@@ -55,7 +55,7 @@ pub fn workers(choice: &WorkerChoice, page: &WorkerPage) -> Markup {
             ("worker", &*worker.key.name),
         ];
         if !worker.tasks.is_empty() {
-            table.link((row, WORKER_TASKS_COLUMN), address("tasks", &fields));
+            table.link(row, WORKER_TASKS_COLUMN, address("tasks", &fields));
         }
     }
     let next = choice.skipped.saturating_add(ROWS_MAX);

@@ -25,11 +25,11 @@ impl TopologyBuilder {
         let (chains, steps) = (rng.between(1, 4), *rng.pick(&[2, 3, 5, 8]));
         let steps = if slow < 1_000_000 { 5 * steps } else { steps };
         let failure_permille = *rng.pick(&[0, 0, 0, 50]);
-        let mut template = draw_step(rng, context, (self.tasks_made, slow));
+        let mut template = draw_step(rng, context, self.tasks_made, slow);
         let mut submits = Vec::new();
         for step in 0..steps {
             if rng.permille(200) {
-                template = draw_step(rng, context, (self.tasks_made, slow));
+                template = draw_step(rng, context, self.tasks_made, slow);
             }
             let mut tasks = Vec::new();
             for chain in 0..chains {
@@ -55,7 +55,7 @@ impl TopologyBuilder {
             submits.push(UserAction::Submit(Arc::new(template.clone()), tasks));
             // The checkers count the limits of each submit by its category.
             if template.running_max.is_some() || template.start_interval.is_some() {
-                template = draw_step(rng, context, (self.tasks_made, slow));
+                template = draw_step(rng, context, self.tasks_made, slow);
             }
         }
         submits
@@ -63,11 +63,11 @@ impl TopologyBuilder {
 }
 
 /// Draws the template of a step. Most have nothing that keeps them from being leased ahead.
-fn draw_step(rng: &mut Rng, context: &SubmitContext, number_and_time: (u64, u64)) -> Template {
-    let mut template = draw_template(rng, context, number_and_time);
+fn draw_step(rng: &mut Rng, context: &SubmitContext, number: u64, slow: u64) -> Template {
+    let mut template = draw_template(rng, context, number, slow);
     if rng.permille(900) {
         while template.in_place.is_some() {
-            template = draw_template(rng, context, number_and_time);
+            template = draw_template(rng, context, number, slow);
         }
         (template.running_max, template.start_interval) = (None, None);
         (template.streams, template.side_effects) = (Vec::new(), false);

@@ -67,7 +67,7 @@ impl TopologyBuilder {
         let slow = *rng.pick(&[
             4_000, 20_000, 500_000, 4_000_000, 4_000_000, 20_000_000, 90_000_000, 90_000_000,
         ]);
-        let template = draw_template(rng, context, (self.tasks_made, slow));
+        let template = draw_template(rng, context, self.tasks_made, slow);
         let count = rng.between(
             1,
             if slow > 20_000_000 {
@@ -104,7 +104,8 @@ impl TopologyBuilder {
 pub(super) fn draw_template(
     rng: &mut Rng,
     context: &SubmitContext,
-    (number, slow): (u64, u64),
+    number: u64,
+    slow: u64,
 ) -> Template {
     let is_in_place = rng.permille(200);
     let is_batch_job = is_in_place && rng.permille(500);

@@ -23,7 +23,8 @@ pub(in crate::run) fn make_report(
     scenario: &Scenario,
     options: &RunOptions,
     world: World<RoleMachine, RunMetrics>,
-    (job_time, ended_pools): (BTreeMap<String, JobTime>, BTreeMap<String, f64>),
+    job_time: BTreeMap<String, JobTime>,
+    ended_pools: BTreeMap<String, f64>,
     submitted: u64,
 ) -> RunReport {
     let cost = masters_cost(&world);
@@ -35,9 +36,11 @@ pub(in crate::run) fn make_report(
     let (links, (messages, bytes)) = metrics.traffic.reports();
     let core_days = core_days(&metrics, now);
     let run = core_days.busy + core_days.lost;
-    let spread = mean_and_sd(attempts.run_time_sums, attempts.received);
+    let (sum, squares) = attempts.run_time_sums;
+    let spread = mean_and_sd(sum, squares, attempts.received);
     let began = attempts.first_submit.unwrap_or_default();
     let is_complete = attempts.tasks_ended() == submitted;
+    let pool_names = scenario.pools.iter().map(|pool| pool.name.clone());
     let mut report = RunReport {
         schema: RunReport::SCHEMA,
         scenario: options.name.clone(),
@@ -75,12 +78,11 @@ pub(in crate::run) fn make_report(
         files: metrics.file_traffic.reports(),
         latency: latency(&metrics),
         timeline: metrics.timeline.points.clone(),
-        pools: scenario
-            .pools
+        pools: pool_names.collect(),
+        pool_times: job_time
             .iter()
-            .map(|pool| pool.name.clone())
+            .map(|(pool, time)| PoolTime::new(pool, time))
             .collect(),
-        pool_times: job_time.iter().map(PoolTime::new).collect(),
         marks: metrics.marks.clone(),
         tasks: attempts.tasks.clone().unwrap_or_default(),
         run_times: run_times(&metrics),
@@ -127,7 +129,7 @@ fn core_days_from(core_us: u128) -> f64 {
     core_us as f64 / 86_400e6
 }
 
-fn mean_and_sd((sum, squares): (f64, f64), count: u64) -> Spread {
+fn mean_and_sd(sum: f64, squares: f64, count: u64) -> Spread {
     if count == 0 {
         return Spread::default();
     }

@@ -44,11 +44,11 @@ impl Traffic {
     }
 
     /// Returns whether the first of two kinds is above the second.
-    pub fn is_above(&self, (upper, lower): (u16, u16)) -> bool {
+    pub fn is_above(&self, upper: u16, lower: u16) -> bool {
         upper <= lower
     }
 
-    pub fn count_message(&mut self, (from, to): (u16, u16), bytes: usize) {
+    pub fn count_message(&mut self, from: u16, to: u16, bytes: usize) {
         let down = from <= to;
         let pair = self.link_report(from, to);
         let (messages, sum) = if down {
@@ -60,7 +60,7 @@ impl Traffic {
         *sum += bytes as u64;
     }
 
-    pub fn count_file(&mut self, (from, to): (u16, u16), bytes: u64) {
+    pub fn count_file(&mut self, from: u16, to: u16, bytes: u64) {
         let down = from <= to;
         let pair = self.link_report(from, to);
         if down {

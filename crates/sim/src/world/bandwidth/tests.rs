@@ -21,7 +21,7 @@ fn ends(bandwidth: &mut Bandwidth, planned: &[Planned]) -> Vec<u64> {
         while let Some((at, bytes, path)) = planned.get(started)
             && *at <= now.0
         {
-            bandwidth.start_transfer(now, path.clone(), (started as u64, *bytes));
+            bandwidth.start_transfer(now, path.clone(), started as u64, *bytes);
             started += 1;
         }
         bandwidth.share(now);
@@ -91,8 +91,8 @@ fn what_a_slow_link_leaves_goes_to_the_others() {
 fn a_cancelled_transfer_makes_room() {
     let mut bandwidth = Bandwidth::default();
     let path = path(&[bandwidth.add_channel(1_000)]);
-    let first = bandwidth.start_transfer(Time(0), path.clone(), (1, 1_000));
-    bandwidth.start_transfer(Time(0), path, (2, 1_000));
+    let first = bandwidth.start_transfer(Time(0), path.clone(), 1, 1_000);
+    bandwidth.start_transfer(Time(0), path, 2, 1_000);
     bandwidth.share(Time(0));
     assert_eq!(bandwidth.next_completion(), Some(Time(2_000_000)));
     bandwidth.cancel_transfer(Time(1_000_000), first, 1);
@@ -127,7 +127,7 @@ fn rates_are_max_min_fair() {
             let bytes = 1_000_000_000;
             started.push((
                 transfer,
-                bandwidth.start_transfer(Time(0), path, (transfer, bytes)),
+                bandwidth.start_transfer(Time(0), path, transfer, bytes),
             ));
             if rng.below(3) == 0 {
                 // Changes between two computations, and after some.

@@ -238,7 +238,7 @@ proptest! {
         table.iter().for_each(|row| writer.write_record(row).unwrap());
         let text = os_text::encode(&writer.into_inner().unwrap()).into_owned();
 
-        let (group, _) = read_table(("t", &text), &TableOptions::default(), &["c0"]).unwrap();
+        let (group, _) = read_table("t", &text, &TableOptions::default(), &["c0"]).unwrap();
 
         let sources = ArgumentSources::new(vec![group]).unwrap();
         prop_assert_eq!(sources.len(), table.len() as u64);
@@ -265,7 +265,7 @@ fn value() -> impl Strategy<Value = String> {
 
 /// Returns the rows of a table as one text, and its warnings.
 fn rows(text: &str, options: &TableOptions, names: &[&str]) -> Result<(String, String), String> {
-    let (group, warnings) = read_table(("t", text), options, names).map_err(|it| it.to_string())?;
+    let (group, warnings) = read_table("t", text, options, names).map_err(|it| it.to_string())?;
     let sources = ArgumentSources::new(vec![group]).unwrap();
     let rows = (0..sources.len()).map(|at| sources.row(at).unwrap().values.join(" "));
     Ok((Vec::from_iter(rows).join("|"), warnings.join("\n")))
